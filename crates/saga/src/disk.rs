@@ -283,9 +283,10 @@ fn load(connection: &Connection, log: &str, saga: &SagaId) -> rusqlite::Result<O
 
 fn head(row: &Row<'_>) -> rusqlite::Result<Head> {
     let number = |place| row.get::<_, i64>(place).map(i64::cast_unsigned);
+    let phase = row.get(1)?;
     Ok(Head {
         saga: row.get::<_, String>(0)?.into(),
-        phase: Phase::from_number(row.get::<_, i16>(1)?).unwrap_or(Phase::Ended),
+        phase: Phase::from_number(phase).ok_or(rusqlite::Error::IntegralValueOutOfRange(1, phase))?,
         epoch: number(2)?,
         length: number(3)?,
         lease: Lease { owner: row.get::<_, String>(4)?.into(), until: number(5)? },

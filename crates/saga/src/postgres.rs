@@ -219,7 +219,7 @@ fn head(op: &'static str, row: &Row) -> Result<Head> {
     let number = |place| column::<i64>(op, row, place).map(i64::cast_unsigned);
     Ok(Head {
         saga: column::<&str>(op, row, 0)?.into(),
-        phase: Phase::from_number(column::<i16>(op, row, 1)?).unwrap_or(Phase::Ended),
+        phase: Phase::from_number(column::<i16>(op, row, 1)?).ok_or_else(|| Error::unlike(BACKEND, op))?,
         epoch: number(2)?,
         length: number(3)?,
         lease: Lease { owner: column::<&str>(op, row, 4)?.into(), until: number(5)? },

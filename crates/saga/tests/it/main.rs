@@ -4,6 +4,8 @@
 
 mod cancels;
 mod crashes;
+#[cfg(feature = "rusqlite-0_39")]
+mod damage;
 mod doubts;
 mod groups;
 #[cfg(feature = "rusqlite-0_39")]

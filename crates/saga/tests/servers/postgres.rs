@@ -9,12 +9,12 @@ use std::{
 };
 
 use backends::{
-    Config, Postgres,
+    Config, ErrorKind, Postgres,
     tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use saga::{
-    Backoff, Call, Ended, Engine, Fail, Key, PostgresLog, Saga, StepResult, no_undo, step,
-    tokio_postgres_0_7::PostgresBarrier,
+    Backoff, Call, Ended, Engine, Fail, Key, Lease, PostgresLog, Saga, SagaId, SagaLog as _, StepResult,
+    no_undo, step, tokio_postgres_0_7::PostgresBarrier,
 };
 use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Setup, Suite, Trials, unique};
 use tokio::task::JoinSet;
@@ -27,12 +27,14 @@ pub(crate) fn trials() -> Trials {
     let shared = Setup::asynchronous(async |case: &&str, url: &str| match *case {
         "an_effect_commits_once_with_its_mark" => an_effect_commits_once(url).await,
         "other_drivers_act_by_functions" => other_drivers_act_by_functions(url).await,
+        "a_saga_in_an_unknown_phase_does_not_count_as_ended" => an_unknown_phase_is_an_error(url).await,
         _ => a_lost_commit_is_found_out(url).await,
     });
     let own = Setup::asynchronous(async |_: &&str, program: &str| sagas_survive_kills(program).await);
     let cases = vec![
         "an_effect_commits_once_with_its_mark",
         "other_drivers_act_by_functions",
+        "a_saga_in_an_unknown_phase_does_not_count_as_ended",
         "a_lost_commit_is_found_out",
     ];
     Suite::new(cases, |case| case)
@@ -128,6 +130,15 @@ async fn an_effect_commits_once(url: &str) -> Result<(), Failed> {
     assert_eq!(bank.payments().await?, (1, 1));
     assert_eq!(bank.barrier.forget(u64::MAX).await?, 3);
     drop(connection);
+    bank.drop_schema().await
+}
+
+async fn an_unknown_phase_is_an_error(url: &str) -> Result<(), Failed> {
+    let bank = Bank::open(url, &schema()).await?;
+    let (log, saga) = (PostgresLog::open(bank.postgres.clone(), "orders")?, SagaId::from("one"));
+    assert!(log.begin(&saga, &Lease { owner: "me".into(), until: 1 }, b"record", 1).await?);
+    bank.postgres.query("damage", "UPDATE patterns.saga_heads1 SET phase = 7", &[]).await?;
+    assert_eq!(log.load(&saga).await.unwrap_err().kind(), ErrorKind::Corrupt);
     bank.drop_schema().await
 }
 
