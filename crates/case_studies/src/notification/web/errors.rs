@@ -1,16 +1,14 @@
 //! Errors as responses.
 
-use std::sync::Arc;
-
 use axum::{
     body::{Body, to_bytes},
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
 use backends::{Error, ErrorKind};
 use serde_json::{Map, Value};
 
-use crate::service::request::has_type;
+use crate::service::{Problem, request::has_type};
 
 /// An error that is sent as a response.
 pub(super) struct ErrorResponse(Error);
@@ -37,22 +35,12 @@ impl ErrorResponse {
 
 impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
-        let status = match self.0.kind() {
-            ErrorKind::Invalid => StatusCode::BAD_REQUEST,
-            ErrorKind::Conflict => StatusCode::CONFLICT,
-            ErrorKind::Overloaded | ErrorKind::Closed | ErrorKind::Unavailable | ErrorKind::Timeout => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        let mut body = super::error(status, &self.text());
-        // For the log of the service.
-        body.extensions_mut().insert(Arc::new(self.0));
-        if status == StatusCode::SERVICE_UNAVAILABLE {
-            ([(header::RETRY_AFTER, "1")], body).into_response()
-        } else {
-            body
-        }
+        // Other errors may name servers, files and users, so their text is for the log only.
+        let is_for_client =
+            matches!(self.0.kind(), ErrorKind::Invalid | ErrorKind::Conflict | ErrorKind::Overloaded);
+        let text = is_for_client.then(|| self.text());
+        let problem = Problem::from(self.0);
+        problem.finish(super::error(problem.status(), text.as_deref().unwrap_or(problem.detail())))
     }
 }
 
@@ -89,6 +77,10 @@ pub(super) async fn in_one_form(response: Response) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use axum::http::StatusCode;
+
     use super::*;
 
     #[test]
@@ -97,5 +89,15 @@ mod tests {
         let response = ErrorResponse(error).into_response();
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(response.headers()[header::RETRY_AFTER], "1");
+    }
+
+    #[tokio::test]
+    async fn the_text_of_a_storage_is_for_the_log_only() {
+        for kind in [ErrorKind::Unavailable, ErrorKind::Config, ErrorKind::Corrupt] {
+            let response = ErrorResponse(Error::new(kind, "redis", "put", "10.0.0.7:6379")).into_response();
+            assert!(response.extensions().get::<Arc<Error>>().unwrap().to_string().contains("10.0.0.7"));
+            let body = to_bytes(response.into_body(), 1_000).await.unwrap();
+            assert!(!String::from_utf8_lossy(&body).contains("10.0.0.7"), "{kind:?}");
+        }
     }
 }
