@@ -56,14 +56,14 @@ impl Inner {
         }
         if was_there {
             // The remaining groups may have no members that would trim the stream.
-            self.each_partition(&self.trim, FORGOTTEN).await?;
+            self.each_partition("remove_group", &self.trim, FORGOTTEN).await?;
         }
         Ok(was_there)
     }
 
     /// Returns an error if the server may evict or expire records.
     pub(super) async fn check_server(&self) -> Result<()> {
-        for (key, reply) in self.keys.iter().zip(self.each_partition(&self.eviction, "").await?) {
+        for (key, reply) in self.keys.iter().zip(self.each_partition("health", &self.eviction, "").await?) {
             let Value::Array(parts) = reply else { continue };
             let [Value::BulkString(policy), Value::Int(expiry)] = &parts[..] else { continue };
             let text = if policy.starts_with(b"allkeys") {
@@ -88,8 +88,8 @@ impl Inner {
     }
 
     /// Runs a script on each partition.
-    async fn each_partition(&self, script: &Script, argument: &str) -> Result<Vec<Value>> {
+    async fn each_partition(&self, op: &'static str, script: &Script, argument: &str) -> Result<Vec<Value>> {
         let calls: Vec<_> = self.keys.iter().map(|key| (vec![key.as_str()], argument)).collect();
-        run_each(&self.redis, "health", script, &calls).await
+        run_each(&self.redis, op, script, &calls).await
     }
 }
