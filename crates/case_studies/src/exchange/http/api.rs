@@ -23,7 +23,7 @@ use crate::{
     exchange::{Balance, Status},
     service::{
         Problem, Role,
-        request::{Names, has_type, parameter},
+        request::{Names, has_type, number, parameter},
         response::{Answer, json, with_header},
     },
 };
@@ -107,8 +107,8 @@ async fn orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Answer {
         orders: Vec<OrderView<'a>>,
         next: Option<u64>,
     }
-    let limit = number(&uri, "limit", 1_000)?.unwrap_or(100) as usize;
-    let before = number(&uri, "before", u64::MAX)?.unwrap_or(u64::MAX);
+    let limit = number(&uri, "limit", 100, 1..=1_000)? as usize;
+    let before = number(&uri, "before", u64::MAX, 1..=u64::MAX)?;
     let is_all = match parameter(&uri, "status").as_deref() {
         None | Some("open") => false,
         Some("all") => true,
@@ -197,7 +197,7 @@ async fn symbols(State(app): App) -> Answer {
 
 async fn book(State(app): App, Names(name): Names<String>, uri: Uri) -> Answer {
     let symbol = app.known_symbol(&name)?;
-    let depth = number(&uri, "depth", 1_000)?.unwrap_or(10) as usize;
+    let depth = number(&uri, "depth", 10, 1..=1_000)? as usize;
     let book =
         app.sequencer.read(move |seen| serde_json::to_value(BookView::new(seen.market, symbol, depth)));
     let book = book.await?.map_err(|_| Problem::unavailable("the book cannot be read"))?;
@@ -211,7 +211,7 @@ async fn trades(State(app): App, Names(name): Names<String>, uri: Uri) -> Answer
         trades: Vec<TradeView>,
     }
     let symbol = app.known_symbol(&name)?;
-    let limit = number(&uri, "limit", 1_000)?.unwrap_or(100) as usize;
+    let limit = number(&uri, "limit", 100, 1..=1_000)? as usize;
     let trades = app.sequencer.read(move |seen| {
         seen.market.trades(symbol).rev().take(limit).map(TradeView::from).collect::<Vec<_>>()
     });
@@ -227,13 +227,6 @@ async fn state(State(app): App, request: HttpRequest) -> Answer {
     app.access.permit(&request, Role::Operate)?;
     let (journal, state) = app.sequencer.read(|seen| (seen.journal, seen.market.state())).await?;
     Ok(json(StatusCode::OK, &State { journal, digest: format!("{:032x}", xxh3_128(&state)) }))
-}
-
-/// A number from 1 in the query.
-fn number(uri: &Uri, name: &str, most: u64) -> Result<Option<u64>, Problem> {
-    let Some(text) = parameter(uri, name) else { return Ok(None) };
-    let number = text.parse().ok().filter(|number| (1..=most).contains(number));
-    number.map(Some).ok_or_else(|| Problem::bad_request(format!("{name} is a number from 1 to {most}")))
 }
 
 /// Reads a body in JSON, of up to 16 KiB.
