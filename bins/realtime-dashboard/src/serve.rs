@@ -48,8 +48,9 @@ pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<ExitStatus> {
 }
 
 async fn run(args: &ServiceArgs) -> anyhow::Result<()> {
+    let name = args.checked_name(&SERVICE, "boards")?;
     let server = Server::start(args, &SERVICE).await?;
-    let Some(boards) = server.unless_asked(Box::pin(open(args, &server))).await.transpose()? else {
+    let Some(boards) = server.unless_asked(Box::pin(open(args, name, &server))).await.transpose()? else {
         return server.close().await;
     };
     let health = boards.clone();
@@ -62,9 +63,13 @@ async fn run(args: &ServiceArgs) -> anyhow::Result<()> {
 }
 
 /// Opens the boards. Waits while another process has them.
-async fn open(args: &ServiceArgs, server: &Server) -> anyhow::Result<Arc<dyn leaderboard::DynStore>> {
+async fn open(
+    args: &ServiceArgs,
+    name: &str,
+    server: &Server,
+) -> anyhow::Result<Arc<dyn leaderboard::DynStore>> {
     let backend = args.open(&SERVICE).await?;
-    let opening = leaderboard::open(&backend, args.name(&SERVICE));
+    let opening = leaderboard::open(&backend, name);
     pin!(opening);
     let boards = match timeout(STANDBY, &mut opening).await {
         Ok(boards) => boards,

@@ -26,6 +26,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--virtual-time", "leave it out"),
         ("--serve nowhere", "invalid"),
         ("--k 3 serve", "cannot be used"),
+        ("serve --name a/b", "--name"),
         ("load --batch 0", "use from 1 to"),
         ("load --url ftp://127.0.0.1", "begins neither with http"),
     ] {
