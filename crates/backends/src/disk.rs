@@ -16,7 +16,7 @@ use tokio::{
     task::{self, spawn_blocking},
 };
 
-use crate::{BoxFuture, Error, ErrorKind, Result, Retry};
+use crate::{BoxFuture, Error, ErrorKind, Result};
 
 mod error;
 mod writer;
@@ -174,7 +174,7 @@ impl Disk {
             match answered.await {
                 Ok(Ok(result)) => result,
                 Ok(Err(panic)) => resume_unwind(panic),
-                Err(_) => Err(closed(op).with_retry(Retry::Ambiguous)),
+                Err(_) => Err(closed(op).with_retry(crate::Retry::Ambiguous)),
             }
         })
     }
@@ -214,10 +214,7 @@ impl Disk {
                 shared.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
                 result
             });
-            read.await.map_err(|error| match disk_error(op, error) {
-                error if error.retry() == Retry::Ambiguous => error.with_retry(Retry::Safe),
-                error => error,
-            })
+            read.await.map_err(|error| disk_error(op, error).of_read())
         })
     }
 

@@ -10,7 +10,7 @@ pub mod conformance;
 mod contract;
 mod debug;
 #[cfg(feature = "disk")]
-#[cfg_attr(not(feature = "rusqlite-0_39"), expect(unreachable_pub, dead_code, reason = "public with it"))]
+#[cfg_attr(not(feature = "rusqlite-0_39"), expect(unreachable_pub, reason = "public with it"))]
 mod disk;
 #[cfg(any(
     feature = "redis-1",
