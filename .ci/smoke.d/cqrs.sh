@@ -1,4 +1,4 @@
-# Read models are built anew while commands go on; then the same on disk, twice.
+# Read models are rebuilt while commands run; then the same on disk, twice.
 patterns cqrs --duration 1s --rebuild-every 200ms --report "$out/cqrs.html"
 patterns cqrs --folder "$out/shop" --requests 5k
 patterns cqrs --folder "$out/shop" --requests 5k

@@ -69,7 +69,7 @@ struct NoopArgs {
 ///
 /// # Errors
 ///
-/// When the flags make no sense together, or the run cannot be started or its report not be written.
+/// Returns an error if the flags conflict, if the run cannot be started, or if its report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match &args.command {
         Command::Noop(args) => noop(args),

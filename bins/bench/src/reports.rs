@@ -17,7 +17,7 @@ pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Resu
         bail!(Usage("an odd number of reports; give pairs: A B, or A B A B ...".to_owned()));
     }
     if !(noise >= 0.0 && noise.is_finite() && alpha > 0.0 && alpha < 1.0) {
-        bail!(Usage("--noise must not be negative, and --alpha lie between 0 and 1".to_owned()));
+        bail!(Usage("--noise must not be negative, and --alpha must be between 0 and 1".to_owned()));
     }
     let reports = paths.iter().map(|path| read(path)).collect::<anyhow::Result<Vec<Report>>>()?;
     let side = |odd: usize| -> Vec<Report> { reports.iter().skip(odd).step_by(2).cloned().collect() };

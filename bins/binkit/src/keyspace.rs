@@ -71,7 +71,7 @@ impl OwnKeyspace {
     /// Returns a [`Usage`] for a URL with a keyspace, and the errors of the server.
     pub async fn make(url: &str, binary: &str) -> anyhow::Result<Self> {
         let (server, None) = split(url) else {
-            let text = "--url: a run makes a keyspace of its own; leave out the one in the URL";
+            let text = "--url: each run creates its own keyspace; remove the keyspace from the URL";
             return Err(Usage(text.to_owned()).into());
         };
         let name = servers::run_name(binary).replace([':', '-'], "_");
@@ -100,7 +100,7 @@ impl OwnKeyspace {
     /// The errors of the server.
     pub async fn remove(&self) -> anyhow::Result<()> {
         let dropped = self.admin.session()?.query_unpaged(format!("DROP KEYSPACE {}", self.name), ()).await;
-        dropped.with_context(|| format!("the keyspace {} is left", self.name))?;
+        dropped.with_context(|| format!("the keyspace {} was not dropped", self.name))?;
         Ok(())
     }
 }

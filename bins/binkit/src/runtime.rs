@@ -1,6 +1,6 @@
 //! Runs futures from the synchronous code of a binary.
 //!
-//! The types of futures are erased here. Otherwise Tokio's schedulers are compiled anew for each call.
+//! The types of futures are erased here. Otherwise Tokio's schedulers are compiled again for each call.
 
 use std::{
     io,

@@ -39,7 +39,7 @@ async fn ask_memory(config: &Config) -> Vec<Fact> {
 /// Returns a unique name that begins with `name:`, so that a run never uses the data of another.
 #[must_use]
 pub fn run_name(name: &str) -> String {
-    #[expect(clippy::disallowed_methods, reason = "a name that no run before had")]
+    #[expect(clippy::disallowed_methods, reason = "the time makes the name unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("{name}:{:x}-{:x}", now.as_micros(), std::process::id())
 }

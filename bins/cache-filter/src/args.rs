@@ -97,7 +97,7 @@ impl crate::Args {
         match self.backend {
             Backend::Kafka => {
                 return Err(format!(
-                    "kafka cannot keep entries, since a log has no read by key; {RUN} -- --backend redis"
+                    "kafka cannot store entries, since a log has no look-up by key; {RUN} -- --backend redis"
                 ));
             }
             Backend::Scylla => {
@@ -118,8 +118,7 @@ impl crate::Args {
         self.plan(self.planned())?;
         if self.filter.hash == HashName::Sip && self.filter_is_kept() {
             bench::complain(
-                "cache-filter: --hash sip: the hashes of the standard library may be others in its next release: a filter \
-                 that is stored, or shared by processes, is not believed any more then, and built anew; xxh3 stays what it is",
+                "cache-filter: --hash sip: the hashes of the standard library may change in its next release, and a stored or shared filter is then rebuilt; xxh3 is stable",
             );
         }
         Ok(())
@@ -152,7 +151,7 @@ impl crate::Args {
         } else {
             "there is nothing to build; use --filter bloom"
         };
-        let leave_out = "it always has the same; leave it out, or use --filter bloom";
+        let leave_out = "this filter has a fixed value; leave it out, or use --filter bloom";
         let flags = [
             ("--bits", args.bits.is_some() && none, use_other),
             ("--positions", args.positions.is_some() && none, use_other),
@@ -167,7 +166,7 @@ impl crate::Args {
         ];
         check_conflicts(&format!("--filter {}", args.filter), &flags)?;
         if args.folder.is_some() && self.faults.lose_keys.is_some() {
-            return Err("--lose-keys does not go with --folder: the next run would go on with a filter that lacks rows; \
+            return Err("--lose-keys does not go with --folder: the next run would continue with a filter that lacks rows; \
                         leave one of them out"
                 .to_owned());
         }
@@ -180,9 +179,7 @@ impl crate::Args {
                 ("--writes", self.rows.writes > 0.0),
             ];
             if let Some((flag, _)) = useless.into_iter().find(|(_, is_given)| *is_given) {
-                return Err(format!(
-                    "--compare-filters prints one table and asks filters alone: {flag} says nothing to it"
-                ));
+                return Err(format!("--compare-filters measures only the filters, so {flag} has no effect"));
             }
         }
         Ok(())

@@ -42,7 +42,7 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
     let absent_key = |index| ABSENT + Rng::new(args.run.seed, index).below(ABSENT_KEYS);
     let absent: Vec<u64> = (0..absent_count).map(|index| hasher.of(absent_key(index))).collect();
     bench::print(&format!(
-        "{} keys, {} strangers; planned {:.2} bits a key, {} positions; hash {}\n\n{:<10}{:>10}{:>10}{:>12}{:>26}{:>12}{:>11}{:>9}{:>9}{:>9}{:>11}\n",
+        "{} keys, {} absent keys; planned {:.2} bits a key, {} positions; hash {}\n\n{:<10}{:>10}{:>10}{:>12}{:>26}{:>12}{:>11}{:>9}{:>9}{:>9}{:>11}\n",
         grouped(items),
         grouped(absent_count),
         plan.bits(),
@@ -78,7 +78,7 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
     }
     let verdict = match status {
         ExitStatus::Ok => "held: no kind denied a key",
-        _ => "BROKEN: keys were denied; none of the figures counts",
+        _ => "BROKEN: keys were denied; the figures are not valid",
     };
     bench::print(&format!("\n{verdict}\n"))?;
     Ok(status)

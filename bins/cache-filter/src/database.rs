@@ -30,7 +30,10 @@ pub(crate) enum Rows {
 
 impl Rows {
     /// Scans the keys of all rows.
-    #[cfg_attr(not(feature = "scylla"), expect(clippy::unused_async, reason = "a server is asked"))]
+    #[cfg_attr(
+        not(feature = "scylla"),
+        expect(clippy::unused_async, reason = "only a server needs an async call")
+    )]
     pub(crate) async fn scan(&self, hasher: AnyHasher) -> Result<Box<dyn Scan>> {
         match self {
             Self::Memory(table) => Ok(Box::new(table.scan(hasher))),
@@ -42,7 +45,7 @@ impl Rows {
     /// Deletes the rows that the run inserted, if the database is persistent.
     #[cfg_attr(
         not(feature = "scylla"),
-        expect(clippy::unused_async, unused_variables, reason = "a server is told")
+        expect(clippy::unused_async, unused_variables, reason = "only a server needs an async call")
     )]
     pub(crate) async fn tidy_up(
         &self,

@@ -63,7 +63,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     // This is necessary whether the run succeeded or not.
     let ended = opened.map_or(Ok(()), |filter| runtime.block_on(filter.end()));
     let status = status?;
-    ended.context("the filter cannot be put away")?;
+    ended.context("the filter cannot be saved")?;
     Ok(status)
 }
 
@@ -88,7 +88,7 @@ fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
 /// Opens the database, and measures the limit of a server.
 #[cfg_attr(
     not(feature = "scylla"),
-    expect(clippy::unused_async, unused_variables, reason = "a server is asked")
+    expect(clippy::unused_async, unused_variables, reason = "only a server needs an async call")
 )]
 async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
     let (rows, every, ceilings) = match args.db {

@@ -99,14 +99,14 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         let (lost, present) = (total.denied_present.max(total.lost), total.present);
         report.add_fact(
             "false negatives",
-            format!("{} of {} reads of rows that are there", grouped(lost), grouped(present)),
+            format!("{} of {} reads of existing rows", grouped(lost), grouped(present)),
         );
     }
     let saved = total.absent.saturating_sub(database.absent_loads());
     report.add_fact(
         "database calls saved",
         format!(
-            "{} of {} that a cache alone makes for rows that are not there ({}); {} were made in vain",
+            "{} of {} that a cache without a filter makes for absent rows ({}); {} were wasted",
             grouped(saved),
             grouped(total.absent),
             percent(saved as f64 / total.absent.max(1) as f64),
@@ -127,15 +127,14 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         let (inserted, unsettled) = (grouped(total.inserted), grouped(total.unsettled));
         report.add_fact(
             "rows inserted",
-            format!("{inserted}; {unsettled} reads asked for one whose write was under way"),
+            format!("{inserted}; {unsettled} reads asked for a row whose write was in progress"),
         );
     }
     report.facts.extend(args.rows.size.keys_per_second(report));
     if stats.filter_errors + stats.store_errors > 0 {
         let (filter, store) = (grouped(stats.filter_errors), grouped(stats.store_errors));
-        let value = format!(
-            "{filter} of the filter, {store} of the store; each key was taken for one that may be there"
-        );
+        let value =
+            format!("{filter} of the filter, {store} of the store; these keys counted as possibly present");
         report.add_fact("errors", value);
     }
     report.facts.extend(shared.rebuilds.fact());
@@ -177,7 +176,7 @@ fn memory(state: &State) -> String {
 }
 
 fn keys(state: &State, initial: Option<&InitialFilter>) -> String {
-    let overloaded = if state.is_overloaded() { ": more than it was made for" } else { "" };
+    let overloaded = if state.is_overloaded() { ": more than its capacity" } else { "" };
     let initial = match initial {
         Some(InitialFilter::Built { rows, took }) => {
             format!("; built from {} rows in {}", grouped(*rows), nanos(took.as_nanos() as f64))
@@ -215,7 +214,7 @@ fn break_even(batch: usize, measured: &Measurements, total: &Totals, report: &Re
     let here = percent(absent);
     let value = match query {
         None => format!(
-            "a key in vain costs {}: at {here} absent keys, a filter whose query takes less than {} is worth it",
+            "an absent key costs {}: at {here} absent keys, a filter whose query takes less than {} is worth it",
             nanos(cost),
             nanos(cost * absent)
         ),
@@ -223,10 +222,10 @@ fn break_even(batch: usize, measured: &Measurements, total: &Totals, report: &Re
             let share = query / (cost * (1.0 - total.false_positives().rate()).max(f64::MIN_POSITIVE));
             let (query, cost) = (nanos(query), nanos(cost));
             if share > 1.0 {
-                format!("never: a query takes {query}, and a key in vain costs {cost} without the filter")
+                format!("never: a query takes {query}, and an absent key costs {cost} without the filter")
             } else {
                 format!(
-                    "worth it from {} absent keys on, here {here}: a query takes {query}, and a key in vain costs {cost} \
+                    "worth it from {} absent keys on, here {here}: a query takes {query}, and an absent key costs {cost} \
                      without the filter",
                     percent(share)
                 )

@@ -102,7 +102,7 @@ impl Rebuilds {
         let extra = extra.map_or_else(|| "unknown".to_owned(), bytes);
         let value = format!(
             "{done} while it served, {failed} failed; {} keys in the last, {} carried over in all; {mean} each, {} the \
-             longest; {extra} of memory more at most",
+             longest; {extra} of extra memory at most",
             grouped(scanned),
             grouped(carried),
             of(longest)

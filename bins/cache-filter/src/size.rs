@@ -91,8 +91,7 @@ fn in_bits(bytes: u64, items: u64) -> Result<f64, String> {
     if bits > MAX_BITS {
         let least = (bytes as f64 * 8.0 / MAX_BITS).ceil() as u64;
         return Err(format!(
-            "--memory: {} bytes are {bits:.0} bits for each of {} keys, and more than {MAX_BITS} are no use to hashes of \
-             64 bits; use --items {least} or more, or less memory",
+            "--memory: {} bytes are {bits:.0} bits for each of {} keys, and more than {MAX_BITS} have no effect with 64-bit hashes; use --items {least} or more, or less memory",
             grouped(bytes),
             grouped(items)
         ));
@@ -112,7 +111,7 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
         ("kB", 1_000),
         ("B", 1),
     ];
-    let wrong = || format!("{text:?} is no size; write it like 95MB or 64MiB");
+    let wrong = || format!("{text:?} is not a size; write it like 95MB or 64MiB");
     let (number, unit) =
         UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit))).ok_or_else(wrong)?;
     let bytes = parse_count(number)?.checked_mul(unit).filter(|bytes| *bytes >= 8);

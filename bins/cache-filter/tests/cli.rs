@@ -32,9 +32,9 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--filter none --rebuild-every 1s", "there is nothing to build"),
         ("--filter hosted --folder /tmp/nowhere", "the server keeps it"),
         ("--folder /tmp/nowhere --lose-keys 5%", "a filter that lacks rows"),
-        ("--filter fuse8 --positions 7", "always has the same"),
-        ("--filter fuse16 --bits 10", "always has the same"),
-        ("--filter rfilter --positions 7", "always has the same"),
+        ("--filter fuse8 --positions 7", "has a fixed value"),
+        ("--filter fuse16 --bits 10", "has a fixed value"),
+        ("--filter rfilter --positions 7", "has a fixed value"),
         ("--hash md5", "possible values"),
         ("--present-share 101%", "not a share"),
         ("--writes x", "not a share"),
@@ -55,8 +55,8 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--backend kafka", "cargo run --release --bin cache-filter -- --backend redis"),
         ("--backend scylla", "--db scylla"),
         ("--db redis", "--bin cache-filter -- --backend redis"),
-        ("--compare-filters --json a.json", "one table"),
-        ("--compare-filters --writes 5%", "one table"),
+        ("--compare-filters --json a.json", "has no effect"),
+        ("--compare-filters --writes 5%", "has no effect"),
     ] {
         BINARY.refuses(args, 2, why);
     }
@@ -187,7 +187,7 @@ fn a_folder_gives_the_filter_to_the_next_run() {
     // With another hash function, the stored filter is not used.
     let (code, third, said) = BINARY.report(&format!("{flags} --hash sip"));
     assert_eq!(code, 0, "{third:#}");
-    assert!(said.contains("may be others in its next release"), "{said}");
+    assert!(said.contains("may change in its next release"), "{said}");
     assert!(third.fact("filter: keys").unwrap().contains("built from 5,000 rows"), "{third:#}");
 }
 

@@ -104,7 +104,9 @@ impl FromStr for AckFlag {
             Ack::Replicas(_) | Ack::Fsync { .. } => false,
         });
         ack.map(Self).ok_or_else(|| {
-            format!("{text:?} is no acknowledgement; use none, replicas:N, fsync:local or fsync:local+N")
+            format!(
+                "{text:?} is not an acknowledgement level; use none, replicas:N, fsync:local or fsync:local+N"
+            )
         })
     }
 }
@@ -135,7 +137,7 @@ impl FromStr for ReplicaLag {
 fn per_second(text: &str) -> Result<f64, String> {
     let number = text.strip_suffix("/s").ok_or_else(|| format!("{text:?}: write it like 100/s"))?;
     match parse_count(number)? {
-        0 => Err("zero a second makes no sense here".to_owned()),
+        0 => Err("the rate must be above zero".to_owned()),
         count => Ok(count as f64),
     }
 }
@@ -199,7 +201,7 @@ impl crate::Args {
             }
         }
         if self.cache.trust_fsync && !matches!(self.cache.ack.0, Ack::Fsync { .. }) {
-            return Err("--trust-fsync: no disk is waited for; use --ack fsync:local, too".to_owned());
+            return Err("--trust-fsync: this flag needs --ack fsync:local".to_owned());
         }
         if !(1..=MAX_ROWS).contains(&self.rows.rows) {
             return Err(format!("{} rows cannot be checked one by one; use 1 to {MAX_ROWS}", self.rows.rows));

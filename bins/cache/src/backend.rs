@@ -42,7 +42,7 @@ impl Backend {
     pub(crate) fn check(self) -> Result<(), String> {
         match self {
             Self::Kafka => {
-                Err(format!("kafka cannot keep entries, since a log has no read by key; {INSTEAD}"))
+                Err(format!("kafka cannot store entries, since a log has no look-up by key; {INSTEAD}"))
             }
             Self::Scylla => {
                 Err("scylla is a database here, not a store of entries; run: cargo run --release \

@@ -45,7 +45,7 @@ impl FinalCheck {
         let mut more = String::new();
         if self.unacknowledged > 0 {
             more = format!(
-                "; {} of them by writes that said that they were less durable than asked",
+                "; {} of them by writes that reported less durability than requested",
                 grouped(self.unacknowledged)
             );
         }

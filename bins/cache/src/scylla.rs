@@ -72,7 +72,7 @@ impl CqlRows {
                 Some(Ok((place, row))) => rows[place] = with_version(row?),
                 Some(Err(error)) => match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
-                    // Tasks are cancelled only when the runtime shuts down.
+                    // Tasks are cancelled only when the runtime is shutting down.
                     Err(_) => return Ok(rows),
                 },
             }

@@ -114,7 +114,7 @@ fn program(given: Option<&Path>) -> Result<PathBuf, String> {
     match launcher::is_recent(given) {
         Some(true) => Ok(given.to_owned()),
         Some(false) => Err(format!("{} is older than 7.2", given.display())),
-        None => Err(format!("{} is no redis-server", given.display())),
+        None => Err(format!("{} is not a redis-server", given.display())),
     }
 }
 

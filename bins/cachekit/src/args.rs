@@ -181,7 +181,7 @@ impl FromStr for Capacity {
         match text.strip_suffix('%') {
             Some(_) => Ok(Self::Share(parse_share(text)?)),
             None => match parse_count(text)? {
-                0 => Err("a cache has room for at least one entry".to_owned()),
+                0 => Err("the capacity must be at least one entry".to_owned()),
                 entries => Ok(Self::Entries(entries)),
             },
         }

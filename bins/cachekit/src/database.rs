@@ -45,11 +45,11 @@ impl Db {
     pub fn check(self, binary: &str, has_scylla: bool, has_postgres: Option<bool>) -> Result<(), String> {
         let run = format!("run: cargo run --release --bin {binary}");
         match self {
-            Self::Redis => {
-                Err(format!("redis keeps entries here, and is no database; {run} -- --backend redis"))
-            }
+            Self::Redis => Err(format!(
+                "redis stores entries here, and cannot be the database; {run} -- --backend redis"
+            )),
             Self::Kafka => Err(format!(
-                "kafka is no database here, since a log has no read by key; {run} -- --backend memory --db memory"
+                "kafka cannot be the database, since a log has no look-up by key; {run} -- --backend memory --db memory"
             )),
             Self::Scylla | Self::ScyllaCluster if !has_scylla => {
                 Err(format!("scylla is not built in; {run} --features scylla -- --db {self}"))

@@ -206,7 +206,7 @@ impl CallStats {
         must(
             "no more probes ran at a time than allowed",
             most <= may,
-            format!("{most} at the most, of {may}"),
+            format!("at most {most}, of {may} allowed"),
         );
         if run.interrupted {
             return invariants;
@@ -222,7 +222,7 @@ impl CallStats {
             "the circuit counted every call once",
             (stats.rejected, ended) == (rejected, if is_counting { told } else { 0 }),
             format!(
-                "it says {} ended and {} rejected; callers saw {} and {}",
+                "it counted {} ended and {} rejected; callers saw {} and {}",
                 grouped(ended),
                 grouped(stats.rejected),
                 grouped(told),

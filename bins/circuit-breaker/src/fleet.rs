@@ -64,7 +64,9 @@ impl FleetArgs {
     fn check(&self, processes: u32) -> Result<(), String> {
         self.backend.check(self.url.as_deref(), "circuit-breaker", |feature| feature == "redis")?;
         if self.agree >= processes {
-            return Err("--agree: fewer than --fleet, so that others can be told".to_owned());
+            return Err(
+                "--agree must be less than --fleet, so that other processes can be notified".to_owned()
+            );
         }
         Ok(())
     }
@@ -138,8 +140,8 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
         back.push(clock.now().since(began));
     }
     let mut text = format!("{count} processes, {} of which have to agree, {}\n", args.agree, args.backend);
-    text += &format!("  an outage that {} find out stops all others after {}\n", args.agree, spread(told));
-    text += &format!("  calls at a time while it lasts: {probes}, of 1 that may be\n");
+    text += &format!("  an outage that {} detect stops all others after {}\n", args.agree, spread(told));
+    text += &format!("  calls at a time while it lasts: {probes}, of 1 allowed\n");
     text += &format!("  when it is over, all call again after {}\n", spread(back));
     text += &format!("  processes that were stopped by too few: {stopped_others}\n");
     bench::print(&text)?;
@@ -181,5 +183,5 @@ fn delays(processes: &mut [Process], agree: usize) -> Vec<Duration> {
 fn spread(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let millis = |time: Option<&Duration>| time.map_or(0, Duration::as_millis);
-    format!("{} ms (at the most {})", millis(times.get(times.len() / 2)), millis(times.last()))
+    format!("{} ms (maximum {})", millis(times.get(times.len() / 2)), millis(times.last()))
 }

@@ -99,7 +99,7 @@ fn a_fleet_stops_together_and_probes_once() {
     for line in ["calls at a time while it lasts: 1,", "stopped by too few: 0"] {
         assert!(ended.stdout.contains(line), "{}", ended.stdout);
     }
-    BINARY.refuses("--fleet 2", 2, "fewer than --fleet");
+    BINARY.refuses("--fleet 2", 2, "less than --fleet");
     BINARY.refuses("--fleet 4 --backend kafka", 2, "redis-cluster");
 }
 

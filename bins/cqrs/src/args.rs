@@ -52,7 +52,7 @@ pub(crate) const MOST_ACCOUNTS: u64 = 100_000_000;
 
 fn interval(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
-        Duration::ZERO => Err("zero makes no sense here".to_owned()),
+        Duration::ZERO => Err("the value must be above zero".to_owned()),
         interval => Ok(interval),
     }
 }

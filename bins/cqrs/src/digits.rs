@@ -20,7 +20,7 @@ pub(crate) fn write(text: &mut String, mut number: u64) {
 
 /// Parses a number.
 pub(crate) fn read(text: &str) -> Result<u64, EventError> {
-    text.parse().map_err(|_| EventError::new(format_args!("{text:?} is no number")))
+    text.parse().map_err(|_| EventError::new(format_args!("{text:?} is not a number")))
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(crate) fn tell<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Repo
     if let (Some(slowest), Some(events)) = (rates.first(), done.iter().map(|rebuild| rebuild.events).max()) {
         let median = rates[rates.len() / 2];
         let value = format!(
-            "{} of up to {} events; {} events/s in the middle, {}/s at the least",
+            "{} of up to {} events; {} events/s at the median, at least {}/s",
             rates.len(),
             grouped(events),
             quantity(median),

@@ -39,7 +39,7 @@ impl Projection for Balances {
         }
         let (account, change) = (digits::read(event.key())?, event.decode::<AccountEvent>()?.change());
         if account >= MOST_ACCOUNTS {
-            return Err(EventError::new("there are not so many accounts"));
+            return Err(EventError::new("there is no such account"));
         }
         let account = account as usize;
         if self.accounts.len() <= account {

@@ -131,7 +131,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
                 "the read model of orders equals the oracle",
                 found.products == expected.products && open == expected.open(),
                 format!(
-                    "{} products, {differs} differ; {} orders under way",
+                    "{} products, {differs} differ; {} orders in progress",
                     found.products.len(),
                     grouped(open)
                 ),

@@ -21,7 +21,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--distribution round", "uniform, zipf"),
         ("--shards 0", "1..=1024"),
         ("--shards 4 --folder x", "cannot be used with"),
-        ("--rebuild-every 0s", "zero makes no sense"),
+        ("--rebuild-every 0s", "above zero"),
         ("--rebuild-every 5", "with a unit"),
         ("--read-back 0", "use at least 1"),
         ("--virtual-time", "leave it out"),

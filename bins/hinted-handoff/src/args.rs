@@ -87,7 +87,7 @@ impl Args {
         self.backend.check(self.url.as_deref(), "hinted-handoff", has)?;
         self.run.check()?;
         self.plan()?;
-        self.run.require_real_time("outages last for real time")?;
+        self.run.require_real_time("outages need a real clock")?;
         if self.targets > 1_000 || self.targets > self.keys || self.outages > 1_000 {
             return Err(
                 "--targets takes up to 1,000 and no more than --keys, --outages up to 1,000".to_owned()
@@ -95,8 +95,7 @@ impl Args {
         }
         if self.concurrency() > self.keys {
             return Err(
-                "--keys: of each key one request is in flight, so there are as many as --concurrency"
-                    .to_owned(),
+                "--keys must be at least --concurrency, since each key has one request in flight".to_owned()
             );
         }
         if !(messages::LEAST as u64..=1 << 20).contains(&self.payload) {

@@ -26,7 +26,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let start = || -> anyhow::Result<Child> {
         let mut command = Command::new(env::current_exe()?);
         command.args(env::args_os().skip(1)).arg("--resume").arg(folder.path()).arg("--name").arg(&name);
-        command.spawn().context("the process that does the work cannot be started")
+        command.spawn().context("the worker process cannot be started")
     };
     let mut first = start()?;
     let runtime = Runtime::with_threads(1)?;

@@ -84,10 +84,10 @@ impl Target for Receiver {
     async fn deliver(&self, request: &Record) -> Result<()> {
         let refusal = |kind, text: &str| Err(Error::new(kind, "target", "deliver", text));
         if self.is_away.load(Ordering::Acquire) {
-            return refusal(ErrorKind::Unavailable, "the target is away");
+            return refusal(ErrorKind::Unavailable, "the target is unavailable");
         }
         let Some(id) = messages::read(request.payload()) else {
-            return refusal(ErrorKind::Invalid, "the request is not whole");
+            return refusal(ErrorKind::Invalid, "the request is incomplete");
         };
         let handle = async {
             self.register.note(id);

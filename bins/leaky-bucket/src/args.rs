@@ -96,7 +96,7 @@ impl Args {
             return Err("--consumers takes 1 to 64, --concurrency up to 10,000".to_owned());
         }
         if self.kill_consumer && self.consumers < 2 {
-            return Err("--kill-consumer needs another one that goes on: --consumers 2".to_owned());
+            return Err("--kill-consumer needs a second consumer: --consumers 2".to_owned());
         }
         if !(payload::LEAST as u64..=1 << 20).contains(&self.payload) {
             return Err(format!(

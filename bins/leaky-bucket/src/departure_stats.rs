@@ -219,7 +219,7 @@ impl DepartureStats {
                 "no window of length T has more than rate x T + 1 departures",
                 near == 0,
                 format!(
-                    "{} were too near; the least distance is {least} ns of {}",
+                    "{} were too close; the smallest gap is {least} ns of {}",
                     grouped(near),
                     self.interval
                 ),

@@ -16,7 +16,7 @@ pub(crate) fn tell(args: &Args, account: &DepartureStats, report: &mut Report) {
     let (arrived, end) = (account.arrived.load(Ordering::Acquire), account.end());
     let (arrivals, departures) = (&account.arrivals, &account.departures);
     let per_s = |in_a_step: u32| format!("{}/s", quantity(f64::from(in_a_step) * 100.0));
-    let entries = format!("{}, at the most {} in 10 ms", grouped(arrived), per_s(arrivals.peak()));
+    let entries = format!("{}, at most {} in 10 ms", grouped(arrived), per_s(arrivals.peak()));
     report.add_fact("in: entries", entries);
     report.add_fact("in: over time", arrivals.plot(end, COLUMNS));
     report.add_fact("out: over time", departures.plot(end, COLUMNS));

@@ -16,9 +16,7 @@ use crate::demo;
 
 #[expect(clippy::doc_markdown, reason = "shown as help, where backticks would be noise")]
 #[derive(Clone, Debug, Args)]
-#[command(
-    next_help_heading = "Channels; where no server is named at all, messages are recorded instead of sent"
-)]
+#[command(next_help_heading = "Channels; if no server is named, messages are recorded instead of sent")]
 pub(crate) struct ChannelArgs {
     /// Mail server, like smtps://user:password@mail.example.com or smtp://127.0.0.1:25; @FILE reads the URL from a file
     #[arg(long, value_name = "URL")]

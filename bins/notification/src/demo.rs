@@ -33,7 +33,7 @@ const PEOPLE: [&str; 16] = [
 const WORDS: [(&str, &str, Priority); 6] = [
     ("A new login", "Was it you?", Priority::Critical),
     ("Your code", "It is 314159.", Priority::Critical),
-    ("It is on its way", "Your order has left our house.", Priority::High),
+    ("It is on its way", "Your order has been shipped.", Priority::High),
     ("You have an answer", "Your comment has a reply.", Priority::Normal),
     ("This week", "What happened while you were away.", Priority::Normal),
     ("An offer", "Today only.", Priority::Low),

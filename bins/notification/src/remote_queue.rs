@@ -83,7 +83,7 @@ pub(crate) async fn people(url: &str, name: &str) -> anyhow::Result<Arc<dyn Regi
 }
 
 #[cfg(not(feature = "scylla"))]
-#[expect(clippy::unused_async, reason = "as with the feature")]
+#[expect(clippy::unused_async, reason = "the signature is the same with and without the feature")]
 pub(crate) async fn people(_: &str, _: &str) -> anyhow::Result<Arc<dyn Register>> {
     let command = "cargo run --release --bin notification --features scylla";
     Err(Usage(format!("scylla is not built in; run: {command}")).into())

@@ -93,7 +93,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         };
         if is_lost {
             server.wait_for(
-                "standing by: this process was silent for too long, so another one has the notifications",
+                "standing by: the lease of this process expired, and another process has the notifications",
             );
             if let Ok(center) = started {
                 center.close(LAST).await;

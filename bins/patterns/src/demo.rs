@@ -153,7 +153,7 @@ impl Demo {
         let report = self.report(&[&flags[..], &[self.size("5k", "100")]].concat())?;
         let money = report.invariants.iter().find(|invariant| invariant.name.starts_with("what was paid"));
         Ok(format!(
-            "The next process finished the {} orders under way. No payment lost or repeated: {}",
+            "The next process finished the {} orders in progress. No payment lost or repeated: {}",
             fact(&report, "finished first, for an earlier run")?,
             money.map_or("", |money| &money.detail)
         ))

@@ -25,7 +25,7 @@ pub(crate) fn command(name: &'static str) -> Command {
             Arg::new("url")
                 .value_name("URL")
                 .default_value("http://127.0.0.1:8090/healthz")
-                .help("What to ask, without TLS"),
+                .help("URL to check, without TLS"),
         )
 }
 

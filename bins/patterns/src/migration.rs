@@ -37,7 +37,10 @@ const TABLES: &[(&str, Migration)] = &[
 
 pub(crate) fn command(name: &'static str) -> Command {
     let names = || TABLES.iter().map(|(name, _)| *name);
-    let tables = Arg::new("tables").value_name("PATTERN").num_args(0..).help("Whose tables; all by default");
+    let tables = Arg::new("tables")
+        .value_name("PATTERN")
+        .num_args(0..)
+        .help("Patterns whose tables are printed; all by default");
     let schema = Arg::new("schema").long("schema").value_name("NAME").default_value("patterns");
     Command::new(name)
         .about("Print the SQL that creates the tables of patterns in PostgreSQL")

@@ -36,7 +36,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let counts =
         config.concurrency.saturating_mul(topics.names.len()).saturating_mul(args.subscribers(&topics));
     if counts > MOST_COUNTS {
-        let text = "publishers x topics x subscribers are more than can be counted";
+        let text = "publishers x topics x subscribers is too large";
         return Err(Usage(format!("{text}: use fewer")).into());
     }
     // Connections outlive the run.

@@ -79,7 +79,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let keys = binkit::keys(args.keys, args.distribution)?;
     if args.keys > tally::MOST_KEYS {
         bail!(Usage(format!(
-            "{} keys cannot be checked one by one; the most is {}",
+            "{} keys cannot be checked one by one; the maximum is {}",
             args.keys,
             tally::MOST_KEYS
         )));
@@ -91,7 +91,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             Ok(status)
         }
         Algorithms::All if args.run.output.is_file() => {
-            bail!(Usage("a file holds one report: name one algorithm, not all".to_owned()))
+            bail!(Usage("a file holds one report: choose one algorithm, not all".to_owned()))
         }
         Algorithms::All => table::show(|algorithm| measure(args, &keys, algorithm)),
     }

@@ -92,7 +92,7 @@ impl Args {
         self.backend.check(self.url.as_deref(), "realtime-dashboard", |feature| {
             feature != "kafka" || cfg!(feature = "kafka")
         })?;
-        self.run.require_real_time("the board is looked at on a real clock")?;
+        self.run.require_real_time("the board is sampled on a real clock")?;
         self.run.check()
     }
 

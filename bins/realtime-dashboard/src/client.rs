@@ -50,7 +50,7 @@ impl Target {
                 anyhow::bail!("{what}: {}", answer["detail"].as_str().unwrap_or_default())
             }
             _ => anyhow::bail!(
-                "--url: what answers at {} is no leaderboard service (status {status})",
+                "--url: the server at {} is not a leaderboard service (status {status})",
                 self.address
             ),
         }

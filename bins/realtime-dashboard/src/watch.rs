@@ -154,7 +154,7 @@ impl<B: Board + 'static> Watcher<B> {
             ("Updates a second", quantity(pace.rate(updates))),
             ("Updates", grouped(updates)),
             ("Participants", grouped(keys.count())),
-            ("Behind, at the most", format!("{behind:.0} ms")),
+            ("Maximum lag", format!("{behind:.0} ms")),
             (BOARDS, grouped(number)),
         ];
         {

@@ -117,7 +117,7 @@ impl LogArgs {
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitStatus> {
     let runtime = Runtime::with_threads(1)?;
     let text = runtime.block_on(answer(command))?;
-    // It is no error if the reader of the output closes it early.
+    // It is not an error if the reader of the output closes it early.
     bench::print(&text)?;
     Ok(ExitStatus::Ok)
 }
@@ -131,15 +131,15 @@ async fn answer(command: &Command) -> anyhow::Result<String> {
         }
         Command::Retry { id, log } => {
             log.open().await?.retry(&id.as_str().into()).await?;
-            Ok(format!("{id} goes on when an engine recovers the next time\n"))
+            Ok(format!("{id} continues at the next recovery\n"))
         }
         Command::Refuse { id, step, why, log } => {
             log.open().await?.refuse(&id.as_str().into(), step, why).await?;
-            Ok(format!("{id} is undone when an engine recovers the next time\n"))
+            Ok(format!("{id} is undone at the next recovery\n"))
         }
         Command::Resolve { id, step, why, log } => {
             log.open().await?.resolve(&id.as_str().into(), step, why).await?;
-            Ok(format!("{id} goes on behind {step} when an engine recovers the next time\n"))
+            Ok(format!("{id} continues after {step} at the next recovery\n"))
         }
     }
 }

@@ -190,5 +190,5 @@ pub(crate) async fn existing(backend: Backend, url: Option<&str>, name: &str) ->
             return Ok(log);
         }
     }
-    anyhow::bail!(Usage(format!("--log {name}: the server has no saga of it")))
+    anyhow::bail!(Usage(format!("--log {name}: the server has no sagas in this log")))
 }

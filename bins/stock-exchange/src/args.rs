@@ -117,7 +117,7 @@ impl Args {
         self.backend.check(self.url.as_deref(), "stock-exchange", |feature| {
             feature != "kafka" || cfg!(feature = "kafka")
         })?;
-        self.run.require_real_time("orders are on their way in real time")?;
+        self.run.require_real_time("orders are sent on a real clock")?;
         if self.run.concurrency.is_some() {
             return Err("--concurrency: it is the number of traders; use --traders".to_owned());
         }

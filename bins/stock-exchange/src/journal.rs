@@ -67,7 +67,7 @@ impl Journal {
             let (traders, symbols) = (own.traders, own.symbols.join(","));
             let path = path.display();
             return Err(Usage(format!(
-                "--journal: {path} is of another exchange; continue it with --traders {traders} --symbols {symbols}"
+                "--journal: {path} belongs to another exchange; continue it with --traders {traders} --symbols {symbols}"
             ))
             .into());
         }
@@ -98,7 +98,7 @@ impl Journal {
 }
 
 fn temporary() -> PathBuf {
-    #[expect(clippy::disallowed_methods, reason = "a name that no run before had")]
+    #[expect(clippy::disallowed_methods, reason = "the time makes the name unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     env::temp_dir().join(format!("stock-exchange-{}-{}.journal", process::id(), now.as_nanos()))
 }

@@ -120,7 +120,7 @@ pub(crate) async fn symbols(service: &Url, name: &str, token: Option<&str>) -> a
     let find = async {
         while let Some(message) = socket.next().await {
             let Message::Text(text) = message? else { continue };
-            let update: Update<'_> = serde_json::from_str(&text).context("this is no exchange")?;
+            let update: Update<'_> = serde_json::from_str(&text).context("the server is not an exchange")?;
             if !update.books.is_empty() {
                 return Ok(update.books.iter().map(|book| book.symbol.into()).collect());
             }

@@ -39,7 +39,7 @@ const TRADERS: usize = 8;
 const IN_FLIGHT: usize = 1_024;
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    args.run.require_real_time("orders are on their way in real time").map_err(Usage)?;
+    args.run.require_real_time("orders are sent on a real clock").map_err(Usage)?;
     args.run.check().map_err(Usage)?;
     let traders = args.traders()?;
     // The connections outlive the run.
@@ -55,7 +55,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         anyhow::Ok((symbols, accounts))
     };
     let (symbols, accounts) = runtime.block_on(connect)?;
-    #[expect(clippy::disallowed_methods, reason = "ids that no run before had")]
+    #[expect(clippy::disallowed_methods, reason = "the time makes the ids unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let workload = Orders { accounts, symbols, run: format!("{:x}", now.as_micros()) };
     let run = RunArgs { concurrency: args.run.concurrency.or(Some(IN_FLIGHT)), ..args.run.clone() };

@@ -12,7 +12,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--traders 0", "use 1 to"),
         ("--symbols 0", "use 1 to"),
         ("--symbols A.B", "letters, digits"),
-        ("--symbols A,A", "a name of its own"),
+        ("--symbols A,A", "a unique name"),
         ("--concurrency 5", "use --traders"),
         ("--url redis://127.0.0.1", "does not go with --backend memory"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
@@ -73,7 +73,7 @@ fn a_journal_is_kept_where_it_was_asked_for_and_continued_by_the_next_run() {
     }
     BINARY.refuses(&run("--traders 6"), 2, "--traders 5 --symbols OAK,");
     fs::write(&path, "something else").unwrap();
-    BINARY.refuses(&run(""), 1, "no journal of an exchange");
+    BINARY.refuses(&run(""), 1, "not a journal of an exchange");
 }
 
 #[test]

@@ -81,9 +81,7 @@ impl Args {
             return Err("--batch: use from 1 to 10,000".to_owned());
         }
         if self.batch > 1 && self.work != Phases::Resolve {
-            return Err(
-                "--batch: links are followed at once by --work resolve, and made one by one".to_owned()
-            );
+            return Err("--batch applies to --work resolve only".to_owned());
         }
         if self.run.requests > MOST {
             return Err(format!("--requests: at most {MOST} links can be checked one by one"));
@@ -92,10 +90,10 @@ impl Args {
             return Err(format!("--links: use from 1 to {}", 1 << 24));
         }
         if self.work == Phases::All && self.run.output.is_file() {
-            return Err("a file holds one report: name one --work: create, resolve or search".to_owned());
+            return Err("a file holds one report: choose one --work: create, resolve or search".to_owned());
         }
         if self.clicks && matches!(self.work, Phases::Create | Phases::Search) {
-            return Err("--clicks: links are followed by --work resolve".to_owned());
+            return Err("--clicks applies to --work resolve only".to_owned());
         }
         let is_used = |folder: &PathBuf| folder.join("patterns.db").exists();
         if let Some(folder) = self.data.as_ref().filter(|folder| is_used(folder)) {

@@ -16,8 +16,8 @@ pub(crate) async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::R
         connected => return Ok(connected.map(drop)?),
     }
     let created = create(&server, keyspace).await;
-    let (_, replicas) = created.with_context(|| format!("the keyspace of {flag} is not there"))?;
-    complain(&format!("made the keyspace {keyspace} with replicas of each row: {replicas}"));
+    let (_, replicas) = created.with_context(|| format!("the keyspace of {flag} does not exist"))?;
+    complain(&format!("created the keyspace {keyspace} with replication factor {replicas}"));
     Ok(())
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
         shortener.close().await?;
         let imported = imported.map_err(|problem| anyhow!("{name}: {problem}"))?;
         anyhow::Ok(print(&format!(
-            "{} new short URLs, {} were there\n",
+            "{} new short URLs, {} existed already\n",
             imported.created, imported.existing
         ))?)
     })?;

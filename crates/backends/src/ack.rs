@@ -65,8 +65,9 @@ impl FromStr for Ack {
             Some(_) => None,
         };
         ack.ok_or_else(|| {
-            let message =
-                format!("{text:?} is no acknowledgement: none, replicas:N, fsync:local or fsync:local+N");
+            let message = format!(
+                "{text:?} is not an acknowledgement level: none, replicas:N, fsync:local or fsync:local+N"
+            );
             Error::new(ErrorKind::Invalid, "backends", "parse", message)
         })
     }

@@ -238,7 +238,7 @@ impl Config {
                 let seconds =
                     value.parse().ok().filter(|_| scheme == Scheme::Postgres).map(Duration::from_secs);
                 let time = seconds.or_else(|| parse_duration(&value).ok()).filter(|time| !time.is_zero());
-                time.ok_or_else(|| bad(format!("the option {name} is no time: 50ms, 2s")))
+                time.ok_or_else(|| bad(format!("the option {name} is not a duration such as 50ms or 2s")))
             };
             match (name, &mut tls) {
                 ("timeout", _) => request_timeout = Some(time()?),
@@ -246,7 +246,7 @@ impl Config {
                 ("client_name", _) if is_redis || scheme == Scheme::Postgres => {
                     // The characters that servers accept.
                     if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-                        return Err(bad("the option client_name has other than printable ascii".into()));
+                        return Err(bad("the option client_name must be printable ASCII".into()));
                     }
                     client_name = Some(value);
                 }
@@ -287,7 +287,9 @@ impl Config {
                              max_connections"
                         }
                     };
-                    return Err(bad(format!("unknown option {name:?} of such a url: known are {known}")));
+                    return Err(bad(format!(
+                        "unknown option {name:?} for this kind of url: the options are {known}"
+                    )));
                 }
             }
         }
@@ -311,7 +313,7 @@ impl Config {
         };
         let (nodes, path) = if way == Addressing::Socket {
             let socket = decode(rest).filter(|path| path.starts_with('/') && path.len() > 1);
-            let text = "a socket is named by its whole path: unix:///run/redis.sock";
+            let text = "a socket needs an absolute path: unix:///run/redis.sock";
             (vec![(socket.ok_or_else(|| bad(text.into()))?, SOCKET)], "")
         } else {
             let (nodes, mut path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -341,10 +343,12 @@ impl Config {
             (Scheme::RedisCluster | Scheme::Kafka, Some(_)) => false,
         };
         if !path_is_good {
-            return Err(bad("what follows the hosts is no database number, keyspace or database".into()));
+            return Err(bad(
+                "the path after the hosts is not a valid database number, keyspace or database name".into(),
+            ));
         }
         if sasl.is_some() && login.is_none() {
-            return Err(bad("the option sasl is for a user and a password".into()));
+            return Err(bad("the option sasl needs a user and a password".into()));
         }
         let sentinel = (way == Addressing::Sentinels).then_some(sentinel);
         Ok(Self {

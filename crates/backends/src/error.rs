@@ -146,7 +146,7 @@ impl Error {
     #[cold]
     #[must_use]
     pub fn unlike(backend: &'static str, op: &'static str) -> Self {
-        Self::new(ErrorKind::Corrupt, backend, op, "the server replied something unknown")
+        Self::new(ErrorKind::Corrupt, backend, op, "the server sent an unexpected reply")
     }
 
     /// Adds the cause.

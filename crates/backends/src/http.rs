@@ -44,6 +44,6 @@ fn a_client_learns_whose_fault_it_was() {
     let status = |kind| Error::new(kind, "redis", "append", "").http_status().as_u16();
     assert_eq!([ErrorKind::Invalid, ErrorKind::Conflict].map(status), [400, 409]);
     assert_eq!([ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Corrupt].map(status), [503, 504, 500]);
-    let (status, text) = Error::later("the store is away").into();
-    assert_eq!((status, &*text), (StatusCode::SERVICE_UNAVAILABLE, "the store is away (unavailable)"));
+    let (status, text) = Error::later("the store is down").into();
+    assert_eq!((status, &*text), (StatusCode::SERVICE_UNAVAILABLE, "the store is down (unavailable)"));
 }

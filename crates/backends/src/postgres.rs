@@ -90,7 +90,7 @@ impl Postgres {
     /// connections.
     ///
     /// Cancel safe.
-    #[expect(clippy::unused_async, reason = "closing has one shape for all backends")]
+    #[expect(clippy::unused_async, reason = "`close` has the same signature for all backends")]
     pub async fn close(&self) {
         self.pool.write().unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -181,7 +181,7 @@ impl Postgres {
 /// `Corrupt` if the column is missing or has another type.
 pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, place: usize) -> Result<T> {
     row.try_get(place).map_err(|error| {
-        let text = "a column has an unknown form";
+        let text = "a column has an unexpected type or value";
         Error::new(ErrorKind::Corrupt, BACKEND, op, text).with_retry(Retry::Never).with_source(error)
     })
 }

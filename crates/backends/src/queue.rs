@@ -101,6 +101,5 @@ impl<T> Drop for Worker<T> {
 /// The error for a caller whose job was dropped without an answer.
 #[must_use]
 pub fn abandoned(backend: &'static str, op: &'static str) -> Error {
-    Error::new(ErrorKind::Unavailable, backend, op, "the runtime ended meanwhile")
-        .with_retry(Retry::Ambiguous)
+    Error::new(ErrorKind::Unavailable, backend, op, "the runtime has shut down").with_retry(Retry::Ambiguous)
 }

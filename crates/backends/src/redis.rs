@@ -211,7 +211,7 @@ impl Redis {
     /// last one closes the connections.
     ///
     /// Cancel safe.
-    #[expect(clippy::unused_async, reason = "closing has one shape for all backends")]
+    #[expect(clippy::unused_async, reason = "`close` has the same signature for all backends")]
     pub async fn close(&self) {
         self.connection.write().unwrap_or_else(PoisonError::into_inner).take();
     }

@@ -96,7 +96,7 @@ impl Cql {
     /// last one closes the connections.
     ///
     /// Cancel safe.
-    #[expect(clippy::unused_async, reason = "closing has one shape for all backends")]
+    #[expect(clippy::unused_async, reason = "`close` has the same signature for all backends")]
     pub async fn close(&self) {
         self.lazy_session.write().unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -140,7 +140,7 @@ impl Cql {
         let is_name = table.starts_with(|c: char| c.is_ascii_lowercase())
             && table.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
         if !is_name || table.len() > 48 {
-            let message = "a table has up to 48 lower-case letters, digits and underscores";
+            let message = "the name of a table has up to 48 lower-case letters, digits and underscores";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, op, message));
         }
         let (session, quoted) = (self.connected(op).await?, format!("\"{table}\""));

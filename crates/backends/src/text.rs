@@ -24,7 +24,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
     }
     if let Ok(whole) = digits.parse::<u64>() {
         let count = whole.checked_mul(unit).filter(|count| *count <= 1 << 53);
-        return count.ok_or_else(|| format!("{text:?} is too large; the most is 2^53"));
+        return count.ok_or_else(|| format!("{text:?} is too large; the maximum is 2^53"));
     }
     let count = digits.parse::<f64>().map_err(|_| wrong())? * unit as f64;
     if count.fract() != 0.0 || count > 9e15 {
@@ -123,7 +123,9 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     if (1..=200).contains(&name.len()) && name.chars().all(is_legal) {
         return Ok(());
     }
-    Err(format!("{name:?} is no name of {what}: 1 to 200 letters, digits, dots, dashes, colons or _"))
+    Err(format!(
+        "{name:?} is not a valid name of {what}: 1 to 200 letters, digits, dots, dashes, colons or _"
+    ))
 }
 
 #[cfg(test)]
@@ -213,7 +215,10 @@ mod tests {
             assert_eq!(check_name("a store", name), Ok(()));
         }
         for name in ["", "a b", "{a}", "\u{e4}", "a/b", &"x".repeat(201)] {
-            assert!(check_name("a store", name).unwrap_err().contains("is no name of a store"), "{name}");
+            assert!(
+                check_name("a store", name).unwrap_err().contains("is not a valid name of a store"),
+                "{name}"
+            );
         }
     }
 

@@ -42,7 +42,7 @@ pub struct RunArgs {
     /// Spacing of operations at --rate: constant or poisson
     #[arg(long, value_name = "SPACING", default_value = "constant", requires = "rate")]
     pub arrivals: Arrivals,
-    /// Course of --rate: flat, ramp:SECONDS or sine:SWING:SECONDS
+    /// Profile of --rate: flat, ramp:SECONDS or sine:SWING:SECONDS
     #[arg(long, value_name = "SHAPE", default_value = "flat", requires = "rate")]
     pub rate_shape: Shape,
     /// Drop operations that cannot start within 1 ms of when they are due, instead of queueing them
@@ -124,7 +124,7 @@ impl RunArgs {
         self.virtual_time.then(ManualClock::new)
     }
 
-    /// Says what makes no sense together.
+    /// Checks that the flags do not conflict.
     ///
     /// # Errors
     ///
@@ -245,7 +245,7 @@ impl RunArgs {
 
 fn positive_count(text: &str) -> Result<u64, String> {
     match parse_count(text)? {
-        0 => Err("zero makes no sense here; use at least 1".to_owned()),
+        0 => Err("the number must be at least 1".to_owned()),
         count => Ok(count),
     }
 }
@@ -254,14 +254,14 @@ fn concurrency(text: &str) -> Result<usize, String> {
     const MOST: u64 = 1_000_000;
     let count = positive_count(text)?;
     let fits = usize::try_from(count).ok().filter(|_| count <= MOST);
-    fits.ok_or_else(|| format!("{count} workers are too many; the most is {MOST}"))
+    fits.ok_or_else(|| format!("{count} workers are too many; the maximum is {MOST}"))
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
     const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
     match parse_duration(text)? {
-        Duration::ZERO => Err("zero makes no sense here".to_owned()),
-        duration if duration > LONGEST => Err("longer than 30 days makes no sense here".to_owned()),
+        Duration::ZERO => Err("the value must be above zero".to_owned()),
+        duration if duration > LONGEST => Err("the maximum is 30 days".to_owned()),
         duration => Ok(duration),
     }
 }

@@ -97,7 +97,7 @@ fn notes(report: &Report) -> Vec<String> {
         notes.push(format!("Invariant broken: {name}: {detail}"));
     }
     if summary.interrupted {
-        notes.push("The run was cut short: every figure below is of the part that ran.".to_owned());
+        notes.push("The run was interrupted: the figures below cover the part that ran.".to_owned());
     }
     if let Some(share) = summary.on_schedule.filter(|share| *share < 0.99) {
         notes.push(format!(

@@ -119,7 +119,9 @@ impl FromStr for Arrivals {
     fn from_str(text: &str) -> Result<Self, PlanError> {
         let known = [("constant", Self::Constant), ("poisson", Self::Poisson)];
         let known = known.into_iter().find(|(name, _)| is_name(text, name)).map(|(_, arrivals)| arrivals);
-        known.ok_or_else(|| PlanError(format!("{text:?} is no spacing of arrivals; use constant or poisson")))
+        known.ok_or_else(|| {
+            PlanError(format!("{text:?} is not a distribution of arrivals; use constant or poisson"))
+        })
     }
 }
 
@@ -137,7 +139,7 @@ impl FromStr for Shape {
                 Ok(Self::Sine { swing, period })
             }
             _ => Err(PlanError(format!(
-                "{text:?} is no shape of a rate; use flat, ramp:SECONDS or sine:SWING:SECONDS (swing from 0 to below 1)"
+                "{text:?} is not a rate profile; use flat, ramp:SECONDS or sine:SWING:SECONDS (swing from 0 to below 1)"
             ))),
         }
     }

@@ -100,7 +100,7 @@ impl Report {
         let (status, text) = if let Some(invariant) = broken {
             (ExitStatus::Invariant, format!("invariant broken: {}", invariant.name))
         } else if self.summary.interrupted {
-            (ExitStatus::Interrupted, "interrupted: the figures are of a part of the run".to_owned())
+            (ExitStatus::Interrupted, "interrupted: the figures cover a part of the run".to_owned())
         } else if let Some(text) = crossed(true) {
             (ExitStatus::Rate, format!("the offered rate was not sustained: {text} does not hold"))
         } else if let Some(text) = crossed(false) {

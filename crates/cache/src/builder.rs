@@ -196,7 +196,7 @@ impl<S, T> Builder<S, T> {
         }
         if !capability.gives(self.settings.ack) {
             let hint = match self.settings.ack {
-                Ack::Fsync { .. } => "; a RedisStore can that was built by RedisBuilder::build_with_fsync",
+                Ack::Fsync { .. } => "; use a RedisStore from RedisBuilder::build_with_fsync",
                 _ => "",
             };
             let message = format!("this store cannot give {:?}{hint}", self.settings.ack);
@@ -235,8 +235,7 @@ impl<S, T> Builder<S, T> {
     }
 }
 
-const SHARED: &str = "another cache with other rows keeps its entries under the same names on this server, and each would read \
-                      what the other has: give each its own, by RedisBuilder::prefix";
+const SHARED: &str = "another cache with other rows keeps its entries under the same names on this server, so each would read the entries of the other: give each its own RedisBuilder::prefix";
 
 /// The longest time for a lease or a floor.
 const LONGEST: Duration = Duration::from_secs(365 * 86_400);
@@ -247,17 +246,17 @@ impl Settings {
         let least = Duration::from_millis(1);
         let fraction = |number: f64| (0.0..1.0).contains(&number);
         if self.ttl < least || self.negative_ttl.is_some_and(|ttl| ttl < least) {
-            Some("a lifetime is at least a millisecond")
+            Some("a lifetime must be at least a millisecond")
         } else if !fraction(self.jitter) {
-            Some("the jitter is a fraction: at least 0, and below 1")
+            Some("the jitter must be at least 0, and below 1")
         } else if !(self.early_refresh.is_finite() && self.early_refresh >= 0.0) {
-            Some("the eagerness of early refreshes is a number, at least 0")
+            Some("the eagerness of early refreshes must be a number, at least 0")
         } else if self.lease < least || self.floor < least {
-            Some("leases and floors last at least a millisecond")
+            Some("leases and floors must last at least a millisecond")
         } else if self.lease > LONGEST || self.floor > LONGEST {
-            Some("leases and floors last at most a year")
+            Some("leases and floors must last at most a year")
         } else if self.batch == 0 {
-            Some("a batch loads at least one row at once")
+            Some("a batch must load at least one row at once")
         } else {
             None
         }

@@ -112,12 +112,17 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
 
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()> {
         if value.serialize(lossless::Lossless::default()).is_err() {
-            let message = "json cannot give the value back: a number in it is not finite, or a `Some` in it holds nothing";
+            let message = "the value cannot be restored from JSON: a number in it is not finite, or a `Some` in it holds nothing";
             return Err(crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message));
         }
         serde_json::to_writer(out, value).map_err(|error| {
-            crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", "the value has no json")
-                .with_source(error)
+            crate::Error::new(
+                crate::ErrorKind::Invalid,
+                "json",
+                "encode",
+                "the value cannot be encoded as JSON",
+            )
+            .with_source(error)
         })
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn waits(flight: u64, key: &impl fmt::Debug) -> Result<Option<WaitGua
     if let Some(mut names) = path(waits, flight, load) {
         let own = names.last().unwrap_or(&key).clone();
         names.insert(0, key);
-        return Err(format!("a circle: the load of {own} reads {}", names.join(", whose load reads ")));
+        return Err(format!("a cycle: the load of {own} reads {}", names.join(", whose load reads ")));
     }
     waits.entry(load).or_default().push((flight, key));
     Ok(Some(WaitGuard { load, flight }))

@@ -42,18 +42,18 @@ impl fmt::Display for WriteError {
             Self::Source(error) => write!(f, "the database did not confirm the write: {error}"),
             Self::Closed(error) => write!(f, "nothing was written: {error}"),
             Self::NotAnnounced(error) => {
-                write!(f, "nothing was written, since the filter in front did not take the key: {error}")
+                write!(f, "nothing was written, since the filter in front did not accept the key: {error}")
             }
             Self::Under { got, want } => {
                 write!(f, "written, but the invalidation is less durable than {want:?}: {got:?}")
             }
             Self::NotInvalidated { error, queued: true } => {
-                write!(f, "written, but the cache was not told yet, which is tried again: {error}")
+                write!(f, "written, but the invalidation failed and will be retried: {error}")
             }
             Self::NotInvalidated { error, queued: false } => {
                 write!(
                     f,
-                    "written, but the cache was not told; the old entry stays until it expires: {error}"
+                    "written, but the invalidation failed; the old entry stays until it expires: {error}"
                 )
             }
         }

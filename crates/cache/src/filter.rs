@@ -35,7 +35,10 @@ mod off {
             true
         }
 
-        #[expect(clippy::unnecessary_wraps, reason = "as with the feature")]
+        #[expect(
+            clippy::unnecessary_wraps,
+            reason = "the signature is the same with and without the feature"
+        )]
         pub(crate) const fn check(&self) -> Result<()> {
             Ok(())
         }

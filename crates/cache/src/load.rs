@@ -65,7 +65,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Records what a load waits for, if it reads the cache itself.
     fn waits(&self, flight: u64, key: &K) -> Result<Option<WaitGuard>> {
         deadlock::waits(flight, key)
-            .map_err(|circle| Error::new(ErrorKind::Invalid, self.backend(), "get", circle))
+            .map_err(|cycle| Error::new(ErrorKind::Invalid, self.backend(), "get", cycle))
     }
 
     /// Loads the row of a flight, even if the caller is dropped.
@@ -204,7 +204,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.counters.not_kept.one();
         let message = error.to_string();
         #[cfg(feature = "tracing")]
-        tracing::warn!(cache = &*self.name, error = %message, "a row is not kept, and so is loaded at each read");
+        tracing::warn!(cache = &*self.name, error = %message, "a row cannot be cached, so each read loads it");
         *self.not_kept.lock() = Some(message);
     }
 

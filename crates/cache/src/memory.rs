@@ -110,7 +110,7 @@ impl FromStr for Policy {
     fn from_str(name: &str) -> Result<Self> {
         let known = Self::ALL.iter().find(|policy| is_name(name, policy.as_str()));
         known.copied().ok_or_else(|| {
-            let message = format!("no policy {name:?}: known are lru and s3-fifo");
+            let message = format!("unknown policy {name:?}: use lru or s3-fifo");
             Error::new(ErrorKind::Invalid, BACKEND, "parse", message)
         })
     }
@@ -238,7 +238,7 @@ where
 
     fn check_weight(&self, op: &'static str, key: &K, fill: &Fill<V>) -> Result<()> {
         let Some(weight) = self.excess(key, fill) else { return Ok(()) };
-        let message = format!("a value that weighs {weight}, more than all may weigh together");
+        let message = format!("a value weighs {weight}, which exceeds the maximum total weight");
         Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
     }
 

@@ -236,7 +236,9 @@ where
 
 fn version(number: i64) -> Result<Version> {
     let version = u64::try_from(number).ok().and_then(Version::new);
-    version.ok_or_else(|| Error::new(ErrorKind::Corrupt, BACKEND, "load", format!("{number} is no version")))
+    version.ok_or_else(|| {
+        Error::new(ErrorKind::Corrupt, BACKEND, "load", format!("{number} is not a valid version"))
+    })
 }
 
 backends::impl_debug!(<K, V> PostgresSource { postgres, table });

@@ -75,10 +75,10 @@ impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Protocol(protocol) => {
-                write!(f, "{protocol} lets a late load fill in what a write made stale")
+                write!(f, "{protocol} lets a late load store a row that a write has made stale")
             }
             Self::ReplicaLag => f.write_str(
-                "loads may read from a replica that lags, which an evicted or expired floor does not tell",
+                "loads may read from a replica that lags, and an evicted or expired floor does not detect that",
             ),
             Self::Failover => f.write_str(
                 "no replica was waited for: a failover may bring back what an invalidation removed",

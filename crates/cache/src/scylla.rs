@@ -146,7 +146,9 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         match rows.maybe_first_row::<(Option<Bytes>, Option<i64>)>().map_err(corrupt)? {
             Some((Some(value), Some(writetime))) => {
                 let version = version(writetime).ok_or_else(|| {
-                    corrupt(format!("a row was written with the timestamp {writetime}, which is no version"))
+                    corrupt(format!(
+                        "a row was written with the timestamp {writetime}, which is not a valid version"
+                    ))
                 })?;
                 let value =
                     (self.values.decode)(value).ok_or_else(|| corrupt("the value of a row is damaged"))?;
@@ -180,10 +182,10 @@ fn encoded<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(32);
     key.encode(&mut bytes);
     match bytes.len() {
-        0 => Err(Error::new(ErrorKind::Invalid, BACKEND, op, "a key of no bytes, which no table has")),
+        0 => Err(Error::new(ErrorKind::Invalid, BACKEND, op, "a key cannot be empty")),
         1..65_536 => Ok(bytes),
         _ => {
-            let message = "a key of more than 65,535 bytes, which no table has";
+            let message = "a key cannot have more than 65,535 bytes";
             Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
         }
     }

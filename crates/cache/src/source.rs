@@ -36,7 +36,7 @@ backends::contract! {
         /// A dropped call may have written the row.
         fn store(&self, key: &K, value: Option<&V>) -> impl Future<Output = Result<Floor, SourceError>> + Send {
             let _ = (key, value);
-            let message = "the rows of this source are only read";
+            let message = "this source is read-only";
             async move { Err(Error::new(ErrorKind::Unsupported, "source", "store", message).into()) }
         }
 

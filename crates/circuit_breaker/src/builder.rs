@@ -216,13 +216,13 @@ impl Builder {
             return wrong("zero failures, calls or probes; use at least 1");
         }
         if !self.failure_percent.is_none_or(is_percent) || !self.slow.is_none_or(|slow| is_percent(slow.1)) {
-            return wrong("a rate that opens a circuit is from 1 to 100 percent");
+            return wrong("a rate that opens a circuit must be from 1 to 100 percent");
         }
         if self.jitter > 100 {
-            return wrong("an interval is shortened by at most 100 percent");
+            return wrong("an interval can be shortened by at most 100 percent");
         }
         if self.over == WindowSize::time(Duration::ZERO) {
-            return wrong("a window of no time has no calls");
+            return wrong("the duration of a window must be above zero");
         }
         if window == 0 || window != u64::MAX && window > MOST_CALLS {
             return wrong("a window has from 1 to 1,000,000 calls; for more use a window of time");
@@ -234,7 +234,7 @@ impl Builder {
             return wrong("at most 1,000,000 probes");
         }
         if self.open_for.is_zero() || self.lease.is_some_and(|lease| lease.is_zero()) {
-            return wrong("an open interval or a lease of zero");
+            return wrong("the open interval and the lease must be above zero");
         }
         if self.open_at_most.is_some_and(|most| most < self.open_for) {
             return wrong("the longest open interval is shorter than the first");

@@ -71,7 +71,7 @@ impl fmt::Display for Cause {
             Self::ProbesPassed => f.write_str("the probes succeeded"),
             Self::RampedUp => f.write_str("all calls go through again"),
             Self::ByHand => f.write_str("by hand"),
-            Self::Fleet => f.write_str("the fleet said so"),
+            Self::Fleet => f.write_str("the fleet decided it"),
         }
     }
 }

@@ -55,7 +55,7 @@ impl<C: Clock> Memory<C> {
             let answer = fleet.ask(now, rules, process, ask);
             if !fleet.is_as_new(now, rules) {
                 if circuits.len() >= MOST {
-                    let text = "too many circuits are in trouble";
+                    let text = "too many circuits are not closed";
                     return Err(Error::new(ErrorKind::Overloaded, "memory", "ask", text));
                 }
                 circuits.insert(circuit.into(), fleet);

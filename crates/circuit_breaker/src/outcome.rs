@@ -107,7 +107,7 @@ impl<E: Error + 'static> Error for CallError<E> {
         }
     }
 
-    #[expect(deprecated, reason = "by which a saga knows a refusal")]
+    #[expect(deprecated, reason = "a saga recognises a refusal by it")]
     fn description(&self) -> &str {
         match self {
             Self::Open(_) => "open",

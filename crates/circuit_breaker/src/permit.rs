@@ -12,7 +12,7 @@ use crate::{
 ///
 /// If a permit is dropped instead, [`on_drop`](crate::Builder::on_drop) determines how the call is counted, or
 /// [`on_panic`](crate::Builder::on_panic) during a panic.
-#[must_use = "a permit that is dropped counts as a call that was"]
+#[must_use = "a dropped permit counts as a dropped call"]
 pub struct Permit<'a, C: Clock = PreciseClock> {
     circuit: &'a AtomicCircuit<C>,
     /// `None` once the outcome was reported.
@@ -74,7 +74,7 @@ impl<C: Clock> fmt::Debug for Permit<'_, C> {
 }
 
 /// A [`Permit`] that borrows nothing, for calls that continue in another task.
-#[must_use = "a permit that is dropped counts as a call that was"]
+#[must_use = "a dropped permit counts as a dropped call"]
 pub struct OwnedPermit<C: Clock = PreciseClock> {
     breaker: CircuitBreaker<C>,
     ticket: Option<Ticket>,

@@ -51,8 +51,9 @@ impl RedisStore {
     fn build(redis: Arc<Redis>, name: &str, clock: Option<Box<dyn Clock>>) -> Result<Self> {
         let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         if !(1..=200).contains(&name.len()) || !name.chars().all(is_legal) {
-            let text =
-                format!("{name:?} is no name of circuits: 1 to 200 letters, digits, dots, dashes or _");
+            let text = format!(
+                "{name:?} is not a valid name of circuits: 1 to 200 letters, digits, dots, dashes or _"
+            );
             return Err(Error::new(ErrorKind::Invalid, redis.backend(), "open", text));
         }
         let script = Script::new("ask", include_str!("redis/ask.lua"));

@@ -63,10 +63,15 @@ impl<K, C> Registry<K, C> {
     /// # Errors
     ///
     /// The errors of [`new`](Registry::new).
-    #[expect(clippy::needless_pass_by_value, reason = "a builder is used up, as `build` does")]
+    #[expect(clippy::needless_pass_by_value, reason = "it consumes the builder, as `build` does")]
     pub fn with_clock(most: usize, builder: Builder, clock: C) -> Result<Self> {
         if most == 0 {
-            return Err(Error::new(ErrorKind::Config, "memory", "build", "a registry of no circuits"));
+            return Err(Error::new(
+                ErrorKind::Config,
+                "memory",
+                "build",
+                "a registry needs room for at least one circuit",
+            ));
         }
         let table = Mutex::new(Table { circuits: HashMap::new(), order: VecDeque::new() });
         Ok(Self { table, most, settings: builder.checked()?, clock, not_kept: AtomicU64::new(0) })

@@ -21,7 +21,7 @@ pub(crate) struct Settings {
     pub(crate) over: WindowSize,
     pub(crate) timing: Timing,
     pub(crate) on_panic: Outcome,
-    #[cfg_attr(not(feature = "tower"), expect(dead_code, reason = "services alone can be not ready"))]
+    #[cfg_attr(not(feature = "tower"), expect(dead_code, reason = "only services can be not ready"))]
     pub(crate) on_not_ready: Option<Outcome>,
     pub(crate) on_drop: Option<Dropped>,
     /// The seed for random numbers.

@@ -98,7 +98,7 @@ impl Telemetry {
 #[cfg(feature = "fleet")]
 pub(crate) fn alone(circuit: &str, error: &backends::Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(name: "patterns.circuit_breaker.alone", circuit, %error, "a circuit hears nothing of its fleet");
+    tracing::warn!(name: "patterns.circuit_breaker.alone", circuit, %error, "a circuit cannot reach its fleet");
     let _ = (circuit, error);
 }
 

@@ -123,7 +123,7 @@ impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
         }
     }
 
-    #[expect(deprecated, reason = "by which a saga knows a refusal")]
+    #[expect(deprecated, reason = "a saga recognises a refusal by it")]
     fn description(&self) -> &str {
         match self {
             Self::Refused(_) => Error::REFUSAL,

@@ -108,7 +108,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(panic)) => resume_unwind(panic),
                 Err(_) => {
-                    let text = "the task that does the commands of this aggregate has ended";
+                    let text = "the task that executes the commands of this aggregate has ended";
                     let error = Error::new(ErrorKind::Closed, inner.backend, "execute", text);
                     Err(error.with_retry(Retry::Ambiguous).into())
                 }

@@ -86,7 +86,7 @@ impl NewEvents {
         let (count, bytes) = (self.events.len(), self.payload.len());
         let mut add = || {
             if command.is_some_and(|command| self.has(command)) {
-                return Err("the command is there already".to_owned());
+                return Err("the command was appended already".to_owned());
             }
             for event in events {
                 let start = self.payload.len();

@@ -74,7 +74,7 @@ impl KafkaFeed {
     /// `Unavailable` if the topic does not exist, because no relay has created it; the errors of the brokers.
     pub async fn open(kafka: Kafka, topic: &str) -> Result<Self> {
         let Some(shards) = Topic { kafka: &kafka, op: "open", name: topic }.partitions().await? else {
-            let text = format!("there is no topic {topic}: no relay was here yet");
+            let text = format!("there is no topic {topic}: no relay has created it yet");
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         };
         let (config, patience) = (partition::config(kafka.client_config(), topic), kafka.request_deadline());

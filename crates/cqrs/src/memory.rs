@@ -213,7 +213,7 @@ impl Registers for Memory {
 }
 
 pub(crate) fn revision_conflict(backend: &'static str, name: &str, found: u64) -> Error {
-    let text = format!("{name} is at revision {found}: another has written it");
+    let text = format!("{name} is at revision {found}: another process has written it");
     Error::new(ErrorKind::Conflict, backend, "save", text).with_retry(backends::Retry::Never)
 }
 

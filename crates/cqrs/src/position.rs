@@ -132,6 +132,6 @@ impl FromStr for Token {
         parts
             .map(position)
             .collect::<Option<Self>>()
-            .ok_or_else(|| Error::new(ErrorKind::Invalid, "token", "parse", "a token is like 3:1202,7:99"))
+            .ok_or_else(|| Error::new(ErrorKind::Invalid, "token", "parse", "a token looks like 3:1202,7:99"))
     }
 }

@@ -55,6 +55,6 @@ pub(crate) fn held_up(reader: &str, error: &Error) {
     backends::telemetry::metrics::counter!("patterns.cqrs.held_up", "reader" => reader.to_owned())
         .increment(1);
     #[cfg(feature = "tracing")]
-    tracing::warn!(reader, %error, "a reader is held up, and tries again");
+    tracing::warn!(reader, %error, "a reader has failed, and tries again");
     let _ = (reader, error);
 }

@@ -183,7 +183,7 @@ impl<P: Projection> Model<P> {
 
 /// The error for more parked streams than a few faulty events can explain.
 pub(crate) fn full(name: &str) -> Error {
-    let text = format!("{name} has parked {MOST_PARKED} streams, and waits until some can go on");
+    let text = format!("{name} has parked {MOST_PARKED} streams, and waits until some can continue");
     Error::new(ErrorKind::Overloaded, "view", "apply", text)
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn prefetch<T>(table: &[T], index: usize) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
 
         let at = table.as_ptr().wrapping_add(index).cast();
-        #[expect(unsafe_code, reason = "a load in its place waits: lots of keys take 3 times as long")]
+        #[expect(unsafe_code, reason = "a plain load stalls, and batches of keys then take 3 times as long")]
         // SAFETY: the instruction is a hint. It has no visible effect, and does not fault on any address.
         unsafe {
             _mm_prefetch::<_MM_HINT_T0>(at);

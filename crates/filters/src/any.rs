@@ -33,7 +33,7 @@ macro_rules! any {
                     $(Some(code) if *code == Kind::$kind.code() => Ok(Self::$kind($kind::decode(bytes, hasher)?)),)*
                     _ => {
                         Header::open(bytes, hasher)?;
-                        let message = "a filter of a kind that this release does not know";
+                        let message = "this release does not know the kind of the filter";
                         Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message))
                     }
                 }

@@ -79,7 +79,7 @@ impl Header {
     /// for a filter that was built with a hasher whose fingerprint is not `hasher`.
     pub(crate) fn open(bytes: &[u8], hasher: u64) -> Result<(Self, &[u8])> {
         let Some((head, table)) = bytes.split_at_checked(HEADER) else {
-            return Err(corrupt(format!("{} bytes: a header alone has {HEADER}", bytes.len())));
+            return Err(corrupt(format!("{} bytes: the header alone has {HEADER}", bytes.len())));
         };
         if head[..4] != MAGIC {
             return Err(corrupt("not a filter".to_owned()));

@@ -169,7 +169,12 @@ impl FromStr for Kind {
     fn from_str(name: &str) -> Result<Self> {
         Self::all().iter().copied().find(|kind| is_name(name, kind.as_str())).ok_or_else(|| {
             let known = Self::all().iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", ");
-            Error::new(ErrorKind::Invalid, "filters", "parse", format!("no kind {name:?}: known are {known}"))
+            Error::new(
+                ErrorKind::Invalid,
+                "filters",
+                "parse",
+                format!("unknown kind {name:?}: the kinds are {known}"),
+            )
         })
     }
 }

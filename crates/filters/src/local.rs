@@ -151,7 +151,12 @@ impl LocalBuilder {
     /// errors of the file system. A stored filter that cannot be used is not an error.
     pub fn build(self) -> Result<Local> {
         if self.late == Some(0) {
-            return Err(Error::new(ErrorKind::Config, BACKEND, "build", "room for one late key at least"));
+            return Err(Error::new(
+                ErrorKind::Config,
+                BACKEND,
+                "build",
+                "the capacity for late keys must be at least 1",
+            ));
         }
         let clock = self.clock.unwrap_or_else(|| Box::new(PreciseClock::new()));
         let hasher = self.hasher.unwrap_or_else(|| fingerprint(&Xxh3::default()));
@@ -326,8 +331,8 @@ impl Membership for Local {
         if fits {
             return Ok(());
         }
-        let message = "the filter is of another hasher, or another seed, and would deny rows that exist: name the hasher by \
-                       LocalBuilder::hasher, which drops what others made";
+        let message = "the filter was built with another hasher or seed, and would deny rows that exist: name the hasher by \
+                       LocalBuilder::hasher, which drops filters of other hashers";
         Err(Error::new(ErrorKind::Config, BACKEND, "build", message))
     }
 

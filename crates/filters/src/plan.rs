@@ -38,7 +38,7 @@ impl Plan {
     /// absent key has the same hash as one of `items` keys with a probability of `items / 2^64`.
     pub fn for_rate(items: u64, rate: f64) -> Result<Self> {
         if !(rate > 0.0 && rate < 1.0) {
-            return Err(invalid(format!("a false-positive rate lies between 0 and 1, not at {rate}")));
+            return Err(invalid(format!("a false-positive rate must be between 0 and 1, not {rate}")));
         }
         let floor = items as f64 / 2f64.powi(64);
         if rate < floor * 16.0 {
@@ -59,7 +59,7 @@ impl Plan {
     /// `Invalid` for zero items, and for less than 1 or more than [`MAX_BITS`] bits per key.
     pub fn for_bits(items: u64, bits: f64) -> Result<Self> {
         if items == 0 {
-            return Err(invalid("a filter is planned for one key at least".to_owned()));
+            return Err(invalid("a filter must be planned for at least one key".to_owned()));
         }
         if !(1.0..=MAX_BITS).contains(&bits) {
             return Err(invalid(format!("1 to {MAX_BITS} bits a key, not {bits}")));

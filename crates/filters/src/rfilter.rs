@@ -115,8 +115,9 @@ impl RFilter {
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::open(bytes, hasher)?;
         let words = header.read_words(Kind::RFilter, table)?;
-        let dimensions = Dimensions::exactly(header.size)
-            .ok_or_else(|| bytes::corrupt(format!("{} words are no product of two primes", header.size)))?;
+        let dimensions = Dimensions::exactly(header.size).ok_or_else(|| {
+            bytes::corrupt(format!("{} words are not a product of two primes", header.size))
+        })?;
         Ok(Self { words, dimensions, planned: header.planned, len: AtomicU64::new(header.len) })
     }
 }

@@ -197,7 +197,7 @@ mod tests {
             .collect()
     }
 
-    /// Tables of one line, of a number that is no power of two, and of one that is prefetched.
+    /// Tables of one line, of a number that is not a power of two, and of one that is prefetched.
     #[test]
     fn vectors_do_what_portable_code_does() {
         let hashes = hashes();

@@ -316,7 +316,7 @@ impl Bus for KafkaBus {
         let (latest, mut left) = (until + shared.kafka.request_deadline(), Ok(()));
         for reader in readers {
             if timeout_at(latest, reader.end()).await.is_err() {
-                let text = "the brokers did not say in time that they know what is done";
+                let text = "the brokers did not confirm the offsets in time";
                 left = Err(Error::new(ErrorKind::Timeout, BACKEND, "close", text));
             }
         }
@@ -336,7 +336,7 @@ fn check(message: &Message) -> Result<()> {
     let key = message.key().map_or(0, Bytes::len);
     let bytes = message.payload().len() + key + message.headers().encoded().len();
     let text = if bytes > KafkaBus::CAPABILITY.max_bytes {
-        format!("a message of {bytes} bytes, where {} are the most", KafkaBus::CAPABILITY.max_bytes)
+        format!("a message of {bytes} bytes; the maximum is {}", KafkaBus::CAPABILITY.max_bytes)
     } else if message.headers().iter().any(|(name, _)| name.contains(&0) || str::from_utf8(name).is_err()) {
         "the name of a header is not UTF-8, or has a zero in it".to_owned()
     } else {

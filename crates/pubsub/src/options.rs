@@ -179,7 +179,7 @@ impl FromStr for Overflow {
                 ErrorKind::Invalid,
                 "pubsub",
                 "parse",
-                format!("unknown overflow {name:?}: known are {known}"),
+                format!("unknown overflow {name:?}: the choices are {known}"),
             )
         })
     }

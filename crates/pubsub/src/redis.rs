@@ -128,8 +128,9 @@ impl RedisBus {
     fn encode(&self, message: Message, batch: &mut Batch) -> Result<()> {
         let len = frame::len(&message);
         if len > MAX_BYTES {
-            let text =
-                format!("a message of {len} bytes, with all that belongs to it; {MAX_BYTES} are the most");
+            let text = format!(
+                "a message of {len} bytes, including its topic and headers; the maximum is {MAX_BYTES}"
+            );
             return Err(Error::new(ErrorKind::Invalid, self.shared.redis.backend(), "publish", text));
         }
         // Only messages that are sent get a number, so that each missing number means a loss.

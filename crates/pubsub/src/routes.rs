@@ -123,7 +123,7 @@ impl<T: Clone + PartialEq> Routes<T> {
 
 impl<T: Clone + PartialEq> StandbyTrie<T> {
     /// Waits until no thread reads this copy, but no longer than it takes to create a new one.
-    #[expect(clippy::disallowed_methods, reason = "how long it waits changes nothing but how long it takes")]
+    #[expect(clippy::disallowed_methods, reason = "the time affects only how long it waits")]
     fn wait(&mut self) {
         let (began, patience) = (Instant::now(), COPY * self.trie.len() as u32);
         while Arc::get_mut(&mut self.trie).is_none() && began.elapsed() < patience {

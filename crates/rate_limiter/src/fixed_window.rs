@@ -49,7 +49,7 @@ impl FixedWindow {
     /// The state of the window that contains `now`.
     #[inline]
     fn current(&self, state: WindowState, now: u64) -> WindowState {
-        debug_assert!(now <= LATEST, "the callers see to it");
+        debug_assert!(now <= LATEST, "callers check the range");
         let end = self.period.end(now);
         if now < state.end {
             // The same window, or a later one because a concurrent thread with a later reading came first. If it is further ahead, the

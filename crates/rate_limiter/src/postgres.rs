@@ -36,7 +36,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_m
 /// The most decisions that are made together, and that wait for their turn.
 const MOST: usize = 512;
 const MOST_WAITING: usize = 65_536;
-/// How many states a process remembers, and for how long it goes on from the server's time by itself.
+/// How many states a process remembers, and for how long it extrapolates the time of the server.
 const MOST_KNOWN: usize = 65_536;
 const TIME_LASTS: Duration = Duration::from_secs(1);
 /// How often keys with a full quota are removed, in microseconds.

@@ -264,7 +264,7 @@ async fn load(connection: &RedisConnection, text: &str) {
 
 #[cold]
 fn unlike() -> Error {
-    Error::new(ErrorKind::Corrupt, "redis", "acquire", "the script replied no list of integers")
+    Error::new(ErrorKind::Corrupt, "redis", "acquire", "the reply of the script is not a list of integers")
 }
 
 impl Store for RedisStore {

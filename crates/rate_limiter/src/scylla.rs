@@ -266,8 +266,8 @@ fn check(key: &[u8], cost: u32) -> Result<()> {
     let invalid = |message| Err(Error::new(ErrorKind::Invalid, BACKEND, "acquire", message));
     match (key.len(), cost) {
         (_, 0) => Err(no_cost(BACKEND)),
-        (0, _) => invalid("a key of no bytes, which no table has"),
-        (65_528.., _) => invalid("a key of more than 65,527 bytes, which no table has"),
+        (0, _) => invalid("a key cannot be empty"),
+        (65_528.., _) => invalid("a key cannot have more than 65,527 bytes"),
         _ => Ok(()),
     }
 }

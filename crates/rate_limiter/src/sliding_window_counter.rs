@@ -76,7 +76,7 @@ impl SlidingWindowCounter {
     /// The state of the window that contains `now`, and of the previous one.
     #[inline]
     fn current(&self, state: CounterState, now: u64) -> CounterState {
-        debug_assert!(now <= LATEST, "the callers see to it");
+        debug_assert!(now <= LATEST, "callers check the range");
         let period = self.period_micros();
         let end = self.window.end(now);
         let period_log2 = (u64::BITS - (period - 1).leading_zeros()) as u8;

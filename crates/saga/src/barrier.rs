@@ -75,7 +75,7 @@ struct StepResults<R> {
 }
 
 /// The reason of the refusal if a step arrives after its compensation.
-pub(crate) const LATE: &str = "it was undone before it came";
+pub(crate) const LATE: &str = "the step was undone before it arrived";
 
 impl<R: Clone> Barrier<R> {
     /// Remembers the last million steps, which is meant to outlast any delayed call.

@@ -213,7 +213,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         if self.0.count.close(self.0.drain).await {
             return Ok(());
         }
-        let message = format!("{} sagas were still under way after {:?}", self.running(), self.0.drain);
+        let message = format!("{} sagas were still running after {:?}", self.running(), self.0.drain);
         Err(Error::new(ErrorKind::Timeout, self.0.log.capability().backend, "close", message))
     }
 }

@@ -23,7 +23,8 @@ impl SagaId {
         if (1..=LONGEST).contains(&self.0.len()) && !self.0.contains(char::is_control) {
             return Ok(());
         }
-        let message = format!("{self:?} is no id: use 1 to {LONGEST} bytes without control characters");
+        let message =
+            format!("{self:?} is not a valid id: use 1 to {LONGEST} bytes without control characters");
         Err(Error::new(ErrorKind::Invalid, backend, "execute", message))
     }
 }

@@ -133,7 +133,7 @@ impl KafkaLog {
         check_name("a log", name).map_err(invalid)?;
         if name.contains(':') {
             return Err(invalid(format!(
-                "{name:?} is no name of a log on Kafka, whose topics have no colons"
+                "{name:?} is not a valid name of a log on Kafka, whose topics have no colons"
             )));
         }
         let topic = format!("saga.{name}");
@@ -280,7 +280,7 @@ fn check_length(op: &'static str, record: &[u8]) -> Result<()> {
     if record.len() <= LONGEST {
         return Ok(());
     }
-    let text = format!("a record of {} bytes, where {LONGEST} are the most", record.len());
+    let text = format!("a record of {} bytes; the maximum is {LONGEST}", record.len());
     Err(Error::new(ErrorKind::Invalid, BACKEND, op, text))
 }
 

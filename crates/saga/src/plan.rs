@@ -67,17 +67,17 @@ impl Plan {
             let name = &step.name;
             if !(1..=LONGEST).contains(&name.len()) || name.contains(|c: char| c == '/' || c.is_control()) {
                 return Err(format!(
-                    "{name:?} is no name of a step: use 1 to {LONGEST} bytes without / and control characters"
+                    "{name:?} is not a valid name of a step: use 1 to {LONGEST} bytes without / and control characters"
                 ));
             }
             if steps[..place].iter().any(|other| other.name == *name) {
                 return Err(format!("two steps are named {name}"));
             }
             if step.after >= one(place) {
-                return Err(format!("{name} comes before what it waits for"));
+                return Err(format!("{name} comes before a step that it waits for"));
             }
             if forward != 0 && !step.is_forward {
-                return Err(format!("{name} can be undone, but stands behind the pivot"));
+                return Err(format!("{name} can be undone, but comes after the pivot"));
             }
             undoable |= if step.has_undo { one(place) } else { 0 };
             forward |= if step.is_forward { one(place) } else { 0 };

@@ -5,7 +5,7 @@ use crate::{Place, Record};
 /// An entry for a consumer to handle. It dereferences to its [`Record`]. Acknowledge it, or report its failure, to the
 /// [`Consumer`](crate::Consumer) that returned it.
 #[derive(Clone, Debug)]
-#[must_use = "what is not acknowledged comes again"]
+#[must_use = "a delivery that is not acknowledged is repeated"]
 pub struct Delivery {
     pub(crate) record: Record,
     pub(crate) place: Place,

@@ -447,7 +447,7 @@ impl<T> Inner<T> {
         let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
         let begun = self.oldest.compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
         if begun.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.limits.window)) {
-            let text = "the target is away for longer than hints are kept for it";
+            let text = "the target has been unavailable for longer than hints are kept";
             return Err(refusal(ErrorKind::Unavailable, text));
         }
         let mut room = ReservedBytes { all: &self.counts.bytes, size, is_used: false };
@@ -455,7 +455,7 @@ impl<T> Inner<T> {
         // Hints of earlier runs are assumed to be as large as this one.
         let old = self.state.old.load(Ordering::Acquire).saturating_mul(size);
         if others.saturating_add(size).saturating_add(old) > self.limits.bytes {
-            return Err(refusal(ErrorKind::Overloaded, "the hints for the target have no more room"));
+            return Err(refusal(ErrorKind::Overloaded, "there is no room for more hints for the target"));
         }
         let hint = record
             .with_header(AT, now.to_string())

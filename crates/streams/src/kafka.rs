@@ -221,7 +221,7 @@ impl Inner {
     async fn hand_over(&self, record: &Record) -> Result<DeliveryFuture> {
         let bytes = record.size_if(|name| !name.starts_with(PREFIX));
         if bytes > MOST {
-            let text = format!("a record of {bytes} bytes, where {MOST} are the most");
+            let text = format!("a record of {bytes} bytes; the maximum is {MOST}");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "append", text));
         }
         let headers = record.headers().fold(None, |headers: Option<OwnedHeaders>, (key, value)| {

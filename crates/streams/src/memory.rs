@@ -115,7 +115,10 @@ impl Inner {
     fn append(&self, record: Record) -> Result<Place> {
         if self.kept.fetch_add(1, Ordering::Relaxed) >= self.capacity {
             self.kept.fetch_sub(1, Ordering::Relaxed);
-            let text = format!("{} records wait to be handled: `groups` tells by whom", self.capacity);
+            let text = format!(
+                "{} records wait to be handled: `groups` lists the groups that they wait for",
+                self.capacity
+            );
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, "append", text));
         }
         let lane = match record.lane() {

@@ -118,7 +118,7 @@ impl Shaper {
         sink: impl FnMut(&Delivery, Time) -> bool + Send + 'static,
     ) -> Result<Self> {
         if interval.is_zero() {
-            let text = "between two departures there is some time";
+            let text = "the interval between departures must be above zero";
             return Err(Error::new(ErrorKind::Invalid, "shaper", "start", text));
         }
         let (consumer, shared) = (Arc::new(consumer), Arc::<Inner>::default());

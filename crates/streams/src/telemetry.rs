@@ -70,7 +70,7 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, %error,
-            "a consumer has trouble with its stream"
+            "a consumer cannot use its stream"
         );
         let _ = error;
     }

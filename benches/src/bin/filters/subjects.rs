@@ -1,4 +1,4 @@
-//! Ours and the peers, behind calls that each take a whole lot of keys.
+//! Ours and the peers, behind calls that each take a batch of keys.
 
 use bench::BoxError;
 use filters::{AnyFilter, ErrorKind, Filter, Kind, Plan, Visit, rate};

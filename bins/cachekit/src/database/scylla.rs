@@ -103,7 +103,7 @@ impl CqlTable {
             done = end;
             if let Some(binary) = binary {
                 let (done, rows) = (grouped(done), grouped(self.rows));
-                bench::complain(&format!("{binary}: {done} of {rows} rows are there"));
+                bench::complain(&format!("{binary}: {done} of {rows} rows written"));
             }
         }
         Ok(())

@@ -23,7 +23,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("bench --virtual-time", "leave it out"),
         ("bench --batch 64", "--work resolve"),
         ("bench --requests 1G", "at most"),
-        ("bench --json out.json", "name one --work"),
+        ("bench --json out.json", "choose one --work"),
         ("bench --distribution hot", "zipf:EXPONENT"),
         ("serve --listen here", "--listen"),
         ("serve --memory --listen 127.0.0.1:0 --base-url ftp://sho.rt", "write it like https://example.com"),
@@ -31,7 +31,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("serve --memory --listen 127.0.0.1:0 --trust-proxy proxy", "10.0.0.0/8"),
         ("serve --memory --data x", "cannot be used with"),
         ("serve --listen 127.0.0.1:0 --url kafka://127.0.0.1", "takes clicks, by --clicks"),
-        ("serve --listen 127.0.0.1:0 --url redis://127.0.0.1 --name 'a b'", "is no name of links"),
+        ("serve --listen 127.0.0.1:0 --url redis://127.0.0.1 --name 'a b'", "is not a valid name of links"),
         ("serve --listen 127.0.0.1:0 --clicks kafka://127.0.0.1", "--backend"),
         ("serve --listen 127.0.0.1:0 --backend memory: --clicks kafka://127.0.0.1", "on a server"),
     ] {
@@ -77,7 +77,7 @@ fn links_are_exported_and_imported_elsewhere() {
     let imported = BINARY.run(&format!("import '{file}' --data '{one}' --owner ann"));
     assert_eq!(
         (imported.code, &*imported.stdout),
-        (Some(0), "1 new short URLs, 0 were there\n"),
+        (Some(0), "1 new short URLs, 0 existed already\n"),
         "{}",
         imported.stderr
     );
@@ -89,7 +89,7 @@ fn links_are_exported_and_imported_elsewhere() {
     );
     fs::write(&file, &exported.stdout).unwrap();
     let imported = BINARY.run(&format!("import '{file}' --data '{other}'"));
-    assert_eq!(&*imported.stdout, "1 new short URLs, 0 were there\n", "{}", imported.stderr);
+    assert_eq!(&*imported.stdout, "1 new short URLs, 0 existed already\n", "{}", imported.stderr);
     fs::write(&file, "url\nhttps://example.com/\nnothing\n").unwrap();
     BINARY.refuses(&format!("import '{file}' --data '{other}'"), 1, "links.csv: line 3: ");
 }

@@ -44,7 +44,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Address>> {
                     "two folders are named, but only one can be used; write a space in a path as file:///srv/my%20data"
                 }
                 _ => {
-                    "two storages of a kind are named, but only one can be used; nodes of a cluster are separated by commas"
+                    "two servers of one kind are named, but only one can be used; nodes of a cluster are separated by commas"
                 }
             }));
         }
@@ -60,7 +60,8 @@ fn parse_one(text: &str) -> Result<Address> {
     if lower.starts_with("file:") {
         let path = &text["file:".len()..];
         let path = decode(path.strip_prefix("//").unwrap_or(path)).filter(|path| path.starts_with('/'));
-        let path = path.ok_or_else(|| config("the URL of a folder has its whole path: file:///srv/data"))?;
+        let path =
+            path.ok_or_else(|| config("the URL of a folder needs an absolute path: file:///srv/data"))?;
         return Ok(Address::Folder(path.into()));
     }
     // A path that begins like this is never taken for a URL.
@@ -68,7 +69,7 @@ fn parse_one(text: &str) -> Result<Address> {
     if text.contains("://") {
         if is_path {
             return Err(config(
-                "a folder has no :// in its path, and the URL of a server begins with redis://, ..",
+                "the path of a folder cannot contain ://, and the URL of a server begins with a scheme such as redis://",
             ));
         }
         return Config::parse(text).map(|config| Address::Server(config.into()));
@@ -78,8 +79,7 @@ fn parse_one(text: &str) -> Result<Address> {
         && SERVERS.contains(&first)
         && (rest.is_empty() || rest.starts_with(':') || rest.starts_with("//"))
     {
-        let text =
-            "a server is named by a URL with ://, such as redis://localhost; a folder of its name is ./";
+        let text = "a server is named by a URL with ://, such as redis://localhost; for a folder of this name, begin with ./";
         return Err(config(&format!("{text}{first}")));
     }
     if !is_path && rest.starts_with(':') {
@@ -88,7 +88,7 @@ fn parse_one(text: &str) -> Result<Address> {
         ));
     }
     if first == "~" {
-        return Err(config("~ stands for your home folder in a shell alone: write its whole path"));
+        return Err(config("only a shell expands ~: write the absolute path"));
     }
     Ok(Address::Folder(text.into()))
 }
@@ -153,12 +153,12 @@ mod tests {
             ("localhost:6379", "with ://"),
             ("u:secret@h", "neither a folder"),
             ("10.0.0.1:6379", "neither a folder"),
-            ("./redis://u:secret@h", "a folder has no ://"),
+            ("./redis://u:secret@h", "cannot contain ://"),
             ("redsi://u:secret@h", "does not begin with one of"),
-            ("file://data", "whole path"),
-            ("~/data", "whole path"),
+            ("file://data", "absolute path"),
+            ("~/data", "absolute path"),
             ("./my data", "two folders"),
-            ("redis://a redis-cluster://b", "two storages of a kind"),
+            ("redis://a redis-cluster://b", "two servers of one kind"),
         ] {
             let error = parse(text).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Config, "{text}");

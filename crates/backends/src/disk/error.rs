@@ -37,7 +37,7 @@ fn classify(code: ErrorCode) -> (ErrorKind, Retry, &'static str) {
         // The journal may contain the change although its synchronization failed.
         ErrorCode::SystemIoFailure => (ErrorKind::Unavailable, Retry::Ambiguous, "the disk failed"),
         ErrorCode::DatabaseCorrupt => (ErrorKind::Corrupt, Retry::Never, "the file is damaged"),
-        ErrorCode::NotADatabase => (ErrorKind::Config, Retry::Never, "the file is no database"),
+        ErrorCode::NotADatabase => (ErrorKind::Config, Retry::Never, "the file is not a database"),
         ErrorCode::CannotOpen => {
             (ErrorKind::Config, Retry::Never, "the file cannot be opened for reading and writing")
         }

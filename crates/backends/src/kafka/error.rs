@@ -29,7 +29,7 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
 fn classify(code: Code) -> (Kind, Retry, &'static str) {
     match code {
         Code::Inconsistent => {
-            (Kind::Unavailable, Retry::Ambiguous, "the driver gave it up, and no broker confirmed it")
+            (Kind::Unavailable, Retry::Ambiguous, "the driver gave up, and no broker confirmed the record")
         }
         Code::QueueFull => (Kind::Overloaded, Retry::Safe, "the queue of the producer is full"),
         Code::ThrottlingQuotaExceeded => (Kind::Overloaded, Retry::Safe, "the quota is used up"),
@@ -63,7 +63,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         | Code::GroupAuthorizationFailed
         | Code::ClusterAuthorizationFailed
         | Code::TransactionalIdAuthorizationFailed => {
-            (Kind::Config, Retry::Never, "the client may not do that")
+            (Kind::Config, Retry::Never, "the client lacks the permission")
         }
         Code::InvalidArgument
         | Code::InvalidTopic
@@ -78,7 +78,9 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         Code::UnsupportedVersion
         | Code::UnsupportedFeature
         | Code::UnsupportedCompressionType
-        | Code::NotImplemented => (Kind::Unsupported, Retry::Never, "the broker cannot do that"),
+        | Code::NotImplemented => {
+            (Kind::Unsupported, Retry::Never, "the broker does not support the request")
+        }
         Code::BadMessage | Code::BadCompression | Code::InvalidMessage => {
             (Kind::Corrupt, Retry::Never, "a record is damaged")
         }

@@ -101,7 +101,7 @@ fn brokers(producer: &FutureProducer, deadline: Duration) -> KafkaResult<Vec<i32
     let answer = request(producer, Question::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER, ANY, deadline, send)?;
     let mut count = 0;
     #[expect(unsafe_code, reason = "the driver has the descriptions")]
-    // SAFETY: the answer is one to this question, since it is no error; the driver says how many addresses there are, and all
+    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses there are, and all
     // that is read of them lives as long as the answer.
     unsafe {
         let result = rd_kafka_event_DescribeCluster_result(answer.0);
@@ -119,7 +119,7 @@ fn read_all(
     names: &[String],
 ) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
     let mut count = 0;
-    // SAFETY: the answer is one to this question, since it is no error; the driver says how many addresses there are, and all
+    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses there are, and all
     // that is read of them lives as long as the answer.
     unsafe {
         let result = rd_kafka_event_DescribeTopics_result(answer.0);

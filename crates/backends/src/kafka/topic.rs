@@ -99,7 +99,9 @@ impl Topic<'_> {
             self.open(&Shape { partitions: 1, replicas: -1, settings: &settings }).await?;
         let (name, refuse) = (self.name, |text| Err(Error::new(ErrorKind::Config, BACKEND, self.op, text)));
         if partitions != 1 {
-            return refuse(format!("the topic {name} has {partitions} partitions, and a log of {what} one"));
+            return refuse(format!(
+                "the topic {name} has {partitions} partitions, but a log of {what} needs exactly one"
+            ));
         }
         if was_created {
             return Ok(());

@@ -57,12 +57,12 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
         SqlState::QUERY_CANCELED => (Kind::Timeout, Retry::Safe, "cancelled, without an effect"),
         SqlState::CANNOT_CONNECT_NOW => (Kind::Unavailable, Retry::Safe, "the server is not ready"),
         // After a failover, a connection may lead to a replica.
-        SqlState::READ_ONLY_SQL_TRANSACTION => (Kind::Unavailable, Retry::Safe, "the server takes no writes"),
+        SqlState::READ_ONLY_SQL_TRANSACTION => (Kind::Unavailable, Retry::Safe, "the server is read-only"),
         SqlState::TOO_MANY_CONNECTIONS => {
             (Kind::Overloaded, Retry::Safe, "the server has too many connections")
         }
         SqlState::UNIQUE_VIOLATION => (Kind::Conflict, Retry::Never, "the row exists"),
-        SqlState::INSUFFICIENT_PRIVILEGE => (Kind::Config, Retry::Never, "the user may not do that"),
+        SqlState::INSUFFICIENT_PRIVILEGE => (Kind::Config, Retry::Never, "the user lacks the permission"),
         _ => match code.code().get(..2).unwrap_or_default() {
             "08" | "57" | "58" => (Kind::Unavailable, Retry::Safe, "the server ended the request"),
             "53" => (Kind::Unavailable, Retry::Safe, "the server lacks a resource"),

@@ -170,7 +170,7 @@ async fn write_and_wait(
             match route(command) {
                 Route::Slot(slot) => cluster.follow(slot, deadline, exchange).await,
                 Route::Masters | Route::Any => {
-                    Err(Failure::new(ErrorKind::Invalid, Retry::Never, "a durable command has a key"))
+                    Err(Failure::new(ErrorKind::Invalid, Retry::Never, "a durable command needs a key"))
                 }
             }
         }
@@ -184,7 +184,7 @@ async fn write_and_wait(
         return Err(refused(backend, op, RedisError::from(error)));
     }
     let Some((fsynced, replicas)) = wait.read(&waited) else {
-        let text = "the answer to the wait holds no counts";
+        let text = "the reply to the wait has no counts";
         return Err(Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text).at(backend, op));
     };
     Ok(Acknowledged { value, replicas, fsynced })

@@ -208,7 +208,7 @@ async fn dial_socket(address: &Address, _: Instant) -> Result<Stream, Failure> {
     Err(Failure::new(
         ErrorKind::Unsupported,
         Retry::Never,
-        format!("{address}: there are no such sockets here"),
+        format!("{address}: this platform has no Unix sockets"),
     ))
 }
 

@@ -139,7 +139,7 @@ fn classify(error: &RedisError) -> (Kind, Retry, &'static str) {
         Driver::Server(Server::ResponseError)
             if error.detail().is_some_and(|detail| detail.starts_with("max number of clients")) =>
         {
-            (Kind::Overloaded, Retry::Safe, "the server has as many clients as it takes")
+            (Kind::Overloaded, Retry::Safe, "the server has too many clients")
         }
         Driver::Server(server) => classify_server(server),
         Driver::Extension => classify_code(error.code().unwrap_or_default()),
@@ -159,7 +159,7 @@ fn classify_server(error: Server) -> (Kind, Retry, &'static str) {
         Server::NoScript => (Kind::Unavailable, Retry::Safe, "the server does not know the script"),
         Server::ExecAbort => (Kind::Invalid, Retry::Never, "the transaction was aborted"),
         Server::CrossSlot => (Kind::Invalid, Retry::Never, "the keys are in different slots"),
-        Server::NoPerm => (Kind::Config, Retry::Never, "the user may not do that"),
+        Server::NoPerm => (Kind::Config, Retry::Never, "the user lacks the permission"),
         _ => (Kind::Invalid, Retry::Never, "the server refused the request"),
     }
 }
@@ -171,7 +171,7 @@ fn classify_code(code: &str) -> (Kind, Retry, &'static str) {
         "BUSY" => (Kind::Unavailable, Retry::Safe, "the server is busy with a script"),
         "NOREPLICAS" => (Kind::Unavailable, Retry::Safe, "the master has too few replicas"),
         "MISCONF" => (Kind::Unavailable, Retry::Safe, "the server cannot persist"),
-        "WRONGTYPE" => (Kind::Corrupt, Retry::Never, "the key holds something else"),
+        "WRONGTYPE" => (Kind::Corrupt, Retry::Never, "the key holds a value of another type"),
         "NOAUTH" | "WRONGPASS" => (Kind::Config, Retry::Never, "the login was refused"),
         _ => (Kind::Invalid, Retry::Never, "the server refused the request"),
     }

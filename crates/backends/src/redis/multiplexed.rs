@@ -153,7 +153,7 @@ impl MultiplexedConnection {
         // A single request that exceeds the limit is accepted if it is alone.
         if awaited > 0 && awaited + due > MAX_AWAITED {
             self.shared.awaited.fetch_sub(due, Ordering::Relaxed);
-            let text = format!("{awaited} answers are awaited already");
+            let text = format!("{awaited} replies are pending already");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
         let (sender, answers) = oneshot::channel();

@@ -89,8 +89,7 @@ impl Redis {
         };
         let name = self.server_name().await.unwrap_or_else(|| "the server".to_owned());
         let message = format!(
-            "Ack::Fsync cannot be given: {name} {why}; use Ack::Replicas, appendfsync always, or {trust} to believe it \
-             nevertheless"
+            "Ack::Fsync is not available: {name} {why}; use Ack::Replicas, appendfsync always, or {trust} to trust the server anyway"
         );
         Err(Error::new(ErrorKind::Unsupported, self.backend(), op, message))
     }
@@ -205,7 +204,7 @@ async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<Fsy
             None => None,
         };
         let Some(on_disk) = on_disk else {
-            let text = "the answer to the wait holds no counts";
+            let text = "the reply to the wait has no counts";
             return Err(Error::new(ErrorKind::Corrupt, backend, OP, text));
         };
         exchanges.push(Exchange { sent, answered: start.elapsed(), on_disk });

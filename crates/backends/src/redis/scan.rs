@@ -70,7 +70,7 @@ impl Scan {
                 return Err(redis_error(self.backend, OP, error.into()).of_read());
             }
             let Some((cursor, keys)) = page(answer) else {
-                let text = "the answer to SCAN is no list of keys".to_lowercase();
+                let text = "the answer to SCAN is not a list of keys".to_lowercase();
                 return Err(Error::new(ErrorKind::Corrupt, self.backend, OP, text));
             };
             if cursor == b"0" {

@@ -48,7 +48,7 @@ impl Redis {
     /// Outside of a Tokio runtime with I/O and time.
     pub fn subscribe(&self, channels: &[&str], capacity: usize) -> Result<Subscription> {
         if channels.is_empty() || capacity == 0 {
-            let text = "a subscription has channels and a capacity";
+            let text = "a subscription needs at least one channel and a capacity above zero";
             return Err(Error::new(ErrorKind::Invalid, self.backend(), OP, text));
         }
         // Removes duplicates.

@@ -91,7 +91,7 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
         }
         DbError::AlreadyExists { .. } => (Kind::Conflict, Retry::Never, "the keyspace or table exists"),
         DbError::AuthenticationError | DbError::Unauthorized => {
-            (Kind::Config, Retry::Never, "the user may not do that")
+            (Kind::Config, Retry::Never, "the user lacks the permission")
         }
         DbError::SyntaxError | DbError::Invalid | DbError::ConfigError | DbError::FunctionFailure { .. } => {
             (Kind::Invalid, Retry::Never, "the statement was refused")

@@ -69,7 +69,7 @@ pub(super) async fn ready(
             }
             Err(error) if !is_unknown(&error) => return Err(cql_error(op, error)),
             Err(error) if is_over => {
-                let message = format!("no node takes statements on the table {quoted} yet");
+                let message = format!("no node accepts statements on the table {quoted} yet");
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, message).with_source(error));
             }
             _ => sleep(PAUSE).await,

@@ -14,7 +14,7 @@ pub(super) fn lead(report: &Report) -> String {
     let summary = &report.summary;
     let name = escape(&report.benchmark);
     if summary.operations == 0 {
-        return format!("{name} ran, but no operation came to its end.");
+        return format!("{name} ran, but no operation completed.");
     }
     let workers = plural(summary.concurrency as u64, "worker");
     let how = match (is_virtual(report), summary.offered_per_s) {

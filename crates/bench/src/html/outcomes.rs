@@ -27,7 +27,7 @@ pub(super) fn section(report: &Report) -> String {
     let kind = if open { "response" } else { "service" };
     let (p50, p99) = (format!("p50 {kind}"), format!("p99 {kind}"));
     let heads = heads(&["outcome", "counts as", "operations", "share"]) + BAR_HEAD + &heads(&[&p50, &p99]);
-    let about = "A rejection is a correct &#8220;no&#8221; and no error.";
+    let about = "A rejection is a correct &#8220;no&#8221;, not an error.";
     markup::section("Outcomes", about, &table("Outcomes", "outcomes", &heads, &rows))
 }
 

@@ -58,7 +58,7 @@ pub(super) fn section(report: &Report) -> String {
         "Open loop: response time counts from when an operation was due, service time from its start. The gap between \
          the two is waiting."
     } else {
-        "Closed loop: service time only. Time that an operation would have waited for a free worker is not in it."
+        "Closed loop: service time only. It excludes the time that an operation would have waited for a free worker."
     };
     let reach = curves.iter().map(|curve| reach(curve.latency)).fold(1.0, f64::max);
     let points = |curve: &Curve<'_>| curve.latency.spectrum.iter().map(|point| point.ns).collect::<Vec<_>>();

@@ -17,12 +17,12 @@ pub(super) fn checks(report: &Report) -> String {
     } else {
         table("Invariants", "plain", &heads(&["result", "must hold", "figures"]), &invariants)
     };
-    let about = "What must be true of a correct run, checked after its last operation.";
+    let about = "Conditions that a correct run must meet, checked after its last operation.";
     let mut html = section("Invariants", about, &invariants);
     if !report.thresholds.is_empty() {
         let rows: String = report.thresholds.iter().map(threshold).collect();
         let thresholds = table("Thresholds", "plain", &heads(&["result", "bound", "found"]), &rows);
-        html += &section("Thresholds", "What was asked for with the run.", &thresholds);
+        html += &section("Thresholds", "Limits that were set by flags.", &thresholds);
     }
     html
 }
@@ -85,8 +85,7 @@ pub(super) fn ceilings(report: &Report) -> String {
         rows += &row(&shortened(name, 200), *ops_per_s, &ratio(own, *ops_per_s), "rest");
     }
     let heads = heads(&["measured", "operations a second"]) + BAR_HEAD + &heads(&["reached by this run"]);
-    let about = "What the parts do by themselves on this machine, measured in the same run. The ratio travels to \
-                 other machines better than the absolute figures.";
+    let about = "The throughput of each part alone on this machine, measured in the same run. The ratio depends less on the machine than the absolute figures.";
     section("Ceilings", about, &table("Ceilings", "ceilings", &heads, &rows))
 }
 
@@ -98,7 +97,7 @@ fn ratio(own: f64, ceiling: f64) -> String {
 /// Figures specific to the pattern.
 pub(super) fn facts(report: &Report) -> String {
     let facts = report.facts.iter().map(|fact| (fact.name.as_str(), separated(&fact.value)));
-    section_of_pairs("Facts", "Figures of the pattern&#8217;s own.", &pairs(facts))
+    section_of_pairs("Facts", "Figures that are specific to the pattern.", &pairs(facts))
 }
 
 /// Describes the overhead of the runner.
@@ -142,9 +141,12 @@ pub(super) fn setting(report: &Report) -> String {
     of_machine.extend(load.as_deref().map(|load| ("load before the run", load)));
     let digest = summary.input_digest.clone().map(|digest| ("digest of all inputs", digest));
     let config = pairs(report.shown_config().chain(digest));
-    let config = section_of_pairs("Configuration", "Every flag that decides what was measured.", &config);
-    let machine =
-        section_of_pairs("Machine", "Reports of different machines do not compare.", &pairs(of_machine));
+    let config = section_of_pairs("Configuration", "All flags that affect the measurement.", &config);
+    let machine = section_of_pairs(
+        "Machine",
+        "Reports from different machines are not comparable.",
+        &pairs(of_machine),
+    );
     format!("{}<div class=\"columns\">\n{config}{machine}</div>\n", origin(report))
 }
 

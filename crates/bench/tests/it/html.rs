@@ -158,8 +158,8 @@ fn a_broken_invariant_comes_before_any_figure() {
 fn a_run_that_did_nothing_says_so() {
     let page = text_of(&empty());
     for said in [
-        "no operation came to its end",
-        "The run was cut short",
+        "no operation completed",
+        "The run was interrupted",
         "No operation was timed",
         "too short for a timeline",
     ] {

@@ -132,7 +132,7 @@ impl<C: Clock> MemoryBuilder<C> {
         V: Clone,
     {
         if most == 0 {
-            let message = "values have to be allowed some weight";
+            let message = "the maximum weight must be above zero";
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
         self.build_with(Some(Arc::new(WeightLimit::new(most, Box::new(weigh)))))

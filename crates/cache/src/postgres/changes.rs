@@ -42,7 +42,7 @@ where
     ///
     /// # Errors
     ///
-    /// `Corrupt` if a key of the table is none of the cache. It goes on after errors of the connection.
+    /// `Corrupt` if a key of the table is not a valid key of the cache. It continues after errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -55,7 +55,7 @@ where
                 Ok((now, changes)) => {
                     for (key, floor) in changes {
                         let corrupt = |_| {
-                            let text = format!("{key:?} is no key of the cache");
+                            let text = format!("{key:?} is not a valid key of the cache");
                             Error::new(ErrorKind::Corrupt, BACKEND, "follow", text)
                         };
                         // The cache repeats invalidations that fail.

@@ -159,7 +159,7 @@ impl<C> RedisBuilder<C> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "entries end at a time of the server, which a monotonic clock does not know"
+    reason = "entries expire by the time of the server, so a monotonic clock cannot be used"
 )]
 fn system() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -171,7 +171,7 @@ backends::impl_debug!(<C> RedisBuilder { announces, max_value, ack_timeout, is_f
 /// Returns the error for a store whose servers were not probed.
 #[cold]
 pub(super) fn unverified(backend: &'static str) -> Error {
-    let message = "Ack::Fsync of a store that has not shown that its servers wait for their disks: build it by \
+    let message = "Ack::Fsync needs a store that has verified that its servers wait for their disks: build it by \
                    RedisBuilder::build_with_fsync";
     Error::new(ErrorKind::Unsupported, backend, "invalidate", message)
 }

@@ -88,7 +88,7 @@ impl<V> CqlSourceBuilder<V> {
     pub async fn create<K: Key>(self, table: &str) -> Result<CqlSource<K, V>> {
         let bad = |message| Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
         if self.reads == Consistency::EachQuorum {
-            return bad("each_quorum is for writes: not every server reads by it");
+            return bad("each_quorum is for writes: not every server supports it for reads");
         }
         let session = self.cql.connected("create").await?;
         let Some(keyspace) = session.get_keyspace() else { return bad("the url names no keyspace") };

@@ -49,7 +49,7 @@ fn ended(error: JoinError) -> Error {
     match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
         Err(error) => {
-            Error::new(ErrorKind::Closed, BACKEND, "store", "the runtime shuts down").with_source(error)
+            Error::new(ErrorKind::Closed, BACKEND, "store", "the runtime is shutting down").with_source(error)
         }
     }
 }

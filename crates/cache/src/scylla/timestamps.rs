@@ -95,10 +95,7 @@ impl Default for Timestamps {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "writers in several processes have only the wall clock in common"
-)]
+#[expect(clippy::disallowed_methods, reason = "writers in several processes must use the wall clock")]
 fn wall() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)

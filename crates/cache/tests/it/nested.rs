@@ -74,15 +74,15 @@ async fn a_long_chain_of_loads_needs_no_deep_stack() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_circle_is_an_error_that_names_it() {
+async fn a_cycle_is_an_error_that_names_it() {
     let cache = staff(&[(1, 1), (5, 6), (6, 7), (7, 5)]);
     let error = cache.get(&1).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(error.to_string().contains("the load of 1 reads 1"), "{error}");
     let error = cache.get(&5).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
-    let circle = "the load of 7 reads 5, whose load reads 6, whose load reads 7";
-    assert!(error.to_string().contains(circle), "{error}");
+    let cycle = "the load of 7 reads 5, whose load reads 6, whose load reads 7";
+    assert!(error.to_string().contains(cycle), "{error}");
     // Two reads enter the cycle at different keys at the same time.
     let (one, other) = tokio::join!(cache.get(&5), cache.get(&7));
     assert_eq!(

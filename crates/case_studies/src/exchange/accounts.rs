@@ -148,7 +148,7 @@ impl Accounts {
         let ours = self.cash.iter().chain(&self.shares).map(|balance| balance.held);
         let theirs = held.cash.iter().chain(&held.shares).map(|balance| balance.held);
         match ours.zip(theirs).find(|(ours, theirs)| ours != theirs) {
-            Some((ours, theirs)) => Err(format!("{ours} are held back for orders that need {theirs}")),
+            Some((ours, theirs)) => Err(format!("{ours} are reserved for orders that need {theirs}")),
             None => Ok(()),
         }
     }

@@ -156,7 +156,7 @@ impl Book {
 
     /// Changes the price and the quantity of an order. The quantity includes what has already traded; an order that has
     /// traded that much leaves the book. The order keeps its id. It keeps its priority too if only its quantity
-    /// decreases; otherwise it enters the book anew, behind all others at its price, and may trade.
+    /// decreases; otherwise it enters the book again, behind all others at its price, and may trade.
     ///
     /// # Errors
     ///

@@ -136,16 +136,16 @@ impl Setup {
         };
         let balances = u64::from(*traders) * symbols.len() as u64;
         if balances == 0 || balances > MOST {
-            return error("traders x symbols are from 1 to 2^26");
+            return error("traders x symbols must be from 1 to 2^26");
         }
         if !symbols.iter().all(is_name) || (1..symbols.len()).any(|at| symbols[..at].contains(&symbols[at])) {
-            return error("each symbol has a name of its own, of 1 to 32 letters, digits, - and _");
+            return error("each symbol needs a unique name of 1 to 32 letters, digits, - and _");
         }
         if !(1..=book::HIGHEST).contains(highest) {
-            return error("the highest price is from 1 to 2^24");
+            return error("the highest price must be from 1 to 2^24");
         }
         if [cash, shares].iter().any(|each| each.checked_mul(u64::from(*traders)).is_none()) {
-            return error("all traders together have more than can be counted");
+            return error("the total cash or shares of all traders are too large");
         }
         Ok(())
     }
@@ -156,7 +156,7 @@ impl Exchange {
     ///
     /// # Errors
     ///
-    /// `Invalid`, with the reason, if the setup makes no sense.
+    /// `Invalid`, with the reason, if the setup is not valid.
     pub fn new(setup: Setup) -> Result<Self> {
         setup.check()?;
         let Setup { traders, symbols, highest, cash, shares } = &setup;

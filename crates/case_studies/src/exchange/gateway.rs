@@ -263,7 +263,7 @@ async fn hear(pending: Arc<PendingCommands>, mut answers: Subscription) {
 }
 
 fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "exchange", "say", "the way to the exchange was closed")
+    Error::new(ErrorKind::Closed, "exchange", "say", "the connection to the exchange was closed")
 }
 
 impl Drop for Gateway {

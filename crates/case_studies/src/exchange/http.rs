@@ -92,7 +92,7 @@ impl Service {
         let access = &self.0.access;
         let routes = self.0.page.router_with_orders(access).merge(api::routes(&self.0));
         let not_allowed =
-            async || Problem::new(StatusCode::METHOD_NOT_ALLOWED, "this path has other methods");
+            async || Problem::new(StatusCode::METHOD_NOT_ALLOWED, "this method is not allowed for this path");
         let not_found = async || Problem::not_found("there is nothing at this path");
         access
             .guard(routes, Role::Read, Role::Write)
@@ -128,7 +128,7 @@ impl Service {
         const PATIENCE: Duration = Duration::from_secs(1);
         self.0.sequencer.close().await;
         self.0.closing.send_replace(true);
-        // A client that reads nothing cannot be told.
+        // A client that reads nothing cannot be notified.
         let _ = timeout(PATIENCE, self.0.closing.closed()).await;
     }
 }

@@ -108,7 +108,7 @@ impl Event {
 
 impl Replay {
     /// Executes the next commands, and returns the bytes after the last complete record. Calls `tell` for the same events
-    /// as the original execution. A journal may begin with a snapshot; what happened before it is not told.
+    /// as the original execution. A journal may begin with a snapshot; it has no record of earlier events.
     ///
     /// # Errors
     ///
@@ -120,7 +120,7 @@ impl Replay {
             None => match setup(&mut rest) {
                 Ok(setup) => self.market.insert(Market::new(setup)?),
                 Err(Unreadable::Short) => return Ok(journal),
-                Err(Unreadable::Wrong) => return Err(corrupt("this is no journal of an exchange")),
+                Err(Unreadable::Wrong) => return Err(corrupt("this is not a journal of an exchange")),
             },
         };
         while matches!(self.part, Part::Commands) {

@@ -131,9 +131,9 @@ impl fmt::Display for Refusal {
         f.write_str(match self {
             Self::Trader => "there is no such trader",
             Self::Symbol => "there is no such symbol",
-            Self::Price => "the price is none of this exchange",
+            Self::Price => "the price is outside the range of this exchange",
             Self::Quantity => "the order is for no shares",
-            Self::Funds => "the trader has not enough free cash or shares",
+            Self::Funds => "the trader does not have enough free cash or shares",
             Self::WouldTrade => "the order would have traded at once",
             Self::NotWhole => "the order could not be filled as a whole",
             Self::Unknown => "the trader has no such order in the book",

@@ -68,7 +68,12 @@ const TOGETHER: usize = 64;
 pub(super) fn topic(exchange: &str, kind: &str) -> Result<Topic> {
     match Topic::parse(&format!("{exchange}-{kind}")) {
         Ok(topic) if !exchange.contains('.') => Ok(topic),
-        Ok(_) => Err(Error::new(ErrorKind::Invalid, "pubsub", "parse", "the name of an exchange has no dot")),
+        Ok(_) => Err(Error::new(
+            ErrorKind::Invalid,
+            "pubsub",
+            "parse",
+            "the name of an exchange cannot contain a dot",
+        )),
         Err(error) => Err(error),
     }
 }

@@ -116,14 +116,17 @@ pub(super) fn check_id(id: &str) -> Result<()> {
     if (1..=ID).contains(&id.len()) && !has_control(id) && id != "." && id != ".." {
         return Ok(());
     }
-    Err(Error::never(format!("{id:?} is no id of a participant: 1 to {ID} bytes without control characters")))
+    Err(Error::never(format!(
+        "{id:?} is not a valid id of a participant: 1 to {ID} bytes without control characters"
+    )))
 }
 
 fn check(entry: &Entry<'_>) -> Result<()> {
     check_id(entry.id)?;
     if let Some(name) = entry.name.filter(|name| name.len() > NAME || has_control(name)) {
-        let text =
-            format!("{name:?} is no name of a participant: up to {NAME} bytes without control characters");
+        let text = format!(
+            "{name:?} is not a valid name of a participant: up to {NAME} bytes without control characters"
+        );
         return Err(Error::never(text));
     }
     if !(-HIGHEST_TOTAL..=HIGHEST_TOTAL).contains(&entry.points) {

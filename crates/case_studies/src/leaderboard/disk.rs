@@ -32,7 +32,7 @@ CREATE TABLE leaderboard_parts (
 ) STRICT;
 "];
 
-/// The length of the journal in bytes at which the tables are stored, so that it can begin anew. It takes about a second
+/// The length of the journal in bytes at which the tables are stored, so that it can be truncated. It takes about a second
 /// to read.
 const JOURNAL: u64 = 64 << 20;
 
@@ -161,7 +161,7 @@ impl Journal for DiskStore {
         self.0.apply(number);
         if self.0.journal.fetch_add(bytes, Ordering::Relaxed) + bytes > JOURNAL {
             let inner = Arc::clone(&self.0);
-            // After an error the journal goes on, and the next command tries again.
+            // After an error the journal continues, and the next command tries again.
             tokio::spawn(async move { inner.store_tables().await });
         }
         let lost = || Error::new(ErrorKind::Corrupt, "disk", op, "the command was not applied");

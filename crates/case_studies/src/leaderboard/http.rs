@@ -141,7 +141,7 @@ async fn keep_live(service: Weak<Service>, board: Box<str>, live: Live) {
                 service.live.lock().remove(&board);
                 return;
             }
-            // The pages go on once the storage answers.
+            // The pages resume once the storage answers.
             Err(_) => {}
         }
         {
@@ -161,7 +161,7 @@ async fn body(request: Request) -> Result<axum::body::Bytes, Problem> {
     const MOST: usize = 8 << 20;
     let body = axum::body::to_bytes(request.into_body(), MOST).await;
     body.map_err(|_| {
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "a request has at most 8 MiB, and comes whole")
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "a request has at most 8 MiB, and must arrive completely")
     })
 }
 

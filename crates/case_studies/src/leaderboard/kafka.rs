@@ -90,7 +90,7 @@ impl KafkaStore {
         check_name("boards", name).map_err(invalid)?;
         if name.contains(':') {
             return Err(invalid(format!(
-                "{name:?} is no name of boards on Kafka, whose topics have no colons"
+                "{name:?} is not a valid name of boards on Kafka, whose topics have no colons"
             )));
         }
         let topic = format!("{name}.leaderboard1");
@@ -243,9 +243,12 @@ impl Inner {
                 self.check(op).map_err(|error| error.with_retry(Retry::Ambiguous))?;
                 Err(closed(op))
             }
-            Err(_) => {
-                Err(Error::new(ErrorKind::Timeout, BACKEND, op, "it was stored, and not read back in time"))
-            }
+            Err(_) => Err(Error::new(
+                ErrorKind::Timeout,
+                BACKEND,
+                op,
+                "the command was stored, but not read back in time",
+            )),
         }
     }
 

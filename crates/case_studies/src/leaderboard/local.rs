@@ -107,7 +107,7 @@ fn done(outcome: Result<Outcome>) -> Result<bool> {
 
 #[cold]
 fn unlike() -> Error {
-    Error::new(ErrorKind::Corrupt, "any", "execute", "the command has another result")
+    Error::new(ErrorKind::Corrupt, "any", "execute", "the command has an unexpected result")
 }
 
 /// Boards in the memory of this process. Clones share them.

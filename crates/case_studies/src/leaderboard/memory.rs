@@ -42,7 +42,7 @@ impl Leaderboard {
         let Shape { participants, highest, leaders } = shape;
         let error = |text: &str| Error::new(ErrorKind::Invalid, "memory", "new", text);
         if participants == 0 || !(1..=HIGHEST).contains(&highest) || !(1..=LEADERS).contains(&leaders) {
-            let text = "a board is for 1 participant or more, up to 2^28 points, and 1 to 1,000 leaders";
+            let text = "a board needs 1 participant or more, up to 2^28 points, and 1 to 1,000 leaders";
             return Err(error(text));
         }
         let points = bytemuck::allocation::try_zeroed_slice_box(participants as usize).ok();

@@ -50,7 +50,7 @@ impl RedisBoard {
     /// `Invalid` if the name contains a `{`.
     pub fn new(redis: Redis, name: &str, leaders: usize) -> Result<Self> {
         if name.contains('{') {
-            let text = "the name of a board has no {, which would decide where it lies";
+            let text = "the name of a board cannot contain {, which would select its hash slot";
             return Err(Error::new(ErrorKind::Invalid, redis.backend(), "new", text));
         }
         let name = format!("leaderboard:1:{name}");
@@ -99,7 +99,7 @@ impl RedisBoard {
     }
 
     fn unlike(&self, op: &'static str) -> Error {
-        Error::new(ErrorKind::Corrupt, self.redis.backend(), op, "what is there is no board of this release")
+        Error::new(ErrorKind::Corrupt, self.redis.backend(), op, "this release cannot read the stored board")
     }
 }
 

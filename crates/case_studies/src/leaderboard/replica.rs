@@ -92,7 +92,7 @@ impl Replica {
                 let Some(scores) = decode(message.payload()) else {
                     return error(
                         ErrorKind::Corrupt,
-                        format!("a message of {} is no report", message.topic()),
+                        format!("a message of {} is not a report", message.topic()),
                     );
                 };
                 self.scores.extend(scores);

@@ -56,7 +56,7 @@ impl Settings {
             return Err(Error::never("the end of the season has passed"));
         }
         if self.season_length.is_some_and(|length| length < SHORTEST) {
-            return Err(Error::never("a season lasts for a second or more"));
+            return Err(Error::never("a season must last for a second or more"));
         }
         Ok(())
     }

@@ -233,5 +233,5 @@ impl Board {
 
 #[cold]
 fn corrupt() -> Error {
-    Error::new(ErrorKind::Corrupt, "any", "read", "what is stored is no board of this release")
+    Error::new(ErrorKind::Corrupt, "any", "read", "this release cannot read the stored board")
 }

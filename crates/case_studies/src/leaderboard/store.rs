@@ -208,7 +208,7 @@ pub(super) fn check_board(name: &str) -> Result<()> {
         return Ok(());
     }
     let text = format!(
-        "{name:?} is no name of a board: 1 to 64 letters, digits, dots, dashes or _, with a letter or a digit first"
+        "{name:?} is not a valid name of a board: 1 to 64 letters, digits, dots, dashes or _, with a letter or a digit first"
     );
     Err(Error::never(text))
 }

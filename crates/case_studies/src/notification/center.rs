@@ -167,7 +167,12 @@ impl Center {
         }
         let gates = center.people.choices().take_gates(1).and_then(|gates| gates.first().copied());
         let gate = gates.ok_or_else(|| {
-            Error::new(ErrorKind::Overloaded, "notification", "test", format!("{GATES} workers are the most"))
+            Error::new(
+                ErrorKind::Overloaded,
+                "notification",
+                "test",
+                format!("the maximum is {GATES} workers"),
+            )
         })?;
         let gate = TakenGate(&center.people, gate);
         let mut now = center.clock.now();

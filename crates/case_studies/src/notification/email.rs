@@ -52,10 +52,10 @@ impl Email {
     ) -> Result<Self> {
         // The error does not repeat the address, which may have a password.
         let server = Server::parse(url)
-            .ok_or_else(|| invalid("configure", "this is no address like smtp://127.0.0.1:25"))?;
-        let mut from: Mailbox = from
-            .parse()
-            .map_err(|error| invalid("configure", format!("{from:?} is no address to send from: {error}")))?;
+            .ok_or_else(|| invalid("configure", "this is not a URL like smtp://127.0.0.1:25"))?;
+        let mut from: Mailbox = from.parse().map_err(|error| {
+            invalid("configure", format!("{from:?} is not a valid sender address: {error}"))
+        })?;
         from.email = in_ascii(&from.email)
             .ok_or_else(|| invalid("configure", format!("{:?} has no domain", from.email.to_string())))?;
         Ok(Self { server, from, people, templates, links })
@@ -66,7 +66,7 @@ impl Email {
             return Outcome::NoAddress;
         };
         let Some(address) = address.parse().ok().and_then(|address| in_ascii(&address)) else {
-            return Outcome::Gone { why: "this is no address".into() };
+            return Outcome::Gone { why: "this is not a valid address".into() };
         };
         let mail = match self.write(letter, address.clone()) {
             Ok(mail) => mail,

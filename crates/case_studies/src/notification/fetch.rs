@@ -180,7 +180,7 @@ pub(super) fn outcome(answer: Result<Reply, RequestError>) -> Outcome {
             200..=299 => Outcome::Sent,
             // The answer is about this service and its account, not about the message.
             401..=403 | 407 => {
-                Outcome::Later { after, why: format!("this service is not let in: {why}").into() }
+                Outcome::Later { after, why: format!("the provider denies access: {why}").into() }
             }
             425 | 429 | 501 | 503 | 505 | 511 => Outcome::Later { after, why },
             // The failure may have happened after the message had left.
@@ -199,7 +199,7 @@ pub(super) fn address(text: &str) -> Result<Uri> {
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.authority().is_some_and(|authority| !authority.as_str().contains('@'))
     };
-    uri.filter(is_good).ok_or_else(|| invalid("parse", "this is no address like https://example.com/path"))
+    uri.filter(is_good).ok_or_else(|| invalid("parse", "this is not a URL like https://example.com/path"))
 }
 
 backends::impl_debug!(Client {});

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use url::{Host, Url};
 
-/// Converts `bücher.example` to `xn--bcher-kva.example`; `None` if `text` is no domain.
+/// Converts `bücher.example` to `xn--bcher-kva.example`; `None` if `text` is not a domain.
 pub(super) fn domain(text: &str) -> Option<String> {
     if text.is_ascii() {
         return Some(text.to_owned());
@@ -15,7 +15,7 @@ pub(super) fn domain(text: &str) -> Option<String> {
     }
 }
 
-/// Converts the domain of a URL to ASCII, and percent-encodes the rest; `None` if `text` is no URL. A URL in ASCII
+/// Converts the domain of a URL to ASCII, and percent-encodes the rest; `None` if `text` is not a URL. A URL in ASCII
 /// stays as it is.
 pub(super) fn url(text: &str) -> Option<String> {
     if text.is_ascii() {

@@ -33,10 +33,10 @@ impl Links {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the system has no random numbers.
+    /// `Invalid` if the system cannot provide random numbers.
     pub fn new_secret() -> Result<[u8; 32]> {
         let secret = ring::rand::generate(&SystemRandom::new());
-        Ok(secret.map_err(|_| invalid("make a secret", "the system has no random numbers"))?.expose())
+        Ok(secret.map_err(|_| invalid("make a secret", "the system cannot provide random numbers"))?.expose())
     }
 
     /// The link by which `who` opts out of `category` on `channel`.

@@ -47,7 +47,7 @@ impl Moment {
     /// `Invalid` if the recurrence ends before `from`.
     pub fn recurring(recurrence: Recurrence, zone: Zone, from: Time) -> Result<Self> {
         let at =
-            recurrence.first(zone, from).ok_or_else(|| invalid("parse", "it has ended before it begins"))?;
+            recurrence.first(zone, from).ok_or_else(|| invalid("parse", "the end is before the start"))?;
         Ok(Self { at, wall: None, plan: Some(Plan::Recurring(recurrence, zone)) })
     }
 

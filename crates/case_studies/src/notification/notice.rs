@@ -39,7 +39,7 @@ macro_rules! named {
                 let known = Self::ALL.into_iter().find(|known| backends::text::is_name(text, known.as_str()));
                 known.ok_or_else(|| {
                     let all = Self::ALL.map(Self::as_str).join(", ");
-                    $crate::notification::invalid("parse", format!(concat!("{:?} is no ", $what, "; known are {}"), text, all))
+                    $crate::notification::invalid("parse", format!(concat!("{:?} is not a valid ", $what, "; the choices are {}"), text, all))
                 })
             }
         }
@@ -321,7 +321,10 @@ mod tests {
             assert_eq!(channel.to_string().parse::<Channel>().unwrap(), channel);
         }
         let error = "fax".parse::<Channel>().unwrap_err().to_string();
-        assert!(error.contains("\"fax\" is no channel; known are email, sms, push"), "{error}");
+        assert!(
+            error.contains("\"fax\" is not a valid channel; the choices are email, sms, push"),
+            "{error}"
+        );
     }
 
     #[test]

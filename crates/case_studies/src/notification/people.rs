@@ -142,7 +142,7 @@ impl People {
         names.sort_unstable();
         names.dedup();
         if names.len() < categories.len() || names.contains(&"") {
-            return Err(invalid("configure", "each category needs a name of its own"));
+            return Err(invalid("configure", "each category needs a unique name"));
         }
         let binding = (0..).zip(&categories).filter(|(_, category)| category.binding).map(|(place, _)| place);
         Ok(Self {
@@ -203,7 +203,7 @@ impl People {
         let place = (0..).zip(&self.categories).find(|(_, category)| *category.name == *name);
         place.map(|(place, _)| place).ok_or_else(|| {
             let known: Vec<&str> = self.categories.iter().map(|category| &*category.name).collect();
-            invalid("parse", format!("{name:?} is no category; known are {}", known.join(", ")))
+            invalid("parse", format!("{name:?} is not a category; the categories are {}", known.join(", ")))
         })
     }
 

@@ -142,7 +142,7 @@ pub type Told = Box<dyn FnOnce(bool) + Send>;
 
 /// Decides whether a provider may be called now, like a rate limiter or a circuit breaker.
 pub trait Guard: fmt::Debug + Send + Sync + 'static {
-    /// Admits one message to the provider. The callback, if there is one, is told how the attempt ended.
+    /// Admits one message to the provider. The callback, if there is one, receives the outcome of the attempt.
     ///
     /// # Errors
     ///

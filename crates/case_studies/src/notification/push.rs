@@ -39,10 +39,13 @@ impl VapidKey {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the system has no random numbers.
+    /// `Invalid` if the system cannot provide random numbers.
     pub fn generate() -> Result<Vec<u8>> {
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new());
-        Ok(key.map_err(|_| invalid("make a key", "the system has no random numbers"))?.as_ref().to_vec())
+        Ok(key
+            .map_err(|_| invalid("make a key", "the system cannot provide random numbers"))?
+            .as_ref()
+            .to_vec())
     }
 
     /// Reads a key that [`generate`](Self::generate) returned.
@@ -52,7 +55,7 @@ impl VapidKey {
     /// `Invalid` if it is not such a key.
     pub fn from_pkcs8(bytes: &[u8]) -> Result<Self> {
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, bytes, &SystemRandom::new());
-        Ok(Self { pair: pair.map_err(|_| invalid("read a key", "this is no P-256 key in PKCS #8"))? })
+        Ok(Self { pair: pair.map_err(|_| invalid("read a key", "this is not a P-256 key in PKCS #8"))? })
     }
 
     /// The public half: the `applicationServerKey` with which browsers subscribe.
@@ -121,7 +124,7 @@ impl Push {
             return Outcome::NoAddress;
         };
         let Some((uri, origin)) = allowed(&subscription.endpoint, &self.services) else {
-            return Outcome::Refused { why: "this is no push service that may be used".into() };
+            return Outcome::Refused { why: "this push service is not allowed".into() };
         };
         let message = match self.templates.of(letter) {
             Ok(message) => message,
@@ -131,10 +134,10 @@ impl Push {
         let now = WallClock.now();
         let token = self.key.sign(&origin, &self.contact, second(now + HALF_A_DAY));
         let Ok(body) = encrypt(&subscription, body.as_bytes()) else {
-            return Outcome::Gone { why: "its keys are none".into() };
+            return Outcome::Gone { why: "the keys of the subscription are not valid".into() };
         };
         let Ok(token) = token else {
-            return Outcome::Later { after: None, why: "the system has no random numbers".into() };
+            return Outcome::Later { after: None, why: "the system cannot provide random numbers".into() };
         };
         let request = Request::builder()
             .header(CONTENT_TYPE, "application/octet-stream")
@@ -146,7 +149,7 @@ impl Push {
             .header(AUTHORIZATION, token);
         match self.client.post(&uri, request, body).await {
             Ok(Reply { status: status @ (404 | 410), .. }) => {
-                Outcome::Gone { why: format!("HTTP {status}: the subscription is over").into() }
+                Outcome::Gone { why: format!("HTTP {status}: the subscription has expired").into() }
             }
             // The push service of Windows answers so when it is called too often.
             Ok(Reply { status: 406, after, why }) => Outcome::Later { after, why },

@@ -127,7 +127,7 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
 pub struct Receipt {
     /// The id of the notice.
     pub id: u64,
-    /// Whether a notice with the same key was there already. The id is that notice's.
+    /// Whether a notice with the same key was accepted before. The id is that notice's.
     pub known: bool,
 }
 
@@ -327,7 +327,7 @@ impl Default for Settings {
 }
 
 pub(super) fn full(backend: &'static str, capacity: usize) -> Error {
-    let message = format!("{capacity} notices are under way, which is the most");
+    let message = format!("the queue is full, with {capacity} notices");
     Error::new(backends::ErrorKind::Overloaded, backend, "put", message)
 }
 

@@ -128,6 +128,6 @@ pub(super) fn minute(text: &str) -> Result<u16> {
         .split_once(':')
         .and_then(|(hour, minute)| Some((part(hour, &[1, 2], 24)?, part(minute, &[2], 60)?)));
     let (hour, minute) =
-        parsed.ok_or_else(|| invalid("parse", format!("{text:?} is no time of the day like 22:30")))?;
+        parsed.ok_or_else(|| invalid("parse", format!("{text:?} is not a time of day like 22:30")))?;
     Ok(hour * 60 + minute)
 }

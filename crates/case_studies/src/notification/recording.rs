@@ -49,7 +49,7 @@ impl FromStr for Faults {
                 invalid(
                     "parse",
                     format!(
-                        "{part:?} is no fault like \"later 10%\"; known are later, unknown, hang, refused, gone"
+                        "{part:?} is not a fault like \"later 10%\"; the faults are later, unknown, hang, refused, gone"
                     ),
                 )
             };

@@ -111,10 +111,7 @@ impl FromStr for Recurrence {
                 let period = parse_duration(&period.join(" ")).map_err(|_| wrong())?;
                 const MOST: u64 = 3_660 * 24 * 3_600;
                 if period.subsec_nanos() > 0 || !(60..=MOST).contains(&period.as_secs()) {
-                    return Err(invalid(
-                        "parse",
-                        "a notice comes every minute at most, and every ten years at least",
-                    ));
+                    return Err(invalid("parse", "the interval must be from one minute to ten years"));
                 }
                 Rule::Every(period)
             }
@@ -140,7 +137,10 @@ impl FromStr for Recurrence {
             None => None,
             Some(end) => {
                 let end: Timestamp = end.trim().to_uppercase().parse().map_err(|_| {
-                    invalid("parse", format!("{end:?} is no end; write it like 2027-12-31T00:00:00Z"))
+                    invalid(
+                        "parse",
+                        format!("{end:?} is not a valid end; write it like 2027-12-31T00:00:00Z"),
+                    )
                 })?;
                 Some(of_second(end.as_second())?)
             }

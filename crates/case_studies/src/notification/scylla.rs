@@ -213,7 +213,7 @@ fn number(person: Person) -> i32 {
 }
 
 fn over(op: &'static str) -> Error {
-    Error::new(ErrorKind::Closed, BACKEND, op, "another process has opened these people since")
+    Error::new(ErrorKind::Closed, BACKEND, op, "another process has taken over these recipients")
 }
 
 backends::impl_debug!(CqlRegister { name, epoch });

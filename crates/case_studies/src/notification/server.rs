@@ -135,7 +135,7 @@ impl ServerQueue {
     pub fn kafka(kafka: impl Into<Arc<backends::Kafka>>, name: &str) -> Result<Opening> {
         const BACKEND: &str = "kafka";
         if name.contains(':') {
-            let text = format!("{name:?} is no name of a topic, which has no colons");
+            let text = format!("{name:?} is not a valid name of a topic, which has no colons");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
         Opening::new(BACKEND, name, |name| Arc::new(kafka::KafkaStorage::new(kafka.into(), name)))
@@ -204,8 +204,8 @@ impl ServerQueue {
         Ok(secret)
     }
 
-    /// Waits until another process has taken over, since this one was silent for too long. This queue can then do
-    /// nothing more, and the process may stand by anew.
+    /// Waits until another process has taken over, since the lease of this one expired. This queue can then do
+    /// nothing more, and the process may stand by again.
     ///
     /// Does not complete while this process owns the queue, nor after it has handed it over.
     ///
@@ -445,7 +445,7 @@ impl ServerJournal {
         if bytes.len() <= most {
             return Ok(());
         }
-        let text = format!("{} bytes are too many for one value; {most} are the most", bytes.len());
+        let text = format!("{} bytes are too many for one value; the maximum is {most}", bytes.len());
         Err(Error::new(ErrorKind::Invalid, self.backend(), op, text))
     }
 }
@@ -466,7 +466,7 @@ impl Journal for ServerJournal {
             let bytes: usize = values.iter().map(Vec::len).sum();
             if new.len() > MOST || bytes > MOST_BYTES {
                 let text = format!(
-                    "{} notices of {bytes} bytes in one call; {MOST} of {MOST_BYTES} bytes are the most",
+                    "{} notices of {bytes} bytes in one call; the maximum is {MOST} notices and {MOST_BYTES} bytes",
                     new.len()
                 );
                 return Err(Error::new(ErrorKind::Invalid, self.backend(), "put", text));

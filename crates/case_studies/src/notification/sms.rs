@@ -43,7 +43,8 @@ impl Sms {
         templates: Arc<Templates>,
     ) -> Result<Self> {
         let authorization = authorization.map(HeaderValue::from_str).transpose();
-        let mut authorization = authorization.map_err(|_| invalid("configure", "no header is written so"))?;
+        let mut authorization = authorization
+            .map_err(|_| invalid("configure", "the authorization is not a valid header value"))?;
         if let Some(authorization) = &mut authorization {
             authorization.set_sensitive(true);
         }

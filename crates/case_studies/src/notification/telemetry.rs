@@ -129,7 +129,7 @@ pub(super) fn waits(queue: &str, error: &Error) {
 pub(super) fn taken_over(queue: &str) {
     #[cfg(feature = "tracing")]
     tracing::error!(target: TARGET, queue,
-        "another process has taken over the notifications: this one was silent for too long"
+        "another process has taken over the notifications: the lease of this one expired"
     );
     let _ = queue;
 }

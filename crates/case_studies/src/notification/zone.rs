@@ -60,7 +60,7 @@ impl Zone {
         let place = known().iter().position(|known| known.name.eq_ignore_ascii_case(name));
         let zone = place.and_then(|place| u16::try_from(place).ok()).map(Self);
         zone.ok_or_else(|| {
-            invalid("parse", format!("{name:?} is no time zone; they have names like Europe/Berlin"))
+            invalid("parse", format!("{name:?} is not a time zone; use a name like Europe/Berlin"))
         })
     }
 
@@ -136,7 +136,7 @@ impl Zone {
         let parsed = time.parse::<DateTime>();
         let instant = parsed.and_then(|time| self.rules().to_ambiguous_timestamp(time).compatible());
         instant.map(Timestamp::as_second).map_err(|error| {
-            invalid("parse", format!("{time:?} is no date and time like 2027-03-28T09:00: {error}"))
+            invalid("parse", format!("{time:?} is not a date and time like 2027-03-28T09:00: {error}"))
         })
     }
 }

@@ -201,13 +201,13 @@ impl Access {
 
     /// Refuses requests that a page of another site makes a browser send.
     fn came_from_here<B>(&self, request: &axum::http::Request<B>) -> Result<(), Problem> {
-        let elsewhere = || Err(Problem::new(StatusCode::FORBIDDEN, "another site may not ask for this"));
+        let elsewhere = || Err(Problem::new(StatusCode::FORBIDDEN, "another site may not send this request"));
         // A foreign name may resolve to this machine (DNS rebinding). Without tokens, only the name tells such a page
         // from our own.
         if self.is_open() && !text(request.headers(), header::HOST).is_none_or(|host| self.is_own_name(host))
         {
             let detail = format!(
-                "this service is {}; start it with the public URL by which you ask",
+                "this service is {}; start it with the public URL that you use",
                 self.public.origin()
             );
             return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, detail));

@@ -28,7 +28,7 @@ impl PublicUrl {
             let text = format!("{text:?} {why}; write it like https://example.com or https://example.com/go");
             Error::new(ErrorKind::Config, "any", "public_url", text)
         };
-        let url = Url::parse(text.trim()).map_err(|error| wrong(&format!("is no URL: {error}")))?;
+        let url = Url::parse(text.trim()).map_err(|error| wrong(&format!("is not a URL: {error}")))?;
         let host = match (url.scheme(), url.host()) {
             ("http" | "https", Some(host)) => host,
             _ => return Err(wrong("begins neither with http:// nor with https://")),

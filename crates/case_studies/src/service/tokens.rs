@@ -60,7 +60,7 @@ impl Tokens {
             }
             let caller = Caller { name: name.into(), roles: if roles == 0 { u8::MAX } else { roles } };
             if tokens.insert(token.into(), caller).is_some() {
-                return Err(wrong("the token is there already"));
+                return Err(wrong("the token is listed twice"));
             }
         }
         if tokens.is_empty() {

@@ -37,7 +37,7 @@ pub struct Change<'a> {
     pub passes_query: Option<bool>,
 }
 
-/// A text to search for in links, in any case of letters.
+/// A text to search for in links, ignoring case.
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
     lower: String,

@@ -88,7 +88,7 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Config` if `base_url` is no URL of `http` or `https`, or has more than a host and a path.
+    /// `Config` if `base_url` is not a URL of `http` or `https`, or has more than a host and a path.
     pub fn new(shortener: Shortener, base_url: &str) -> Result<Self> {
         Ok(Self::with_access(shortener, Access::new(PublicUrl::parse(base_url)?, COOKIE)))
     }
@@ -244,7 +244,7 @@ async fn body(request: Request) -> Result<Bytes, Problem> {
 async fn body_up_to(request: Request, most: usize) -> Result<Bytes, Problem> {
     let body = to_bytes(request.into_body(), most).await;
     body.map_err(|_| {
-        let detail = format!("a request has at most {} KiB, and comes whole", most >> 10);
+        let detail = format!("a request has at most {} KiB, and must arrive completely", most >> 10);
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
     })
 }

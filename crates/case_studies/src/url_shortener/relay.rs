@@ -112,7 +112,9 @@ impl<S: ClickStore> ClickWorker<S> {
                     }
                     // Skip it: otherwise it would block all later messages for ever.
                     None => {
-                        tell(self.error(ErrorKind::Corrupt, "left out a message that is no batch of clicks"));
+                        tell(
+                            self.error(ErrorKind::Corrupt, "skipped a message that is not a batch of clicks"),
+                        );
                     }
                 },
                 Event::Gap(cause) => {

@@ -264,7 +264,7 @@ impl Shortener {
         self.0.store.find_detailed(code).await
     }
 
-    /// Lists up to `most` links of `owner` whose code, URL or title contains `text` in any case of letters, the newest first. With `after`,
+    /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the newest first. With `after`,
     /// the list continues behind that code. Cancel safe.
     ///
     /// # Errors
@@ -466,11 +466,11 @@ impl fmt::Display for CreateError {
         match self {
             Self::Unfit(unfit) => unfit.fmt(f),
             Self::RefusedHost(host) => {
-                write!(f, "{host} is not linked to: short URLs lead to no other short URLs")
+                write!(f, "links to {host} are refused: a short URL cannot lead to another one")
             }
             Self::BadAlias => f.write_str("an alias has 1 to 31 letters, digits, - and _"),
             Self::ReservedAlias => f.write_str("this alias is the name of a page here"),
-            Self::AliasTaken => f.write_str("this alias is taken, or was"),
+            Self::AliasTaken => f.write_str("this alias is taken, or was taken before"),
             Self::RequestDiffers => f.write_str("another request had this idempotency key"),
             Self::Store(error) => error.fmt(f),
         }

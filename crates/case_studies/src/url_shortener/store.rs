@@ -222,7 +222,7 @@ backends::contract! {
             }
         }
 
-        /// Lists up to `most` links of `owner` whose code, URL or title contains `text` in any case of letters, the newest first, without
+        /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the newest first, without
         /// removed ones. With `after`, the list continues behind that code. Cancel safe.
         ///
         /// By default, this reads all links from [`list`](Self::list).
@@ -324,11 +324,11 @@ impl ClickStore for Arc<dyn DynStore> {
 
 #[cold]
 fn unsupported(capability: Capability, op: &'static str) -> Error {
-    Error::new(ErrorKind::Unsupported, capability.backend, op, "this store cannot do that")
+    Error::new(ErrorKind::Unsupported, capability.backend, op, "this store does not support the operation")
 }
 
 /// The error for a store without room for another link.
 #[cold]
 pub(super) fn full(backend: &'static str) -> Error {
-    Error::new(ErrorKind::Overloaded, backend, "create", "every code is given out")
+    Error::new(ErrorKind::Overloaded, backend, "create", "all codes are in use")
 }

@@ -104,7 +104,7 @@ pub(super) fn host(url: &str) -> &str {
     }
 }
 
-/// The characters that may stand in a host, and behind it, without being changed.
+/// The characters that need no encoding in a host, and after it.
 const HOST: u8 = 1;
 const REST: u8 = 2;
 const PLAIN: [u8; 256] = {
@@ -174,7 +174,7 @@ fn is_final(text: &[u8]) -> bool {
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed(why) => write!(f, "this is no URL that a browser can open: {why}"),
+            Self::Malformed(why) => write!(f, "this is not a URL that a browser can open: {why}"),
             Self::Scheme(scheme) => write!(f, "a link leads to http or https, not to {scheme}"),
             Self::Credentials => f.write_str("a URL with a name or password before its host is refused"),
             Self::TooLong => write!(f, "a URL has at most {} bytes", Target::LONGEST),

@@ -173,7 +173,7 @@ impl TimeWindow {
 
 /// The window from which the rates of a circuit are computed.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a circuit has one, which stays where it is")]
+#[expect(clippy::large_enum_variant, reason = "each circuit has one window, which is never moved")]
 pub(crate) enum Window {
     Calls(CountWindow),
     Time(TimeWindow),

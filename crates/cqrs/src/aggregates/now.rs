@@ -62,12 +62,12 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
     }
 
     pub(super) fn too_many_conflicts(&self) -> Error {
-        let text = format!("others were faster {} times", u64::from(self.retries) + 1);
+        let text = format!("other writers came first {} times", u64::from(self.retries) + 1);
         Error::new(ErrorKind::Conflict, self.backend, "execute", text)
     }
 
     fn not_at_once(&self) -> Error {
-        let text = "the store answers at once by its capability, and did not";
+        let text = "the store did not answer at once, although its capability says so";
         Error::new(ErrorKind::Unsupported, self.backend, "execute", text)
     }
 }

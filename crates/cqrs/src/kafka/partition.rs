@@ -181,7 +181,7 @@ pub(super) fn is_harmless(error: &KafkaError) -> bool {
 
 #[cold]
 pub(super) fn damaged() -> Error {
-    let text = "the topic has something else than events of a relay";
+    let text = "the topic has records that are not events of a relay";
     Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
 }
 

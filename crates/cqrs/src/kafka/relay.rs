@@ -204,8 +204,9 @@ impl KafkaRelay {
         let parts =
             |event: &Recorded<'_>| (event.stream().to_owned(), event.version(), event.payload().to_vec());
         if stored.last().as_ref().map(parts) != Some(parts(&last)) {
-            let text =
-                format!("the topic has {last:?}, and the store does not: remove the topic to copy all anew");
+            let text = format!(
+                "the topic has {last:?}, and the store does not: remove the topic to copy all events again"
+            );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "relay", text));
         }
         Ok(TopicEnd { offset, number })

@@ -98,7 +98,7 @@ impl PostgresStore {
         let token =
             stored.value.strip_prefix(&[FORMAT]).and_then(|text| str::from_utf8(text).ok()?.parse().ok());
         let unreadable = || {
-            let text = format!("the checkpoint {register} is damaged, or of a later release");
+            let text = format!("the checkpoint {register} is damaged, or from a later release");
             Error::new(ErrorKind::Corrupt, BACKEND, OP, text)
         };
         Ok((stored.revision, token.ok_or_else(unreadable)?))

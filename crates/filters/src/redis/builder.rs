@@ -152,13 +152,13 @@ impl HostedBuilder {
         }
         let millis = |time: Duration| u32::try_from(time.as_millis()).ok().filter(|millis| *millis > 0);
         let Some(in_doubt_ms) = millis(self.in_doubt) else {
-            return refuse("keys are in doubt for 1 ms to 49 days");
+            return refuse("the time in doubt must be from 1 ms to 49 days");
         };
         let Some(lease_ms) = millis(self.lease).filter(|millis| *millis >= 10) else {
-            return refuse("a lease lasts for 10 ms to 49 days");
+            return refuse("a lease must last from 10 ms to 49 days");
         };
         if self.unsettled == 0 {
-            return refuse("no announcement would be taken");
+            return refuse("no announcement would be accepted");
         }
         let settings = FilterSettings { segments: self.segments, in_doubt_ms, hasher: self.hasher };
         let names: Box<[_]> =
@@ -189,7 +189,7 @@ impl HostedBuilder {
 /// Returns the error for a filter whose servers were not probed.
 #[cold]
 pub(super) fn unverified(backend: &'static str) -> Error {
-    let message = "Ack::Fsync of servers that have not shown that they wait for their disks: build the filter by \
+    let message = "Ack::Fsync needs servers that were verified to wait for their disks: build the filter by \
                    HostedBuilder::build_with_fsync";
     Error::new(ErrorKind::Unsupported, backend, "build", message)
 }

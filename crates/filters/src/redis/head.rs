@@ -158,7 +158,7 @@ impl Head {
         let (serving, building) = bytes[16..].split_at(TABLE);
         match (Table::decode(serving), Table::decode(building)) {
             (Ok(serving), Ok(building)) => Ok(Self { settings, serving, building }),
-            _ => error(ErrorKind::Corrupt, "a head with a table that cannot be".to_owned()),
+            _ => error(ErrorKind::Corrupt, "the head describes an impossible table".to_owned()),
         }
     }
 }

@@ -61,7 +61,7 @@ impl Names {
     /// Creates the mapping for a prefix. Fails for a prefix that Kafka reserves for its internal topics.
     pub(super) fn new(prefix: String) -> Result<Self> {
         if prefix.starts_with(INTERNAL) {
-            let text = format!("the prefix {prefix:?} begins as the names of Kafka's own topics do");
+            let text = format!("the prefix {prefix:?} begins like the names of Kafka's internal topics");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "connect", text));
         }
         Ok(Self { prefix: prefix.into() })

@@ -223,7 +223,7 @@ impl Producer {
         if self.receipts.is_closed() {
             return closed("publish");
         }
-        let text = format!("{} messages are under way, and none was stored in time", self.in_flight);
+        let text = format!("{} messages are in flight, and none was stored in time", self.in_flight);
         Error::new(ErrorKind::Overloaded, BACKEND, "publish", text)
     }
 

@@ -261,7 +261,7 @@ impl Topics {
             }
         };
         let text = format!(
-            "there is a Kafka topic {other:?}, and Kafka takes {name:?} for the same: they differ in nothing but . and _"
+            "there is a Kafka topic {other:?}, which collides with {name:?}: the names differ only in . and _"
         );
         Some(Error::new(ErrorKind::Invalid, BACKEND, "publish", text))
     }
@@ -318,7 +318,7 @@ pub(super) fn share(error: &mut Error) -> Error {
 
 /// Copies an error for another message.
 fn repeat(error: &Error) -> Error {
-    let text = "the Kafka topic is not there, and could not be made";
+    let text = "the Kafka topic does not exist, and could not be created";
     Error::new(error.kind(), BACKEND, error.op(), text)
         .with_retry(error.retry())
         .with_source(error.to_string())

@@ -10,7 +10,7 @@ use super::{
 };
 
 /// A message for the operator: clients cannot fix this.
-const NO_ADDRESS: &str = "the server does not say who is connected: with axum, serve \
+const NO_ADDRESS: &str = "the server does not provide the peer address: with axum, serve \
     into_make_service_with_connect_info::<SocketAddr>(), and tell ClientIp::peer to read ConnectInfo";
 
 /// Uses the address of the client as the key, and reads it from headers of listed proxies only.

@@ -118,7 +118,7 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         return Err(refuse(ErrorKind::Closed, "the engine was closed".to_owned()));
     };
     if engine.count.running() > engine.most {
-        return Err(refuse(ErrorKind::Overloaded, format!("{} sagas are under way", engine.most)));
+        return Err(refuse(ErrorKind::Overloaded, format!("{} sagas are running", engine.most)));
     }
     if let Some((a, b)) = find_overlap(&engine, &mut value) {
         let why = format!("{a} and {b} run at the same time and change the same part of the value");
@@ -168,7 +168,7 @@ async fn existing_outcome<T: Value, S, L: SagaLog>(
     {
         return Ok(ended);
     }
-    Err(Error::new(ErrorKind::Conflict, backend, "execute", format!("saga {saga} is under way")))
+    Err(Error::new(ErrorKind::Conflict, backend, "execute", format!("saga {saga} is running")))
 }
 
 pub(super) fn ended<T>(
@@ -411,7 +411,7 @@ fn write<T: Value>(value: &T, out: &mut Vec<u8>) -> Result<(), String> {
     serde_json::to_writer(&mut *out, value)
         .map_err(|error| format!("the value cannot be stored: {error}"))?;
     if out.len() > LARGEST {
-        return Err(format!("the value has {} bytes as JSON: the most is {LARGEST}", out.len()));
+        return Err(format!("the value has {} bytes as JSON: the maximum is {LARGEST}", out.len()));
     }
     Ok(())
 }

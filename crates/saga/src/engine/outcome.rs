@@ -89,7 +89,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             if let Ok(outcome) = timeout(within, wait(engine, &saga)).await {
                 return outcome;
             }
-            let text = format!("saga {saga} is still under way after {within:?}");
+            let text = format!("saga {saga} is still running after {within:?}");
             let error = Error::new(ErrorKind::Timeout, engine.log.capability().backend, "outcome", text);
             Err(error.with_retry(Retry::Safe))
         }

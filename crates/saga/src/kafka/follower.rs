@@ -91,9 +91,10 @@ impl Follower {
             Fault::Unreadable(Unreadable::Damaged) => {
                 (ErrorKind::Corrupt, format!("{place} is damaged, or not of a log of sagas"))
             }
-            Fault::Anew => {
-                (ErrorKind::Corrupt, format!("{place} comes again: it was made anew, or lost records"))
-            }
+            Fault::Anew => (
+                ErrorKind::Corrupt,
+                format!("{place} appears twice: the topic was created again, or has lost records"),
+            ),
         };
         shared.fail(kind, text);
         None

@@ -163,8 +163,10 @@ impl TopicLog {
             let before = *progress.borrow();
             let end = self.ask_for_end(op).await?;
             if end < before.read {
-                let text =
-                    format!("records of the topic {} are gone: it was made anew, or lost them", self.topic);
+                let text = format!(
+                    "records of the topic {} are missing: the topic was created again, or has lost them",
+                    self.topic
+                );
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
             let now = loop {
@@ -182,7 +184,7 @@ impl TopicLog {
             // precedes that end.
             if let Some(first) = now.gap.filter(|_| now.gap == before.gap) {
                 let text =
-                    format!("what was before record {first} of the topic {} has been deleted", self.topic);
+                    format!("the records before {first} of the topic {} have been deleted", self.topic);
                 self.fail(ErrorKind::Corrupt, text);
                 return Err(self.ended(op));
             }
@@ -204,12 +206,7 @@ impl TopicLog {
         let mut progress = self.progress.clone();
         while progress.changed().await.is_ok() {}
         if self.waiting.was_cut() {
-            return Err(Error::new(
-                ErrorKind::Timeout,
-                BACKEND,
-                "close",
-                "something that was under way has no answer",
-            ));
+            return Err(Error::new(ErrorKind::Timeout, BACKEND, "close", "a request in flight has no reply"));
         }
         Ok(())
     }

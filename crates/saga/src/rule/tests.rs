@@ -113,11 +113,9 @@ fn plans_that_make_no_sense_are_refused_and_others_come_back() {
     assert!(wrong(&[]).contains("0 steps"));
     assert!(wrong(&[("a", 0, false); 65]).contains("65 steps"));
     assert!(wrong(&[("a", 0, false), ("a", 1, false)]).contains("two steps are named a"));
-    assert!(wrong(&[("a/b", 0, false)]).contains("no name"));
-    assert!(wrong(&[("a", 2, false), ("b", 0, false)]).contains("before what it waits for"));
-    assert!(
-        wrong(&[("a", 0, true), ("b", 1, false)]).contains("b can be undone, but stands behind the pivot")
-    );
+    assert!(wrong(&[("a/b", 0, false)]).contains("not a valid name"));
+    assert!(wrong(&[("a", 2, false), ("b", 0, false)]).contains("before a step that it waits for"));
+    assert!(wrong(&[("a", 0, true), ("b", 1, false)]).contains("b can be undone, but comes after the pivot"));
     let plan = plan(&[('r', 0), ('n', 0b1), ('f', 0b10)]);
     assert_eq!(Plan::read(&plan.bytes), Some(plan.clone()));
     for end in 0..plan.bytes.len() {

@@ -136,7 +136,7 @@ async fn a_saga_goes_on_when_its_caller_stops_waiting() {
     assert_eq!(engine.running(), 1);
     let error = engine.execute("x", 0).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Conflict);
-    assert!(error.to_string().contains("under way"), "{error}");
+    assert!(error.to_string().contains("running"), "{error}");
     // Other callers can wait for the end of the saga, in this process and in others.
     let other = Engine::new(slow_saga(), slow_world(0), engine.log().clone()).unwrap();
     let error = engine.outcome("x", Duration::from_millis(1)).await.unwrap_err();

@@ -428,7 +428,7 @@ impl DeliveryQueue {
         } else if self.is_used_up(&item) {
             self.dead.push_back(DeadEntry {
                 item,
-                reason: "each consumer that had it ended without an answer".into(),
+                reason: "each consumer that received it ended without an answer".into(),
             });
         } else if item.due > Time::ZERO {
             self.wait(item);

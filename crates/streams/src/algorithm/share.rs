@@ -42,7 +42,7 @@ impl Share {
     }
 
     /// Renews the lease of a member, takes back the partitions it has given up, and returns those that it has from now on. `now` and
-    /// `lease` may be in any unit, the same for both. If the clock was set back, leases start anew.
+    /// `lease` may be in any unit, the same for both. If the clock was set back, leases start again.
     pub fn beat(&mut self, now: u64, member: u64, lease: u64, given_up: &[u32]) -> Hold {
         self.members.retain(|_, Lease { until, length }| {
             *until = now.saturating_add(*length).min(*until);

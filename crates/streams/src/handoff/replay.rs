@@ -38,7 +38,7 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
         shared.release_delivered(&taken);
         let count = taken.len() as u64;
         if shared.state.open.load(Ordering::Acquire) <= count {
-            // Callers of `drained` may rely on stored acknowledgements. Live messages go on meanwhile.
+            // Callers of `drained` may rely on stored acknowledgements. Live messages are delivered meanwhile.
             let _ = timeout(QUIET, consumer.flush()).await;
         }
         shared.remove_hints(count);

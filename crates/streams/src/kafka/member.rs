@@ -370,7 +370,7 @@ impl AssignedPartition {
 /// Brokers can lose stored records in a power cut, or when an outdated replica becomes the leader.
 fn missing(topic: &str, partition: i32, offset: u64, next: u64) -> Error {
     let text = format!(
-        "the brokers have lost records {offset} to {} of partition {partition} of {topic}: the group goes on with the next ones",
+        "the brokers have lost records {offset} to {} of partition {partition} of {topic}: the group continues with the next ones",
         next - 1
     );
     Error::new(ErrorKind::Corrupt, BACKEND, "take", text)

@@ -192,7 +192,7 @@ impl PostgresMember {
                 && held.next > end
             {
                 lost = Some(format!(
-                    "the server has lost records {end} to {} of partition {partition}: the group goes on with the next ones",
+                    "the server has lost records {end} to {} of partition {partition}: the group continues with the next ones",
                     held.next - 1
                 ));
                 held.progress.cut(end);

@@ -46,7 +46,7 @@ impl RecordBatch {
         self.bytes.len() >= FULL || self.parts.len() >= MOST
     }
 
-    /// Returns the records in their order, and starts anew.
+    /// Returns the records in their order, and starts a new batch.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Record> {
         let (all, mut at) = (Bytes::copy_from_slice(&self.bytes), 0);
         self.bytes.clear();

@@ -341,7 +341,7 @@ impl RedisMember {
         }
         match found.last {
             Some(error) if code(&error) == Some("NOGROUP") => self.begin_anew().await,
-            // On a cluster, the other partitions go on.
+            // On a cluster, the other partitions continue.
             Some(error) if found.failed == found.count || !found.is_noted => Err(error),
             _ => Ok(()),
         }

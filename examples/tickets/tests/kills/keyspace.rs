@@ -28,13 +28,13 @@ pub(crate) async fn remove(storage: &str, name: &str) -> Result<(), Failed> {
 }
 
 #[cfg(not(feature = "scylla"))]
-#[expect(clippy::unused_async, reason = "as with the feature")]
+#[expect(clippy::unused_async, reason = "the signature is the same with and without the feature")]
 pub(crate) async fn remove(_: &str, _: &str) -> Result<(), Failed> {
     Ok(())
 }
 
 #[cfg(not(feature = "scylla"))]
-#[expect(clippy::unused_async, reason = "as with the feature")]
+#[expect(clippy::unused_async, reason = "the signature is the same with and without the feature")]
 pub(crate) async fn create(_: &str, _: &str) -> Result<String, Failed> {
     Err("not compiled in".into())
 }

@@ -224,7 +224,7 @@ impl Listener {
         }
         if connection.socket.is_some() && connection.is_new && self.router.is_home(&connection.address) {
             // Messages that are published on other nodes do not arrive at this one.
-            return Err(Failure::down("the node is in no agreement with its cluster"));
+            return Err(Failure::down("the node disagrees with its cluster"));
         }
         self.router.look_again();
         Ok(())

@@ -112,7 +112,7 @@ async fn orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Answer {
     let is_all = match parameter(&uri, "status").as_deref() {
         None | Some("open") => false,
         Some("all") => true,
-        Some(_) => return Err(Problem::bad_request("status is open or all")),
+        Some(_) => return Err(Problem::bad_request("status must be open or all")),
     };
     let mut orders = app
         .sequencer
@@ -239,5 +239,6 @@ async fn body<T: serde::de::DeserializeOwned>(request: HttpRequest) -> Result<T,
     let body = to_bytes(request.into_body(), MOST).await;
     let body =
         body.map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "an order has at most 16 KiB"))?;
-    serde_json::from_slice(&body).map_err(|error| Problem::bad_request(format!("this is no order: {error}")))
+    serde_json::from_slice(&body)
+        .map_err(|error| Problem::bad_request(format!("this is not a valid order: {error}")))
 }

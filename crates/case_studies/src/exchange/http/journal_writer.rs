@@ -47,7 +47,7 @@ impl JournalWriter {
             Err(Error::new(ErrorKind::Unavailable, "disk", "shorten", "the thread that writes it has failed"))
         });
         if let Err(error) = ended.and_then(|snapshot| self.journal.replace(snapshot)) {
-            // It goes on as it is, and is tried again when it has grown further.
+            // The journal stays as it is. The next attempt follows when it has grown further.
             #[cfg(feature = "tracing")]
             tracing::warn!(target: "patterns.exchange", %error, "the journal of the exchange cannot be shortened");
             let _ = error;

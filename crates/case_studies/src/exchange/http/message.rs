@@ -75,11 +75,11 @@ impl OrderRequest {
         }
         let price = || match self.price {
             Some(price) if (1..=service.highest).contains(&price) => Ok(price),
-            Some(_) => Err(wrong(format!("a price is from 1 to {}", service.highest))),
+            Some(_) => Err(wrong(format!("a price must be from 1 to {}", service.highest))),
             None => Err(missing("price")),
         };
         let quantity = || match self.quantity {
-            Some(0) => Err(wrong("an order is for 1 share or more".to_owned())),
+            Some(0) => Err(wrong("an order must be for 1 share or more".to_owned())),
             Some(quantity) => Ok(quantity),
             None => Err(missing("quantity")),
         };

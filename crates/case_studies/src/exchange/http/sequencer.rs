@@ -202,13 +202,13 @@ impl fmt::Debug for Job {
     }
 }
 
-/// What the thread owns.
+/// The state of the thread.
 struct Worker {
     market: Market,
     journal: Option<JournalWriter>,
-    /// What was executed, and is not in the journal yet.
+    /// Executed commands that are not in the journal yet.
     entries: Vec<u8>,
-    /// What clients are told once it is.
+    /// The results that clients receive once these entries are in the journal.
     results: Vec<Event>,
     sockets: HashMap<u32, Vec<Arc<Outbox>>>,
     published: Published,

@@ -1,4 +1,4 @@
-//! The WebSocket: the books, the trades and one's own orders, and requests about them.
+//! The WebSocket: the books, the trades and the orders of the trader, and requests about them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -124,7 +124,7 @@ impl Socket {
         self.service.sequencer.follow(Arc::clone(&self.trader), Arc::clone(&self.outbox)).await.is_ok()
     }
 
-    /// Takes a message and those that have arrived behind it. Returns whether the connection goes on.
+    /// Takes a message and those that have arrived behind it. Returns whether the connection stays open.
     async fn receive(&mut self, first: Message, stream: &mut SplitStream<WebSocket>) -> bool {
         let (mut requests, mut next, mut goes_on) = (Vec::new(), Some(first), true);
         while let Some(message) = next.take() {
@@ -159,7 +159,8 @@ impl Socket {
         let asks = match asks {
             Ok(asks) => asks,
             Err(error) => {
-                return self.refuse(None, Problem::bad_request(format!("this is no order: {error}")));
+                return self
+                    .refuse(None, Problem::bad_request(format!("this is not a valid order: {error}")));
             }
         };
         for ask in asks {

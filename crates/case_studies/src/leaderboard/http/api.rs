@@ -156,7 +156,7 @@ pub(super) async fn save(State(app): State<App>, Names(name): Names<String>, req
     let body = body(request).await?;
     let body = if body.trim_ascii().is_empty() { b"{}" } else { &body[..] };
     let new: NewSettings = serde_json::from_slice(body)
-        .map_err(|error| Problem::bad_request(format!("these are no settings: {error}")))?;
+        .map_err(|error| Problem::bad_request(format!("these settings are not valid: {error}")))?;
     if new.season_length.is_some_and(|length| !(1..=LONGEST).contains(&length)) {
         return Err(Problem::bad_request(format!("season_length takes from 1 to {LONGEST} seconds")));
     }
@@ -214,7 +214,7 @@ impl Service {
         let reported = self.boards.report(board, batch, key, self.now()).await;
         let reported = reported.map_err(|error| match error.retry() {
             Retry::Ambiguous if key.is_none() => Problem::unavailable(
-                "the store does not answer, and the points may count or not; a report with an Idempotency-Key can be repeated",
+                "the store does not answer, and the points may or may not have been counted; a report with an Idempotency-Key can be repeated",
             ),
             _ => problem(error),
         })?;

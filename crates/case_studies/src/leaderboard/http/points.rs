@@ -33,7 +33,7 @@ impl Format {
         let is_json = || matches!(body.trim_ascii_start().first(), Some(b'{' | b'['));
         Ok(match &*kind {
             "application/json" => Self::Json,
-            // What curl sends by itself.
+            // The default content type of curl.
             "" | "application/x-www-form-urlencoded" => {
                 if is_json() {
                     Self::Json
@@ -61,14 +61,14 @@ impl Format {
             Self::Form => form(body)?,
         };
         if batch.is_empty() {
-            return Err(wrong(&"there are no points in it"));
+            return Err(wrong(&"the request contains no points"));
         }
         Ok(batch)
     }
 }
 
 fn wrong(why: &dyn fmt::Display) -> Problem {
-    Problem::bad_request(format!("these are no points: {why}"))
+    Problem::bad_request(format!("these points are not valid: {why}"))
 }
 
 #[derive(Deserialize)]
@@ -152,7 +152,7 @@ fn csv(body: &[u8]) -> Result<Batch, Problem> {
         let Ok(points) = points.trim().parse() else {
             // The first line may have the names of the columns.
             let is_head = may_be_head && points.trim().eq_ignore_ascii_case("points");
-            return if is_head { Ok(()) } else { Err(format!("{points:?} is no whole number of points")) };
+            return if is_head { Ok(()) } else { Err(format!("{points:?} is not a whole number of points")) };
         };
         let entry = Entry { id: &id, points, name: name.as_deref() };
         batch.push(entry).map_err(|error| reason(&error))
@@ -201,7 +201,7 @@ fn form(body: &[u8]) -> Result<Batch, Problem> {
         }
     }
     let (Some(id), Some(points)) = (id, points) else { return Err(wrong(&"a form needs id and points")) };
-    let points = points.trim().parse().map_err(|_| wrong(&format!("{points:?} is no whole number")))?;
+    let points = points.trim().parse().map_err(|_| wrong(&format!("{points:?} is not a whole number")))?;
     let mut batch = Batch::default();
     let entry = Entry { id: id.trim(), points, name: name.as_deref().map(str::trim) };
     batch.push(entry).map_err(|error| wrong(&reason(&error)))?;
@@ -248,10 +248,10 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named_with_its_line() {
         for (kind, body, why) in [
-            ("application/json", "[]", "no points in it"),
+            ("application/json", "[]", "contains no points"),
             ("application/json", "7", "an object with id and points"),
             ("application/json", r#"[{"id":"ann","points":3.5}]"#, "line 1 column"),
-            ("application/json", r#"[{"id":"ann","points":3},{"id":"","points":3}]"#, "no id"),
+            ("application/json", r#"[{"id":"ann","points":3},{"id":"","points":3}]"#, "not a valid id"),
             ("application/json", r#"{"id":"ann","points":3,"score":1}"#, "unknown field `score`"),
             (
                 "application/x-ndjson",
@@ -259,10 +259,10 @@ mod tests {
                 "line 2: missing field `points`",
             ),
             ("text/csv", "ann,3\nben", "line 2: it needs an id and points"),
-            ("text/csv", "ann,3\nid,points", "line 2: \"points\" is no whole number"),
+            ("text/csv", "ann,3\nid,points", "line 2: \"points\" is not a whole number"),
             ("text/csv", "ann,3\nben,4,Ben,x", "line 2: it has more"),
             ("text/csv", "ann,3,\"Ann\"x", "line 1: it has more"),
-            ("text/csv", "\"ann,3", "line 1: \"ann\" is no whole number"),
+            ("text/csv", "\"ann,3", "line 1: \"ann\" is not a whole number"),
             ("text/csv", "ann,3\nben,99999999999999999", "line 2: 99999999999999999 points are too many"),
             ("application/x-www-form-urlencoded", "id=ann", "a form needs id and points"),
             ("application/x-www-form-urlencoded", "id=ann&points=1&score=2", "\"score\" is not one of"),

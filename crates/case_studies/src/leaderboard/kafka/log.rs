@@ -81,7 +81,7 @@ pub(super) struct Progress {
 const STEP: u64 = 64 << 20;
 /// The approximate overhead of a record in the topic.
 const FRAME: u64 = 40;
-const UNREADABLE: &str = "is damaged, or of a later release";
+const UNREADABLE: &str = "is damaged, or from a later release";
 
 impl Log {
     pub(super) fn progress(&self) -> Progress {

@@ -117,11 +117,11 @@ impl Builder {
             staff[channel as usize].unwrap_or_else(|| providers[channel as usize][0].provider.staff())
         });
         if staff.iter().any(|staff| staff.general == 0 || staff.lot == 0) {
-            return Err(invalid("start", "each channel needs a worker that takes something"));
+            return Err(invalid("start", "each channel needs a worker with a batch size above zero"));
         }
         let count = staff.iter().map(|staff| staff.general.saturating_add(staff.reserved)).sum();
         let gates = people.choices().take_gates(count);
-        let gates = gates.ok_or_else(|| invalid("start", format!("{GATES} workers are the most")))?;
+        let gates = gates.ok_or_else(|| invalid("start", format!("the maximum is {GATES} workers")))?;
         let inner = Arc::new(Inner {
             people,
             queue,

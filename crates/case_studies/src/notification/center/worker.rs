@@ -92,7 +92,7 @@ impl Worker {
                 Err(error) => {
                     // The backend of the queue fails. What the queue gave out is given out again.
                     if !is_away {
-                        telemetry::trouble("the queue gives nothing out", self.channel, &error);
+                        telemetry::trouble("messages cannot be taken from the queue", self.channel, &error);
                     }
                     is_away = true;
                     sleep(Duration::from_millis(100)).await;
@@ -118,7 +118,7 @@ impl Worker {
             }
             // Messages whose verdict was not stored are sent again after a restart, marked as repeats.
             if let Err(error) = queue.settle(settled).await {
-                telemetry::trouble("what was sent may be sent again", self.channel, &error);
+                telemetry::trouble("sent messages may be sent again", self.channel, &error);
             }
             yield_now().await;
         }
@@ -246,7 +246,7 @@ impl Inner {
                 telemetry::lost(&self.people, letter, &why);
                 if let Err(error) = self.people.mark_unreachable(letter.to, letter.channel).await {
                     // The provider reports it again with the next message.
-                    telemetry::trouble("that an address is gone is not kept", letter.channel, &error);
+                    telemetry::trouble("an address could not be marked as gone", letter.channel, &error);
                 }
                 return Verdict::Dropped(Unsent::Unreachable);
             }
@@ -296,12 +296,12 @@ impl Inner {
     }
 }
 
-/// Polls a provider. If it panics, the worker goes on.
+/// Polls a provider. If it panics, the worker continues.
 fn poll(sending: &mut BoxFuture<'_, Outcome>, context: &mut Context<'_>) -> Poll<Outcome> {
     let polled = catch_unwind(AssertUnwindSafe(|| sending.as_mut().poll(context)));
     polled.unwrap_or_else(|_| Poll::Ready(panicked()))
 }
 
 fn panicked() -> Outcome {
-    Outcome::Unknown { why: "something panicked while it was sent".into() }
+    Outcome::Unknown { why: "the channel panicked while it sent the message".into() }
 }

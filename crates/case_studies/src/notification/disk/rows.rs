@@ -275,7 +275,7 @@ fn channel_at(place: u8) -> Result<Channel> {
 }
 
 fn damaged(column: usize) -> Error {
-    Error::FromSqlConversionFailure(column, Type::Blob, "not what this release writes".into())
+    Error::FromSqlConversionFailure(column, Type::Blob, "this release cannot read the value".into())
 }
 
 /// SQLite has no unsigned integers; the bits stay the same.

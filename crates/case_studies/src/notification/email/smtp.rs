@@ -164,8 +164,7 @@ async fn deliver(
     let mut parameters = Vec::new();
     if !from.user().is_ascii() || !to.user().is_ascii() {
         if !knows(Extension::SmtpUtfEight) {
-            let why: Box<str> =
-                "the mail server takes no address with other letters than those of ASCII".into();
+            let why: Box<str> = "the mail server does not accept addresses that are not ASCII".into();
             // The answer that a server would give itself (RFC 6531).
             return Err(Failure { stage: Stage::Recipient, code: Some(553), text: why.clone(), why });
         }

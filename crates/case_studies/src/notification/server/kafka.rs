@@ -59,7 +59,7 @@ pub(super) struct KafkaStorage {
     writer: Mutex<Option<Writer>>,
 }
 
-/// Follows the log. After an error, records may be missing, and a new reader has to begin anew.
+/// Follows the log. After an error, records may be missing, and a new reader has to start from the beginning.
 struct Reader {
     fetched: Fetched<DefaultConsumerContext>,
     found: LoadedValues,
@@ -277,7 +277,7 @@ impl Reader {
         let last = mem::replace(&mut self.at, WallClock.now());
         self.has_failed = true;
         if self.at.since(last) > REMOVALS / 2 {
-            let text = "this process was frozen for so long that it may have missed something";
+            let text = "this process was frozen for so long that it may have missed records";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         }
         while self.read_some()? {
@@ -314,7 +314,7 @@ impl Reader {
         Ok(taken.iter().len() > 0)
     }
 
-    /// `None` if the record is damaged, or of a later release.
+    /// `None` if the record is damaged, or from a later release.
     fn add(&mut self, record: &Record) -> Option<()> {
         let key = str::from_utf8(record.key()?).ok()?;
         // No value is empty, so an empty one is a removal.

@@ -24,7 +24,7 @@ pub(super) struct LoadedValues {
 }
 
 impl LoadedValues {
-    /// Adds or removes the value whose key has this [kind](Key::kind) and text; `None` if it is damaged, or of a later release.
+    /// Adds or removes the value whose key has this [kind](Key::kind) and text; `None` if it is damaged, or from a later release.
     pub(super) fn add(&mut self, kind: usize, text: &[u8], value: Option<&[u8]>) -> Option<()> {
         let key = Key::parse(kind, str::from_utf8(text).ok()?)?;
         let value = match value {

@@ -50,7 +50,7 @@ pub(super) async fn replace(State(app): State<AppState>, Path(id): Path<u64>, bo
     Ok(error(StatusCode::CONFLICT, LEFT))
 }
 
-const LEFT: &str = "it has left, or there is no such notification";
+const LEFT: &str = "the notification has been sent, or does not exist";
 
 pub(super) async fn cancel(State(app): State<AppState>, Path(id): Path<u64>) -> Answer {
     let stopped: Vec<&str> = names(app.site.center.queue().cancel(id).await?);

@@ -106,7 +106,7 @@ async fn create(State(app): State<App>, request: HttpRequest) -> Answer {
     let key = idempotency_key(request.headers())?.map(str::to_owned);
     let body = body(request).await?;
     let new: NewLink = serde_json::from_slice(&body)
-        .map_err(|error| Problem::bad_request(format!("this is no new link: {error}")))?;
+        .map_err(|error| Problem::bad_request(format!("this is not a valid link: {error}")))?;
     if new.expires_in.is_some_and(|seconds| !(1..=LONGEST).contains(&seconds)) {
         let detail = format!("expires_in takes from 1 to {LONGEST} seconds");
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
@@ -163,7 +163,7 @@ async fn change(State(app): State<App>, Path(code): Path<String>, request: HttpR
     let permit = app.permit(&request)?;
     check_type(&request, "application/json")?;
     let changes: Changes = serde_json::from_slice(&body(request).await?)
-        .map_err(|error| Problem::bad_request(format!("these are no changes: {error}")))?;
+        .map_err(|error| Problem::bad_request(format!("these changes are not valid: {error}")))?;
     let edit = Edit {
         url: changes.url.as_deref(),
         title: changes.title.as_deref(),

@@ -42,7 +42,7 @@ const BOTS: [&str; 37] = [
     "uptime",
 ];
 
-/// Whether a program that is no browser sent this header.
+/// Whether a program other than a browser sent this header.
 pub(super) fn is_bot(user_agent: &str) -> bool {
     let agent = user_agent.to_ascii_lowercase();
     // Cubot makes phones.

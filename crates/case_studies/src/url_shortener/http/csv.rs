@@ -288,8 +288,8 @@ fn guess(rows: &[(u64, Vec<String>)], columns: &mut [Column]) -> Result<(), Stri
     let urls: Vec<usize> = (0..columns.len()).filter(|place| all(*place, is_url)).collect();
     let &[url] = &urls[..] else {
         return Err(match urls.len() {
-            0 => "no column has a URL in every row; name that of the targets `url`".to_owned(),
-            _ => "several columns have URLs; name that of the targets `url`, and that of the short ones `short_url`".to_owned(),
+            0 => "no column has a URL in every row; name the column of the targets `url`".to_owned(),
+            _ => "several columns have URLs; name the column of the targets `url`, and the column of the short URLs `short_url`".to_owned(),
         });
     };
     columns[url] = Column::Url;
@@ -330,15 +330,13 @@ fn link(line: u64, cells: &[String], columns: &[Column]) -> Result<Row, Wrong> {
             Column::Created => row.created = time(cell),
             Column::Expires => match time(cell) {
                 None => {
-                    return wrong(format!(
-                        "{cell:?} is no time like 2026-12-31 18:00, at which the link ends"
-                    ));
+                    return wrong(format!("{cell:?} is not an expiry time like 2026-12-31 18:00"));
                 }
                 expires => row.expires = expires,
             },
             Column::PassesQuery => row.passes_query = is_true,
             Column::Clicks => match count(cell) {
-                None => return wrong(format!("{cell:?} is no number of clicks")),
+                None => return wrong(format!("{cell:?} is not a number of clicks")),
                 Some(clicks) => row.clicks = clicks,
             },
             Column::Password if !matches!(&*cell.to_ascii_lowercase(), "f" | "false" | "0" | "no") => {
@@ -371,7 +369,9 @@ fn short_urls(cell: &str, names: &mut Vec<Code>) -> Result<(), String> {
 
 fn name(text: &str, names: &mut Vec<Code>) -> Result<(), String> {
     let code = Code::new(text).ok_or_else(|| {
-        format!("the name {text:?} has more than 31 characters, or others than letters, digits, - and _")
+        format!(
+            "the name {text:?} has more than 31 characters, or characters other than letters, digits, - and _"
+        )
     })?;
     if !names.contains(&code) {
         names.push(code);

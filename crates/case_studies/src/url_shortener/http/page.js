@@ -11,8 +11,8 @@ const file = document.querySelector("#file");
 if (file) {
   file.form.hidden = false;
   file.addEventListener("change", async () => {
-    const told = document.querySelector("#imported");
-    told.textContent = "…";
+    const status = document.querySelector("#imported");
+    status.textContent = "…";
     try {
       const answer = await fetch("api/import", {
         method: "POST",
@@ -20,13 +20,13 @@ if (file) {
         body: file.files[0],
       });
       const result = await answer.json();
-      told.textContent = answer.ok ? `${result.created} new, ${result.existing} were there` : result.detail;
+      status.textContent = answer.ok ? `${result.created} new, ${result.existing} existed already` : result.detail;
       if (answer.ok) {
         const home = new DOMParser().parseFromString(await (await fetch("./")).text(), "text/html");
         document.querySelector("#links").replaceWith(home.querySelector("#links"));
       }
     } catch (error) {
-      told.textContent = error.message;
+      status.textContent = error.message;
     }
     file.value = "";
   });

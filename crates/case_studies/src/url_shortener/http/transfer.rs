@@ -116,7 +116,7 @@ impl Service {
         if !found.is_removed && *found.owner == *owner && *found.url == *target.as_str() {
             return Ok(false);
         }
-        Err(wrong((link.row.line, format!("the name {name} is taken, or was"))))
+        Err(wrong((link.row.line, format!("the name {name} is taken, or was taken before"))))
     }
 
     async fn add(&self, owner: &str, link: &NewLink<'_>) -> Result<Created, Problem> {

@@ -243,7 +243,7 @@ async fn all(adding: impl Iterator<Item = impl Future<Output = Result<()>> + Sen
 fn added(row: Option<Result<Result<()>, JoinError>>) -> Result<()> {
     let Some(row) = row else { return Ok(()) };
     row.unwrap_or_else(|error| {
-        Err(Error::new(ErrorKind::Unavailable, BACKEND, "add clicks", "the runtime is ending")
+        Err(Error::new(ErrorKind::Unavailable, BACKEND, "add clicks", "the runtime is shutting down")
             .with_source(error))
     })
 }

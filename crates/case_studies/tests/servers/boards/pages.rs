@@ -129,7 +129,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.go(&base)?;
     page.click("details:last-of-type summary")?;
     page.choose("#file", &file)?;
-    page.until("document.querySelector('#imported').textContent === '1 new, 0 were there'")?;
+    page.until("document.querySelector('#imported').textContent === '1 new, 0 existed already'")?;
     look(&mut page)?;
     page.go(&format!("{base}map+"))?;
     page.until("document.querySelector('h2')?.textContent === 'City map'")?;

@@ -65,7 +65,7 @@ fn a_list_of_owners_is_refused_with_the_line_and_without_the_token() {
     for (text, why) in [
         ("ann 0123456789abcdef\nben short", "line 2"),
         ("ann", "line 1: not two words"),
-        ("ann 0123456789abcdef\nben 0123456789abcdef", "line 2: the token is there already"),
+        ("ann 0123456789abcdef\nben 0123456789abcdef", "line 2: the token is listed twice"),
         ("ann 0123456789abcde;", "line 1"),
         ("# nobody", "there is no owner"),
     ] {

@@ -44,7 +44,7 @@ async fn a_link_leads_to_no_shortener() {
     ] {
         let refused = site.post(&[], &json!({"url": url})).await;
         assert!(
-            refused.status == 422 && refused.text.contains("no other short URLs"),
+            refused.status == 422 && refused.text.contains("cannot lead to another one"),
             "{url}: {}",
             refused.text
         );

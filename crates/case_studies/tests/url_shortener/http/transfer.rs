@@ -181,12 +181,12 @@ async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created
             "line 2: the name \"a.b\" has more than 31 characters, or others",
         ),
         (&long, "line 2: the name \"aaaa"),
-        ("url\nhttps://bit.ly/abc\n", "line 2: bit.ly is not linked to"),
-        ("url\nhttps://sho.rt/abc\n", "line 2: sho.rt is not linked to"),
+        ("url\nhttps://bit.ly/abc\n", "line 2: links to bit.ly are refused"),
+        ("url\nhttps://sho.rt/abc\n", "line 2: links to sho.rt are refused"),
         ("address,target,password\na,https://example.com/,$2a$12$x\n", "line 2: the link has a password"),
         ("address,target,banned\na,https://example.com/,t\n", "line 2: the link is banned"),
-        ("url,expires_at\nhttps://example.com/,soon\n", "line 2: \"soon\" is no time"),
-        ("url,clicks\nhttps://example.com/,1.5\n", "line 2: \"1.5\" is no number of clicks"),
+        ("url,expires_at\nhttps://example.com/,soon\n", "line 2: \"soon\" is not an expiry time"),
+        ("url,clicks\nhttps://example.com/,1.5\n", "line 2: \"1.5\" is not a number of clicks"),
         ("PK\u{3}\u{4} any Excel file", "line 1: this is a spreadsheet"),
     ] {
         let refused = import(&site, file.as_bytes()).await;

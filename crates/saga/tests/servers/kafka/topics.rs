@@ -147,7 +147,7 @@ pub(crate) async fn gone(url: String) -> Result<(), Failed> {
     for n in 0..40 {
         begin(n).await?;
     }
-    for (before, text) in [(Offset::Offset(1), "what was before record 1"), (Offset::End, "all records")] {
+    for (before, text) in [(Offset::Offset(1), "the records before 1"), (Offset::End, "all records")] {
         let mut records = TopicPartitionList::new();
         records.add_partition_offset(&topic, 0, before)?;
         admin.delete_records(&records, &options).await?;
@@ -168,7 +168,7 @@ pub(crate) async fn gone(url: String) -> Result<(), Failed> {
     assert!(refused.to_string().contains("the topic or partition is unknown"), "{refused}");
     let another = open(&url, &name).await?;
     let refused = log.health().await.unwrap_err();
-    assert!(refused.to_string().contains("made anew"), "{refused}");
+    assert!(refused.to_string().contains("created again"), "{refused}");
     assert_eq!(another.list(Which::All, None, 100).await?, []);
     Ok(another.remove().await?)
 }
