@@ -76,6 +76,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    #[inline]
     pub(crate) const fn class(&self) -> u8 {
         match self {
             Self::Class(class) | Self::Error(class, _) => *class,

@@ -130,6 +130,7 @@ impl Record {
     }
 
     /// A hash of the key, which two keys may share; 0 without a key.
+    #[inline]
     pub(crate) fn lane(&self) -> u64 {
         self.key().map_or(0, |key| xxh3_64(key).max(1))
     }
