@@ -125,7 +125,7 @@ impl CallStats {
     }
 
     /// Notes that the outcomes of `ends` calls were reported to the circuit.
-    pub(crate) fn tell(&self, caller: usize, ends: usize) {
+    pub(crate) fn note_reported(&self, caller: usize, ends: usize) {
         if ends > 0 {
             self.shards[caller % self.shards.len()].lock().reported += ends as u64;
         }
@@ -216,16 +216,16 @@ impl CallStats {
         let counted = |seen: CallOutcome| parts.iter().map(|part| part.counts[seen as usize]).sum::<u64>();
         let rejected = counted(CallOutcome::Saved) + counted(CallOutcome::InVain);
         let ended = stats.successes + stats.failures + stats.late;
-        let told: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
+        let reported: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
         let is_counting = breaker.mode() != circuit_breaker::Mode::Disabled;
         must(
             "the circuit counted every call once",
-            (stats.rejected, ended) == (rejected, if is_counting { told } else { 0 }),
+            (stats.rejected, ended) == (rejected, if is_counting { reported } else { 0 }),
             format!(
                 "it counted {} ended and {} rejected; callers saw {} and {}",
                 grouped(ended),
                 grouped(stats.rejected),
-                grouped(told),
+                grouped(reported),
                 grouped(rejected)
             ),
         );

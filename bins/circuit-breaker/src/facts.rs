@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Adds facts from the account and the circuit.
-pub(crate) fn tell(account: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
+pub(crate) fn add(account: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
     let (parts, events) = (account.parts(), account.events());
     let sum = |seen: &[CallOutcome]| -> u64 {
         parts.iter().map(|part| seen.iter().map(|seen| part.counts[*seen as usize]).sum::<u64>()).sum()

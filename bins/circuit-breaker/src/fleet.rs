@@ -120,12 +120,12 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
     dependency.cut_off.store(0, Relaxed);
     until(&processes, State::Closed).await?;
 
-    let (mut told, mut back, mut probes) = (Vec::new(), Vec::new(), 0);
+    let (mut stop_delays, mut back, mut probes) = (Vec::new(), Vec::new(), 0);
     for _ in 0..args.outages {
         processes.iter_mut().for_each(|process| _ = process.news());
         dependency.cut_off.store(args.agree, Relaxed);
         until(&processes, State::Open).await?;
-        told.extend(delays(&mut processes, args.agree as usize));
+        stop_delays.extend(delays(&mut processes, args.agree as usize));
         // Now no process can reach it, and only probes are sent.
         dependency.cut_off.store(count, Relaxed);
         while dependency.flying.load(Relaxed) > 0 {
@@ -140,7 +140,8 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
         back.push(clock.now().since(began));
     }
     let mut text = format!("{count} processes, {} of which have to agree, {}\n", args.agree, args.backend);
-    text += &format!("  an outage that {} detect stops all others after {}\n", args.agree, spread(told));
+    text +=
+        &format!("  an outage that {} detect stops all others after {}\n", args.agree, spread(stop_delays));
     text += &format!("  calls at a time while it lasts: {probes}, of 1 allowed\n");
     text += &format!("  when it is over, all call again after {}\n", spread(back));
     text += &format!("  processes that were stopped by too few: {stopped_others}\n");
@@ -175,7 +176,7 @@ fn delays(processes: &mut [Process], agree: usize) -> Vec<Duration> {
         opened.map(|event| (event.at, event.cause == Cause::Fleet))
     };
     let (first, others) = processes.split_at_mut(agree);
-    let known = first.iter_mut().filter_map(opened).filter(|(_, is_told)| !is_told);
+    let known = first.iter_mut().filter_map(opened).filter(|(_, is_from_fleet)| !is_from_fleet);
     let known = known.map(|(at, _)| at).max().unwrap_or(Time::ZERO);
     others.iter_mut().filter_map(opened).map(|(at, _)| at.since(known)).collect()
 }

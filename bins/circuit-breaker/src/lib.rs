@@ -69,7 +69,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let complete = |report: &mut Report| {
         args.rules.describe(report);
         report.ceilings.push(ceiling);
-        facts::tell(&account, breaker, report);
+        facts::add(&account, breaker, report);
     };
     binkit::drive("circuit-breaker", &args.run, &config, workload, complete)
 }

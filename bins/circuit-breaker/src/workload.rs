@@ -36,7 +36,7 @@ pub(crate) struct Caller {
     /// Calls whose outcome is about to be reported.
     ended: Vec<RunningCall>,
     /// Number of reported calls since they were last added to the account.
-    told: usize,
+    reported: usize,
     /// The epoch of the last call that went through.
     epoch: Option<u64>,
     account: Arc<CallStats>,
@@ -83,7 +83,7 @@ impl Workload for CallWorkload {
 
     async fn worker(&self, id: usize) -> Result<Caller, BoxError> {
         let (in_flight, ended, account) = (BinaryHeap::new(), Vec::new(), Arc::clone(&self.account));
-        Ok(Caller { id, in_flight, ended, told: 0, epoch: None, account })
+        Ok(Caller { id, in_flight, ended, reported: 0, epoch: None, account })
     }
 
     fn input(&self, index: u64, rng: &mut Rng) -> Call {
@@ -96,7 +96,7 @@ impl Workload for CallWorkload {
         while caller.in_flight.peek().is_some_and(|call| call.ends <= at) {
             caller.ended.extend(caller.in_flight.pop());
         }
-        caller.told += caller.ended.len();
+        caller.reported += caller.ended.len();
         // The rest of the time is that of the circuit.
         let began = self.account.circuit.begin();
         for RunningCall { outcome, permit, .. } in caller.ended.drain(..) {
@@ -124,7 +124,7 @@ impl Workload for CallWorkload {
         let fate = script::fate(made.at, call.luck);
         let seen = CallOutcome::new(fate, made.went_through);
         self.account.count(caller.id, made.at, seen, fate);
-        self.account.tell(caller.id, mem::take(&mut caller.told));
+        self.account.note_reported(caller.id, mem::take(&mut caller.reported));
         bench::Outcome::Class(seen as u8)
     }
 
@@ -136,7 +136,7 @@ impl Workload for CallWorkload {
 /// Calls in progress are dropped, which the circuit counts.
 impl Drop for Caller {
     fn drop(&mut self) {
-        self.account.tell(self.id, self.told + self.in_flight.len());
+        self.account.note_reported(self.id, self.reported + self.in_flight.len());
     }
 }
 

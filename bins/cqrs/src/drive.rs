@@ -114,7 +114,7 @@ impl RunSettings<'_> {
         let complete = |report: &mut Report| {
             self.args.describe(report);
             report.ceilings.push(ceiling);
-            facts::tell(&shop, &rebuilds, report);
+            facts::add(&shop, &rebuilds, report);
             report.facts.extend(memory());
         };
         let workload = ShopWorkload(Arc::clone(&shop));

@@ -10,7 +10,7 @@ use crate::{
     workload::RunState,
 };
 
-pub(crate) fn tell<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Report) {
+pub(crate) fn add<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Report) {
     let end = shop.end.lock();
     let stored = format!("{} in {} streams", grouped(end.events), grouped(end.streams as u64));
     report.add_fact("events stored", stored);

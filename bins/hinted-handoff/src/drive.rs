@@ -59,7 +59,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             let value = format!("{} requests were handled, and {} hints were left", before.0, before.1);
             report.add_fact("when the process was killed", value);
         }
-        facts::tell(args, &plan, &shared, report);
+        facts::add(args, &plan, &shared, report);
     });
     drop(shared);
     runtime.block_on(hints.remove())?;

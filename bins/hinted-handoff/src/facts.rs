@@ -9,7 +9,7 @@ use filters::{Plan, rate};
 use crate::{Args, workload::RunState};
 
 /// Adds facts from the parts of the run.
-pub(crate) fn tell(args: &Args, plan: &Plan, shared: &RunState, report: &mut Report) {
+pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Report) {
     let stats: Vec<_> = shared.targets.iter().map(streams::Handoff::stats).collect();
     let sum = |figure: fn(&streams::handoff::Stats) -> u64| grouped(stats.iter().map(figure).sum());
     report.add_fact("outages", format!("{} of {} s", shared.outages.number(), args.outage.as_secs_f64()));

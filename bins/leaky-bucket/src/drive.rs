@@ -103,7 +103,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     let status = binkit::drive("leaky-bucket", &run, &config, publishers, |report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
-        facts::tell(args, &account, report);
+        facts::add(args, &account, report);
     });
     runtime.block_on(async {
         killing.iter().for_each(tokio::task::JoinHandle::abort);

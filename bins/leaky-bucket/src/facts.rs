@@ -12,7 +12,7 @@ use crate::{Args, departure_stats::DepartureStats};
 const COLUMNS: usize = 60;
 
 /// Adds facts from the account.
-pub(crate) fn tell(args: &Args, account: &DepartureStats, report: &mut Report) {
+pub(crate) fn add(args: &Args, account: &DepartureStats, report: &mut Report) {
     let (arrived, end) = (account.arrived.load(Ordering::Acquire), account.end());
     let (arrivals, departures) = (&account.arrivals, &account.departures);
     let per_s = |in_a_step: u32| format!("{}/s", quantity(f64::from(in_a_step) * 100.0));

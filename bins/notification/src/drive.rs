@@ -74,7 +74,7 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     let shared = Arc::new(shared);
     let config = args.run.config(None).in_batches(load.batch);
     let complete = |report: &mut Report| {
-        args.tell(&shared, report);
+        args.add_facts(&shared, report);
         if let Some((remote, _)) = &remote {
             report.facts.extend(runtime.block_on(remote.memory()));
         }
@@ -143,7 +143,7 @@ impl BenchArgs {
     }
 
     /// Adds the flags that decide what is measured, and figures that only the center has.
-    fn tell(&self, shared: &RunState, report: &mut Report) {
+    fn add_facts(&self, shared: &RunState, report: &mut Report) {
         let Some(end) = shared.end.get() else { return };
         let Load { people, batch, backlog, reminders } = shared.load;
         report.add_flag("people", people);

@@ -227,7 +227,7 @@ impl Tally {
     }
 
     /// Whether a loss was reported wherever messages are missing, except for those that may not have been published.
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn are_losses_reported(&self) -> bool {
         self.silent <= self.expected.most - self.expected.least
     }
 }

@@ -92,7 +92,7 @@ impl RunSettings<'_> {
         let complete = |report: &mut Report| {
             args.describe(subscribers, shared.published().topics.names.len(), report);
             report.ceilings.extend(ceilings);
-            facts::tell(&shared, report);
+            facts::add(&shared, report);
             report.facts.extend(more());
         };
         let workload = PublishWorkload(Arc::clone(&shared));

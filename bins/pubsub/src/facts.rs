@@ -11,7 +11,7 @@ use crate::workload::RunState;
 const LISTED: usize = 8;
 
 /// Adds the figures of subscribers.
-pub(crate) fn tell<B>(shared: &RunState<B>, report: &mut Report) {
+pub(crate) fn add<B>(shared: &RunState<B>, report: &mut Report) {
     let end = shared.end.lock().clone();
     let (delivered, lost) = (end.sum(|tally| tally.delivered), end.sum(|tally| tally.lost));
     let published = shared.reading.published.ledger.sum().least;

@@ -150,7 +150,7 @@ impl FinalState {
             ),
             invariant(
                 "each loss was reported at its place among the messages",
-                Tally::is_told,
+                Tally::are_losses_reported,
                 format!("{} were not", grouped(silent)),
             ),
             invariant(

@@ -82,12 +82,12 @@ fn trade<B: Bus + Clone + 'static>(
     let (journal, exchange) = Journal::open(args.journal.as_deref(), &setup)?;
     let carried_out_before = carried_out(&exchange);
     let page = Page::new();
-    let (is_over, is_told) = (watch::Sender::new(false), watch::Sender::new(false));
+    let (is_over, is_delivered) = (watch::Sender::new(false), watch::Sender::new(false));
     if let Some(address) = args.serve {
         let listener = runtime.block_on(http::listen("--serve", address))?;
         bench::complain(&format!("the page is at http://{}", listener.local_addr()?));
-        let mut is_told = is_told.subscribe();
-        let ended = async move { drop(is_told.wait_for(|is_told| *is_told).await) };
+        let mut is_delivered = is_delivered.subscribe();
+        let ended = async move { drop(is_delivered.wait_for(|is_delivered| *is_delivered).await) };
         runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));
     }
     let symbols = setup.symbols.len();
@@ -114,7 +114,7 @@ fn trade<B: Bus + Clone + 'static>(
         restart: args.restart,
         is_over: is_over.subscribe(),
         close,
-        is_delivered: is_told.subscribe(),
+        is_delivered: is_delivered.subscribe(),
         tally: Arc::clone(&tally),
     };
     let shared = Arc::new(RunState {
@@ -126,7 +126,7 @@ fn trade<B: Bus + Clone + 'static>(
         wrong: AtomicU64::new(0),
         tally,
         is_over,
-        is_delivered: is_told,
+        is_delivered,
         floor: Mutex::new(Some(runtime.spawn(floor.run()))),
         followers: Mutex::new(followers),
         followed: Mutex::default(),
@@ -134,14 +134,14 @@ fn trade<B: Bus + Clone + 'static>(
     let complete = |report: &mut Report| {
         args.describe(report);
         report.ceilings.push(ceiling);
-        tell(&shared, report);
+        add_facts(&shared, report);
         report.facts.extend(more());
     };
     binkit::drive("stock-exchange", &run, &config, TradeWorkload(Arc::clone(&shared)), complete)
 }
 
 /// Adds the figures of the exchange.
-fn tell(shared: &RunState, report: &mut Report) {
+fn add_facts(shared: &RunState, report: &mut Report) {
     let tally = *shared.tally.lock();
     report.add_fact("trades", grouped(tally.trades));
     report.add_fact("repeated orders", format!("{}, each executed once", grouped(tally.repeated)));

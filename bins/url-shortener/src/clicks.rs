@@ -34,7 +34,7 @@ pub(crate) fn over<S: Store + ClickStore + Clone>(
 
 async fn work(bus: KafkaBus, topic: Topic, store: impl ClickStore + Clone) {
     let mut told = String::new();
-    let mut tell = |error: backends::Error| {
+    let mut on_error = |error: backends::Error| {
         let text = format!("counting clicks: {error}");
         if text != told {
             tracing::warn!("{text}");
@@ -42,11 +42,11 @@ async fn work(bus: KafkaBus, topic: Topic, store: impl ClickStore + Clone) {
         }
     };
     loop {
-        let worked = async { ClickWorker::join(&bus, &topic, store.clone()).await?.run(&mut tell).await };
+        let worked = async { ClickWorker::join(&bus, &topic, store.clone()).await?.run(&mut on_error).await };
         match worked.await {
             Ok(()) => return,
             Err(error) if error.kind() == ErrorKind::Closed => return,
-            Err(error) => tell(error),
+            Err(error) => on_error(error),
         }
         sleep(PAUSE).await;
     }

@@ -144,12 +144,12 @@ impl Cql {
             return Err(Error::new(ErrorKind::Invalid, BACKEND, op, message));
         }
         let (session, quoted) = (self.connected(op).await?, format!("\"{table}\""));
-        if !table::is_there(&session, table) {
+        if !table::exists(&session, table) {
             let statement = format!("CREATE TABLE IF NOT EXISTS {quoted} {definition}");
             if let Err(error) = table::create(&session, statement).await {
                 // Another process may have created it since this connection was established.
                 let looked = session.refresh_metadata().await;
-                if looked.is_err() || !table::is_there(&session, table) {
+                if looked.is_err() || !table::exists(&session, table) {
                     return Err(cql_error(op, error));
                 }
             }

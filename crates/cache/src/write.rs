@@ -104,7 +104,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     fn queue(self: &Arc<Self>, key: &K, floor: Floor, reason: &dyn std::fmt::Display) -> bool {
         if self.is_closed() {
             self.counters.invalidations_dropped.one();
-            self.tell_stale(false, reason);
+            self.report_stale(false, reason);
             return false;
         }
         let queued = self.pending.push(key, floor);
@@ -112,11 +112,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.flights.detach(key);
         if queued == PushResult::Full {
             self.counters.invalidations_dropped.one();
-            self.tell_stale(false, reason);
+            self.report_stale(false, reason);
             return false;
         }
         self.counters.invalidations_queued.one();
-        self.tell_stale(true, reason);
+        self.report_stale(true, reason);
         if queued == PushResult::QueuedFirst {
             match Handle::try_current() {
                 Ok(runtime) => detach(&runtime, deliver(Arc::clone(self))),
@@ -130,7 +130,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
 impl<K: Key, V, S, T> Inner<K, V, S, T> {
     /// Reports an entry that may be stale in the store, until its invalidation is delivered or it expires.
-    fn tell_stale(&self, is_queued: bool, reason: &dyn std::fmt::Display) {
+    fn report_stale(&self, is_queued: bool, reason: &dyn std::fmt::Display) {
         #[cfg(feature = "tracing")]
         if is_queued {
             tracing::warn!(cache = &*self.name, %reason, "an invalidation failed, and is tried again");

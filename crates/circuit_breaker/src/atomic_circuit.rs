@@ -218,7 +218,7 @@ impl<C: Clock> AtomicCircuit<C> {
             }
             (self.publish(&locked), admission, locked.circuit.state)
         };
-        self.tell(event);
+        self.emit(event);
         match admission {
             Admission::Pass => Ok(self.ticket(word, Kind::Counted)),
             Admission::Probe => Ok(self.ticket(word, Kind::Probe)),
@@ -314,7 +314,7 @@ impl<C: Clock> AtomicCircuit<C> {
             Outcome::Failure => Ended::Failure,
             Outcome::Ignored => Ended::Ignored,
         });
-        self.tell(event);
+        self.emit(event);
     }
 
     /// Counts a call that failed or was slow, and opens the circuit if a rule applies.
@@ -408,7 +408,7 @@ impl<C: Clock> AtomicCircuit<C> {
             self.publish(&locked);
             event
         };
-        self.tell(Some(event));
+        self.emit(Some(event));
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -466,7 +466,7 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 
     /// Reports a change. Must be called without the lock, as receivers may be slow.
-    fn tell(&self, event: Option<Event>) {
+    fn emit(&self, event: Option<Event>) {
         let Some(event) = event else { return };
         self.telemetry.changed(&event);
         #[cfg(feature = "fleet")]

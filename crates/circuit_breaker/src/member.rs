@@ -102,7 +102,7 @@ async fn follow<C: Clock>(
             let answer = store.ask(&circuit, &rules, process, ask).await;
             is_in_touch.store(answer.is_ok(), Ordering::Relaxed);
             match answer {
-                Ok(answer) => match member.hear(now(), ask, answer) {
+                Ok(answer) => match member.apply_answer(now(), ask, answer) {
                     Instruction::Nothing => {}
                     Instruction::Hold(rest) => local.hold(rest),
                     Instruction::Probe => local.let_one_through(),

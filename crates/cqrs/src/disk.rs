@@ -108,7 +108,7 @@ impl DiskStore {
         let mut head = self.0.head.lock();
         *head = number.max(*head);
         drop(head);
-        self.0.notifier.tell();
+        self.0.notifier.notify();
     }
 
     async fn read_by<T: Send + 'static>(

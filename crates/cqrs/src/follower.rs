@@ -262,8 +262,8 @@ impl Follower {
     }
 
     /// Notifies waiting callers that the target was changed by others than the reader.
-    pub(crate) fn tell(&self) {
-        self.shared.reached.tell();
+    pub(crate) fn notify(&self) {
+        self.shared.reached.notify();
     }
 }
 
@@ -302,7 +302,7 @@ impl Inner {
             }
         }
         self.is_over.store(true, Ordering::Release);
-        self.reached.tell();
+        self.reached.notify();
     }
 
     /// Returns when the streams that were parked before the start are to be retried.
@@ -328,7 +328,7 @@ impl Inner {
                 self.target.take(pass, &batch).await?;
             }
         }
-        self.reached.tell();
+        self.reached.notify();
         Ok(())
     }
 
@@ -349,7 +349,7 @@ impl Inner {
         if is_due {
             self.was_tried.store(true, Ordering::Release);
         }
-        self.reached.tell();
+        self.reached.notify();
         let mut is_behind = false;
         for first in (0..shards).step_by(together) {
             let all = first..shards.min(first + together as u32);
@@ -363,13 +363,13 @@ impl Inner {
                     let _turn = self.turn.lock().await;
                     self.target.take(Pass::Next, &batch).await?;
                     moved += batch.len();
-                    self.reached.tell();
+                    self.reached.notify();
                 }
             }
         }
         if !is_behind && !self.has_caught_up.swap(true, Ordering::AcqRel) {
             fence(Ordering::SeqCst);
-            self.reached.tell();
+            self.reached.notify();
         }
         Ok(moved)
     }

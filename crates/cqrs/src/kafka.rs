@@ -161,7 +161,7 @@ impl Feed for KafkaFeed {
         // Waiting readers check `is_closed` under the same lock before they wait. So either they see the change, or this call
         // wakes them.
         drop(self.0.tail.take_fault());
-        self.0.tail.notifier.tell();
+        self.0.tail.notifier.notify();
         Ok(())
     }
 }

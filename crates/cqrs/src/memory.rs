@@ -76,7 +76,7 @@ impl Memory {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         let appended = self.shard_of(stream).lock().append(self.0.tag, stream, expected, events);
-        self.0.notifier.tell();
+        self.0.notifier.notify();
         appended
     }
 
@@ -118,7 +118,7 @@ impl Memory {
         let appended = shard.append(self.0.tag, stream, expected, events);
         wait();
         drop(shard);
-        self.0.notifier.tell();
+        self.0.notifier.notify();
         appended
     }
 
@@ -167,7 +167,7 @@ impl Feed for Memory {
 
     async fn close(&self) -> Result<()> {
         self.0.shards.iter().for_each(|CachePadded(shard)| shard.lock().close());
-        self.0.notifier.tell();
+        self.0.notifier.notify();
         Ok(())
     }
 }

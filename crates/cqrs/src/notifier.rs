@@ -17,7 +17,7 @@ pub(crate) struct Notifier {
 impl Notifier {
     /// Wakes the waiting callers. Make the change under the lock that their `look` takes: then either `look` sees the change,
     /// or this call sees the waiting caller.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify(&self) {
         if self.is_awaited() {
             self.notify.notify_waiters();
         }

@@ -205,7 +205,7 @@ impl Inner {
     /// Notes that an event of this number exists.
     fn saw(&self, position: Position) {
         self.ends.saw(position.shard, position.number);
-        self.notifier.tell();
+        self.notifier.notify();
     }
 
     /// Asks the server for the ends of the logs.
@@ -218,10 +218,10 @@ impl Inner {
         for row in rows.map_err(Error::of_read)? {
             let shard = column::<i32>("news", &row, 0)?.cast_unsigned();
             if let Some(before) = before.get(shard as usize) {
-                self.ends.was_told(shard, *before, column::<i64>("news", &row, 1)?.cast_unsigned());
+                self.ends.apply_reply(shard, *before, column::<i64>("news", &row, 1)?.cast_unsigned());
             }
         }
-        self.notifier.tell();
+        self.notifier.notify();
         Ok(())
     }
 
@@ -303,7 +303,7 @@ impl Feed for PostgresStore {
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        self.0.notifier.tell();
+        self.0.notifier.notify();
         Ok(())
     }
 }

@@ -197,9 +197,9 @@ impl Inner {
         let replies = self.redis.connection()?.send("news", &lengths).await;
         for (shard, (reply, before)) in (0..).zip(replies.into_iter().zip(before)) {
             let head = number(&reply.map_err(Error::of_read)?.into_value());
-            self.heads.was_told(shard, before, head.ok_or_else(|| self.unlike("news"))?);
+            self.heads.apply_reply(shard, before, head.ok_or_else(|| self.unlike("news"))?);
         }
-        self.notifier.tell();
+        self.notifier.notify();
         Ok(())
     }
 }
@@ -220,7 +220,7 @@ impl Feed for RedisStore {
         let Some((head, batch)) = reply::log(&end, &entries, shard, after) else {
             return Err(inner.unlike("read"));
         };
-        inner.heads.was_told(shard, before, head);
+        inner.heads.apply_reply(shard, before, head);
         if after > head {
             return Err(inner.lost(format_args!("the log of shard {shard}"), head, after));
         }
@@ -241,7 +241,7 @@ impl Feed for RedisStore {
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        self.0.notifier.tell();
+        self.0.notifier.notify();
         Ok(())
     }
 }
@@ -263,7 +263,7 @@ impl EventStore for RedisStore {
         match reply::append(&reply, shard) {
             Some(Append::Done(appended)) => {
                 inner.heads.saw(shard, appended.position.number);
-                inner.notifier.tell();
+                inner.notifier.notify();
                 Ok(appended)
             }
             Some(Append::Conflict(version)) => Err(AppendError::Conflict { version }),

@@ -170,7 +170,7 @@ impl Inner {
     /// Notes that an event of this number exists.
     fn saw(&self, shard: u32, number: u64) {
         self.ends.saw(shard, number);
-        self.notifier.tell();
+        self.notifier.notify();
     }
 
     /// The number up to which the index of a shard is complete, as noted by any process.
@@ -191,7 +191,7 @@ impl Inner {
             });
             try_join_all(ends).await?;
         }
-        self.notifier.tell();
+        self.notifier.notify();
         Ok(())
     }
 
@@ -270,7 +270,7 @@ impl Feed for CqlStore {
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        self.0.notifier.tell();
+        self.0.notifier.notify();
         Ok(())
     }
 }

@@ -53,7 +53,7 @@ impl ShardEnds {
 
     /// Takes a reply of the server. `before` was the known end when the request was sent: if the end has changed since, it is
     /// newer than the reply.
-    pub(crate) fn was_told(&self, shard: u32, before: u64, number: u64) {
+    pub(crate) fn apply_reply(&self, shard: u32, before: u64, number: u64) {
         let head = &mut self.known.lock()[shard as usize];
         if number > head.number {
             head.number = number;
@@ -93,13 +93,13 @@ mod tests {
     fn a_reader_that_has_seen_lost_events_is_notified() {
         let heads = ShardEnds::new(2);
         let seen = |number| Token::from(Position { shard: 1, number });
-        heads.was_told(1, 0, 5);
+        heads.apply_reply(1, 0, 5);
         assert!(heads.has_news(&seen(4)) && !heads.has_news(&seen(5)) && !heads.has_news(&seen(6)));
         // A reply that was sent before the sixth event.
         heads.saw(1, 6);
-        heads.was_told(1, 5, 5);
+        heads.apply_reply(1, 5, 5);
         assert!(heads.has_news(&seen(5)) && !heads.has_news(&seen(6)));
-        heads.was_told(1, 6, 3);
+        heads.apply_reply(1, 6, 3);
         assert!(heads.has_news(&seen(6)) && heads.has_news(&seen(2)) && !heads.has_news(&seen(3)));
     }
 }

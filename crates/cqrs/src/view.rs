@@ -131,7 +131,7 @@ impl<P: Projection> View<P> {
         let count = next.progress.seen().total();
         let before = mem::replace(&mut *live.model.write(), next);
         drop(turn);
-        self.follower.tell();
+        self.follower.notify();
         drop(before);
         Ok(count)
     }

@@ -271,11 +271,11 @@ impl Driver {
         let Some(dead_letters) = &self.options.dead_letters else { return };
         let group = &*self.shared.group;
         let letters = dead.iter().map(|dead| letter(dead, &self.stream, group)).collect();
-        let buried = dead_letters.append(letters).await;
-        let are_buried: Vec<bool> = buried.iter().map(Result::is_ok).collect();
+        let results = dead_letters.append(letters).await;
+        let are_appended: Vec<bool> = results.iter().map(Result::is_ok).collect();
         let is_ready = {
             let mut queue = self.shared.queue.lock();
-            queue.buried(&are_buried);
+            queue.settle_dead(&are_appended);
             self.ask.done.append(&mut queue.take_done());
             queue.is_ready()
         };
@@ -283,12 +283,12 @@ impl Driver {
             self.shared.ready.notify_waiters();
         }
         let mut count = 0;
-        for (dead, _) in dead.iter().zip(&are_buried).filter(|(_, is_buried)| **is_buried) {
-            self.shared.telemetry.buried(dead.place(), dead.attempts(), &dead.reason);
+        for (dead, _) in dead.iter().zip(&are_appended).filter(|(_, is_appended)| **is_appended) {
+            self.shared.telemetry.dead_lettered(dead.place(), dead.attempts(), &dead.reason);
             count += 1;
         }
         self.shared.counts.dead.fetch_add(count, Ordering::Relaxed);
-        if let Some(error) = buried.into_iter().find_map(Result::err) {
+        if let Some(error) = results.into_iter().find_map(Result::err) {
             self.shared.counts.troubles.fetch_add(1, Ordering::Relaxed);
             self.shared.telemetry.trouble(&error);
             self.next_burial = Instant::now() + LONGEST_PAUSE;

@@ -43,12 +43,12 @@ pub trait Handled: fmt::Debug + Send + Sync + 'static {
     /// A dropped call may have stored it.
     fn insert(&self, id: Id) -> impl Future<Output = Result<()>> + Send;
 
-    /// Calls `tell` with every handled message, in the order of handling if it is known.
+    /// Calls `visit` with every handled message, in the order of handling if it is known.
     ///
     /// # Errors
     ///
     /// If the store cannot be read.
-    fn each(&self, tell: &mut (dyn FnMut(Id) + Send)) -> impl Future<Output = Result<()>> + Send;
+    fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// Handles each message once.
@@ -212,10 +212,10 @@ impl Handled for Sequences {
         Ok(())
     }
 
-    async fn each(&self, tell: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
+    async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
         for shard in &self.0 {
             for (&publisher, progress) in &*shard.lock() {
-                progress.done().for_each(|sequence| tell(Id { publisher, sequence }));
+                progress.done().for_each(|sequence| visit(Id { publisher, sequence }));
             }
         }
         Ok(())

@@ -308,7 +308,7 @@ impl MemoryMember {
         }
     }
 
-    fn say(&mut self, given_up: &[u32]) -> Result<Hold> {
+    fn heartbeat(&mut self, given_up: &[u32]) -> Result<Hold> {
         self.give_back(given_up);
         let now = self.shared.now();
         let lease = self.lease.as_nanos() as u64;
@@ -365,7 +365,7 @@ impl MemoryMember {
 
 impl Member for MemoryMember {
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
-        Box::pin(async move { self.shared.open("beat").and_then(|()| self.say(given_up)) })
+        Box::pin(async move { self.shared.open("beat").and_then(|()| self.heartbeat(given_up)) })
     }
 
     fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>> {

@@ -97,7 +97,7 @@ impl Telemetry {
     }
 
     /// Reports an entry that went to the dead letters.
-    pub(crate) fn buried(&self, place: Place, attempt: u32, reason: &str) {
+    pub(crate) fn dead_lettered(&self, place: Place, attempt: u32, reason: &str) {
         self.count(EntryOutcome::Dead, 1);
         #[cfg(feature = "tracing")]
         tracing::error!(

@@ -51,7 +51,7 @@ fn message(published: &Published, publisher: usize, topic: usize, number: u64) -
 
 /// Whether every message is accounted for, every loss is reported, and every message came once.
 fn holds(tally: &Tally) -> [bool; 3] {
-    [tally.is_complete(), tally.is_told(), tally.is_once()]
+    [tally.is_complete(), tally.are_losses_reported(), tally.is_once()]
 }
 
 #[test]

@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Whether the driver's metadata contains `table` in the keyspace of the session.
-pub(super) fn is_there(session: &Session, table: &str) -> bool {
+pub(super) fn exists(session: &Session, table: &str) -> bool {
     let (keyspace, state) = (session.get_keyspace(), session.get_cluster_state());
     let keyspace = keyspace.and_then(|keyspace| state.get_keyspace(&*keyspace));
     keyspace.is_some_and(|keyspace| keyspace.tables.contains_key(table))

@@ -111,13 +111,18 @@ impl Book {
         }
     }
 
-    /// Places an order. Calls `tell` for each match, in order, before it returns.
+    /// Places an order. Calls `on_match` for each match, in order, before it returns.
     ///
     /// # Errors
     ///
     /// Returns the reason if the order is refused; the book is unchanged then.
     #[inline]
-    pub fn place(&mut self, owner: u32, order: Order, mut tell: impl FnMut(Met)) -> Result<Placed, Refusal> {
+    pub fn place(
+        &mut self,
+        owner: u32,
+        order: Order,
+        mut on_match: impl FnMut(Met),
+    ) -> Result<Placed, Refusal> {
         let Order { side, kind, price, quantity } = order;
         if quantity == 0 {
             return Err(Refusal::Quantity);
@@ -136,7 +141,7 @@ impl Book {
         if kind == Kind::FillOrKill && self.reach(owner, side, limit, quantity).0 < quantity {
             return Err(Refusal::NotWhole);
         }
-        let (filled, value) = self.take(owner, side, limit, quantity, &mut tell);
+        let (filled, value) = self.take(owner, side, limit, quantity, &mut on_match);
         let mut placed = Placed { filled, value, resting: None };
         if rests && filled < quantity {
             let slot = Slot {
@@ -167,7 +172,7 @@ impl Book {
         order: OrderId,
         price: u32,
         quantity: u32,
-        mut tell: impl FnMut(Met),
+        mut on_match: impl FnMut(Met),
     ) -> Result<Placed, Refusal> {
         let at = self.locate(owner, order).ok_or(Refusal::Unknown)?;
         let slot = self.slots[at as usize];
@@ -193,7 +198,7 @@ impl Book {
             return Err(Refusal::WouldTrade);
         }
         self.unlink(at);
-        let (filled, value) = self.take(owner, side, price, left, &mut tell);
+        let (filled, value) = self.take(owner, side, price, left, &mut on_match);
         if filled == left {
             self.release(at);
             return Ok(Placed { filled, value, resting: None });
@@ -300,14 +305,14 @@ impl Book {
         side: Side,
         limit: u32,
         quantity: u32,
-        tell: &mut impl FnMut(Met),
+        on_match: &mut impl FnMut(Met),
     ) -> (u32, u64) {
         if !self.crosses(side, limit) {
             return (0, 0);
         }
         match side {
-            Side::Buy => self.sweep::<true>(owner, limit, quantity, tell),
-            Side::Sell => self.sweep::<false>(owner, limit, quantity, tell),
+            Side::Buy => self.sweep::<true>(owner, limit, quantity, on_match),
+            Side::Sell => self.sweep::<false>(owner, limit, quantity, on_match),
         }
     }
 
@@ -316,7 +321,7 @@ impl Book {
         owner: u32,
         limit: u32,
         quantity: u32,
-        tell: &mut impl FnMut(Met),
+        on_match: &mut impl FnMut(Met),
     ) -> (u32, u64) {
         let (mut left, mut value) = (quantity, 0);
         while left > 0 {
@@ -332,13 +337,13 @@ impl Book {
                 let maker = &mut self.slots[at as usize];
                 let order = OrderId(u64::from(maker.turn) << 32 | u64::from(at));
                 let quantity = if maker.owner == owner {
-                    tell(Met::Own { order, price, quantity: maker.left });
+                    on_match(Met::Own { order, price, quantity: maker.left });
                     maker.left
                 } else {
                     let quantity = left.min(maker.left);
                     left -= quantity;
                     value += u64::from(price) * u64::from(quantity);
-                    tell(Met::Trade { order, owner: maker.owner, price, quantity });
+                    on_match(Met::Trade { order, owner: maker.owner, price, quantity });
                     quantity
                 };
                 level.quantity -= u64::from(quantity);

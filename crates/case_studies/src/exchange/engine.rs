@@ -166,18 +166,18 @@ impl Exchange {
         Ok(Self { setup, books, accounts, last })
     }
 
-    /// Executes a command, unless it is a repetition. Calls `tell` for each trade before it returns.
-    pub fn apply(&mut self, command: &Command, mut tell: impl FnMut(Trade)) -> Reply {
+    /// Executes a command, unless it is a repetition. Calls `on_trade` for each trade before it returns.
+    pub fn apply(&mut self, command: &Command, mut on_trade: impl FnMut(Trade)) -> Reply {
         let symbol = command.symbol;
         self.execute(command, |side, met| {
             if let Met::Trade { order, price, quantity, .. } = met {
-                tell(Trade { symbol, side, order, price, quantity });
+                on_trade(Trade { symbol, side, order, price, quantity });
             }
         })
     }
 
-    /// The same, but calls `tell` for each resting order that the command has met, with the side of the incoming order.
-    pub fn execute(&mut self, command: &Command, tell: impl FnMut(Side, Met)) -> Reply {
+    /// The same, but calls `on_match` for each resting order that the command has met, with the side of the incoming order.
+    pub fn execute(&mut self, command: &Command, on_match: impl FnMut(Side, Met)) -> Reply {
         let Command { trader, number, symbol, action } = *command;
         let Some(last) = self.last.get(trader as usize) else {
             let (outcome, none) = (Outcome::Refused(Refusal::Trader), Balance::default());
@@ -194,9 +194,9 @@ impl Exchange {
         }
         let outcome = match (self.books.get(symbol as usize), action) {
             (None, _) => Outcome::Refused(Refusal::Symbol),
-            (_, Action::Place(order)) => self.place(trader, symbol, order, tell),
+            (_, Action::Place(order)) => self.place(trader, symbol, order, on_match),
             (_, Action::Replace { order, price, quantity }) => {
-                self.replace(trader, symbol, order, price, quantity, tell)
+                self.replace(trader, symbol, order, price, quantity, on_match)
             }
             (_, Action::Cancel(order)) => self.cancel(trader, symbol, order),
             (_, Action::Resume) => Outcome::Refused(Refusal::Unknown),
@@ -207,7 +207,13 @@ impl Exchange {
         Reply::New(answer)
     }
 
-    fn place(&mut self, trader: u32, symbol: u32, order: Order, mut tell: impl FnMut(Side, Met)) -> Outcome {
+    fn place(
+        &mut self,
+        trader: u32,
+        symbol: u32,
+        order: Order,
+        mut on_match: impl FnMut(Side, Met),
+    ) -> Outcome {
         let Order { side, kind, price, quantity } = order;
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
@@ -224,7 +230,7 @@ impl Exchange {
         }
         let placed = book.place(trader, order, |met| {
             accounts.settle(trader, symbol, side, met);
-            tell(side, met);
+            on_match(side, met);
         });
         match placed {
             Ok(placed) => {
@@ -244,7 +250,7 @@ impl Exchange {
         order: OrderId,
         price: u32,
         quantity: u32,
-        mut tell: impl FnMut(Side, Met),
+        mut on_match: impl FnMut(Side, Met),
     ) -> Outcome {
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
@@ -261,7 +267,7 @@ impl Exchange {
         } else {
             let settle = |met| {
                 accounts.settle(trader, symbol, side, met);
-                tell(side, met);
+                on_match(side, met);
             };
             book.replace(trader, order, price, quantity, settle)
         };

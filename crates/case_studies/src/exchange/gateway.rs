@@ -87,7 +87,7 @@ impl Gateway {
         let answers = bus.subscribe(&answers.into(), lossless(&bus)).await?;
         let pending = Arc::new(PendingCommands::default());
         let sending = tokio::spawn(send(Arc::clone(&pending), bus, orders, patience));
-        let hearing = tokio::spawn(hear(Arc::clone(&pending), answers));
+        let hearing = tokio::spawn(dispatch_answers(Arc::clone(&pending), answers));
         Ok(Self { pending, tasks: [sending.abort_handle(), hearing.abort_handle()] })
     }
 
@@ -120,7 +120,7 @@ impl Trader {
     /// A dropped call may have sent its command. The next call waits for that answer first, and discards it.
     pub async fn say(&mut self, symbol: u32, action: Action) -> Result<Answer> {
         // A dropped call may have left an answer to wait for.
-        self.hear().await?;
+        self.receive_answer().await?;
         let last = match self.last {
             Some(last) => last,
             None => {
@@ -148,11 +148,11 @@ impl Trader {
             }
         }
         self.waiting = Some(waiting);
-        self.hear().await?.ok_or_else(closed)
+        self.receive_answer().await?.ok_or_else(closed)
     }
 
     /// Waits for the pending answer, if there is one.
-    async fn hear(&mut self) -> Result<Option<Answer>> {
+    async fn receive_answer(&mut self) -> Result<Option<Answer>> {
         let Some(waiting) = &mut self.waiting else { return Ok(None) };
         let answer = waiting.await;
         self.waiting = None;
@@ -245,7 +245,7 @@ async fn send(pending: Arc<PendingCommands>, bus: impl Bus, orders: Topic, patie
     }
 }
 
-async fn hear(pending: Arc<PendingCommands>, mut answers: Subscription) {
+async fn dispatch_answers(pending: Arc<PendingCommands>, mut answers: Subscription) {
     while let Some(event) = answers.next().await {
         match event {
             Event::Message(message) => {

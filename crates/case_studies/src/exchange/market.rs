@@ -280,7 +280,7 @@ impl Market {
     /// # Errors
     ///
     /// `Corrupt` if it has another effect than at first.
-    pub(super) fn replay(&mut self, entry: Entry<'_>, tell: &mut impl FnMut(Event)) -> Result<()> {
+    pub(super) fn replay(&mut self, entry: Entry<'_>, on_event: &mut impl FnMut(Event)) -> Result<()> {
         let missing = || super::journal::corrupt("a command is missing in the journal");
         let (id, command) = match entry {
             Entry::Time(time) => {
@@ -295,7 +295,7 @@ impl Market {
         if id.is_some() && command.trader as usize >= self.names.len() {
             return Err(missing());
         }
-        let reply = self.execute(id, &command, tell);
+        let reply = self.execute(id, &command, on_event);
         self.orders.changes.clear();
         if matches!(reply, Reply::New(_)) { Ok(()) } else { Err(missing()) }
     }
@@ -324,7 +324,7 @@ impl Market {
     }
 
     /// Executes a command, and updates the orders that it has met.
-    fn execute(&mut self, id: Option<&str>, command: &Command, tell: &mut impl FnMut(Event)) -> Reply {
+    fn execute(&mut self, id: Option<&str>, command: &Command, on_event: &mut impl FnMut(Event)) -> Reply {
         let Self { exchange, symbols, time, orders, .. } = self;
         let Command { trader, number, symbol, action } = *command;
         let time = *time;
@@ -333,12 +333,12 @@ impl Market {
                 (met, symbols.get_mut(symbol as usize))
             {
                 symbols.add(PastTrade { number: symbols.count + 1, time, side, price, quantity });
-                tell(Event::Trade(Trade { symbol, side, order, price, quantity }));
+                on_event(Event::Trade(Trade { symbol, side, order, price, quantity }));
             }
             orders.met(symbol, met);
         });
         let Reply::New(answer) = reply else { return reply };
-        tell(Event::Answer(answer));
+        on_event(Event::Answer(answer));
         match (id, action) {
             (Some(id), Action::Place(order)) => {
                 let (id, status, first) = (id.into(), Status::Open, order);

@@ -147,13 +147,13 @@ impl Memory {
         if is_live(place, now) { self.url(number, place) } else { None }
     }
 
-    /// Resolves `codes` at the time `now`; calls `tell` with the index of each code and its URL. For random links, this
+    /// Resolves `codes` at the time `now`; calls `on_url` with the index of each code and its URL. For random links, this
     /// is several times as fast as single calls, since it fetches their memory in parallel.
     pub fn resolve_each<'a>(
         &'a self,
         codes: &[Code],
         now: Time,
-        mut tell: impl FnMut(usize, Option<&'a str>),
+        mut on_url: impl FnMut(usize, Option<&'a str>),
     ) {
         const AT_ONCE: usize = 64;
         for (part, codes) in codes.chunks(AT_ONCE).enumerate() {
@@ -176,7 +176,7 @@ impl Memory {
                 |url: &str| url.as_bytes().first().zip(url.as_bytes().last()).map_or(0, |(a, z)| a ^ z);
             black_box(urls.iter().flatten().fold(0, |all, url| all ^ ends(url)));
             for (place, (url, code)) in urls.into_iter().zip(codes).enumerate() {
-                tell(AT_ONCE * part + place, url.or_else(|| self.resolve(code, now)));
+                on_url(AT_ONCE * part + place, url.or_else(|| self.resolve(code, now)));
             }
         }
     }

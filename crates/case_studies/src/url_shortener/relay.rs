@@ -90,7 +90,7 @@ impl<S: ClickStore> ClickWorker<S> {
         Ok(Self { batches, store, backend: bus.capability().backend })
     }
 
-    /// Runs until the bus is closed. Reports the errors that it recovers from to `tell`: a store that does not answer,
+    /// Runs until the bus is closed. Reports the errors that it recovers from to `on_error`: a store that does not answer,
     /// which is reported once and retried until it does; a message that is not a batch of clicks, which is skipped; and
     /// a topic that may not be read yet.
     ///
@@ -100,19 +100,19 @@ impl<S: ClickStore> ClickWorker<S> {
     ///
     /// Permanent errors of the store, and `Unsupported` for a batch of a newer release. The next worker receives that
     /// batch again.
-    pub async fn run(mut self, mut tell: impl FnMut(Error) + Send) -> Result<()> {
+    pub async fn run(mut self, mut on_error: impl FnMut(Error) + Send) -> Result<()> {
         // The request for the next event acknowledges the previous one.
         while let Some(event) = self.batches.next().await {
             match event {
                 Event::Message(message) => match decode(message.payload()) {
-                    Some(batch) => self.add(&batch, &mut tell).await?,
+                    Some(batch) => self.add(&batch, &mut on_error).await?,
                     None if is_newer(message.payload()) => {
                         let text = "a newer release has sent clicks, and has to count them";
                         return Err(self.error(ErrorKind::Unsupported, text));
                     }
                     // Skip it: otherwise it would block all later messages for ever.
                     None => {
-                        tell(
+                        on_error(
                             self.error(ErrorKind::Corrupt, "skipped a message that is not a batch of clicks"),
                         );
                     }
@@ -120,7 +120,7 @@ impl<S: ClickStore> ClickWorker<S> {
                 Event::Gap(cause) => {
                     let kind =
                         if cause == Cause::Forbidden { ErrorKind::Config } else { ErrorKind::Unavailable };
-                    tell(self.error(kind, &cause.to_string()));
+                    on_error(self.error(kind, &cause.to_string()));
                 }
                 Event::Lagged(_) => {}
                 Event::Closed => break,
@@ -131,13 +131,13 @@ impl<S: ClickStore> ClickWorker<S> {
 
     /// Adds a batch, and retries while the store does not answer. Later batches must wait, since a store receives the
     /// batches of a writer in order.
-    async fn add(&self, batch: &Batch, tell: &mut (impl FnMut(Error) + Send)) -> Result<()> {
+    async fn add(&self, batch: &Batch, on_error: &mut (impl FnMut(Error) + Send)) -> Result<()> {
         let mut backoff = BACKOFF;
         loop {
             match self.store.add(batch).await {
                 Err(error) if error.retry() != Retry::Never => {
                     if backoff == BACKOFF {
-                        tell(error);
+                        on_error(error);
                     }
                     sleep(backoff.pause()).await;
                 }

@@ -40,6 +40,6 @@ impl<C: Clock> AtomicCircuit<C> {
             self.publish(&locked);
             event
         };
-        self.tell(event);
+        self.emit(event);
     }
 }

@@ -76,7 +76,7 @@ impl MemberState {
     }
 
     /// Processes an answer of the fleet.
-    pub(super) fn hear(&mut self, now: u64, asked: Ask, answer: Answer) -> Instruction {
+    pub(super) fn apply_answer(&mut self, now: u64, asked: Ask, answer: Answer) -> Instruction {
         if self.requests.front() == Some(&asked) {
             self.requests.pop_front();
         }
@@ -136,10 +136,13 @@ mod tests {
         let open = Ask::Open { epoch: 0 };
         assert_eq!([member.next(0, false), member.next(0, true)], [Some(open); 2]);
         // The fleet's circuit has opened and closed since the last answer.
-        assert_eq!(member.hear(0, open, answer(State::Closed, 7, 0)), Instruction::Nothing);
+        assert_eq!(member.apply_answer(0, open, answer(State::Closed, 7, 0)), Instruction::Nothing);
         let open = Ask::Open { epoch: 7 };
         assert_eq!(member.next(0, false), Some(open));
-        assert_eq!(member.hear(0, open, answer(State::Open, 8, SECOND)), Instruction::Hold(SECOND + GRACE));
+        assert_eq!(
+            member.apply_answer(0, open, answer(State::Open, 8, SECOND)),
+            Instruction::Hold(SECOND + GRACE)
+        );
         assert_eq!(member.next(0, true), Some(Ask::Look));
         assert_eq!([member.pause(0, 2 * SECOND), member.pause(0, 10)], [SECOND, 10]);
     }
@@ -147,30 +150,33 @@ mod tests {
     #[test]
     fn a_probe_is_made_by_leave_alone_and_told() {
         let mut member = MemberState::new();
-        member.hear(0, Ask::Look, answer(State::Open, 1, SECOND));
+        member.apply_answer(0, Ask::Look, answer(State::Open, 1, SECOND));
         assert_eq!(member.next(SECOND, false), Some(Ask::Look), "there are no calls");
         assert_eq!(member.next(SECOND, true), Some(Ask::Probe));
         let granted = Answer { is_probe: true, ..answer(State::HalfOpen, 2, SECOND) };
-        assert_eq!(member.hear(SECOND, Ask::Probe, granted), Instruction::Probe);
+        assert_eq!(member.apply_answer(SECOND, Ask::Probe, granted), Instruction::Probe);
         assert_eq!(member.next(SECOND, true), Some(Ask::Look));
-        assert_eq!(member.hear(SECOND, Ask::Look, answer(State::HalfOpen, 2, SECOND)), Instruction::Nothing);
+        assert_eq!(
+            member.apply_answer(SECOND, Ask::Look, answer(State::HalfOpen, 2, SECOND)),
+            Instruction::Nothing
+        );
 
         member.note(&[event(1, State::Closed, Cause::ProbesPassed)]);
         let ended = Ask::Ended { epoch: 2, outcome: Outcome::Success };
         assert_eq!(member.next(SECOND, false), Some(ended));
         // Other probes have to succeed, too.
         let more = answer(State::HalfOpen, 2, SECOND);
-        assert_eq!(member.hear(SECOND, ended, more), Instruction::Hold(SECOND + GRACE));
-        assert_eq!(member.hear(SECOND, Ask::Look, answer(State::Closed, 3, 0)), Instruction::Release);
+        assert_eq!(member.apply_answer(SECOND, ended, more), Instruction::Hold(SECOND + GRACE));
+        assert_eq!(member.apply_answer(SECOND, Ask::Look, answer(State::Closed, 3, 0)), Instruction::Release);
     }
 
     #[test]
     fn a_probe_that_was_not_made_in_time_is_reassigned() {
         let mut member = MemberState::new();
-        member.hear(0, Ask::Look, answer(State::Open, 1, 0));
-        member.hear(0, Ask::Probe, Answer { is_probe: true, ..answer(State::HalfOpen, 2, SECOND) });
+        member.apply_answer(0, Ask::Look, answer(State::Open, 1, 0));
+        member.apply_answer(0, Ask::Probe, Answer { is_probe: true, ..answer(State::HalfOpen, 2, SECOND) });
         let others = answer(State::HalfOpen, 3, SECOND);
-        assert_eq!(member.hear(SECOND, Ask::Look, others), Instruction::Hold(SECOND + GRACE));
+        assert_eq!(member.apply_answer(SECOND, Ask::Look, others), Instruction::Hold(SECOND + GRACE));
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl Tail {
                 Err(error) if is_harmless(&error) => {}
                 Err(error) => *self.fault.lock() = Some(kafka_error("read", error).of_read()),
             }
-            self.notifier.tell();
+            self.notifier.notify();
         }
     }
 

@@ -59,7 +59,7 @@ impl Decoder {
             (None, None, None, false, false);
         for (name, value) in record.fields() {
             // The bus writes its own headers first. A later header with the same name belongs to the user.
-            let is_told = match name {
+            let is_skipped = match name {
                 ID if id.is_none() => {
                     id = Some(value);
                     true
@@ -76,7 +76,7 @@ impl Decoder {
                 SPEC_VERSION => !mem::replace(&mut has_version, true),
                 _ => name.len() > u16::MAX.into(),
             };
-            if !is_told {
+            if !is_skipped {
                 write(buffer, name, value);
             }
         }

@@ -80,17 +80,17 @@ impl Poller {
             self.asked = reported_at;
         }
         let fault = Fault { topic, code, reported_at };
-        self.tell_fault(&fault, |_| true);
+        self.report_fault(&fault, |_| true);
         faults.push(fault);
         self.has_faults = true;
     }
 
     /// Reports the current faults to a new subscription with this pattern.
-    pub(super) fn tell_faults(&self, to: &Pattern) {
-        self.state.faults.lock().iter().for_each(|fault| self.tell_fault(fault, |pattern| pattern == to));
+    pub(super) fn report_faults(&self, to: &Pattern) {
+        self.state.faults.lock().iter().for_each(|fault| self.report_fault(fault, |pattern| pattern == to));
     }
 
-    fn tell_fault(&self, fault: &Fault, to: impl Fn(&Pattern) -> bool) {
+    fn report_fault(&self, fault: &Fault, to: impl Fn(&Pattern) -> bool) {
         let stem = self.names.stem(&fault.topic);
         let concerns = |pattern: &Pattern| stem.as_ref().is_none_or(|stem| may_match(pattern, stem));
         self.hub.gap_of(fault.cause(), |pattern| to(pattern) && concerns(pattern));

@@ -178,7 +178,7 @@ impl Poller {
             let (id, was) = (self.id(topic), u128::from_str_radix(element.metadata(), 16));
             if id != 0 && was.is_ok_and(|was| was != id) {
                 let _ = partitions.set_partition_offset(topic, partition, Offset::Offset(0));
-                self.tell_lost(topic);
+                self.report_lost(topic);
             } else if let next @ Offset::Offset(_) = element.offset() {
                 partitions.set_partition_offset(topic, partition, next).map_err(failed)?;
                 positions.add_partition_offset(topic, partition, next).map_err(failed)?;

@@ -102,7 +102,7 @@ impl Poller {
         partition.begin(record.offset(), 0);
         partition.begun = LOOKS;
         self.list_logs();
-        self.tell_lost(record.topic());
+        self.report_lost(record.topic());
         self.take(record);
     }
 
@@ -135,7 +135,7 @@ impl Poller {
         } else {
             self.assign_again(&again)
         };
-        self.tell_lost(topic);
+        self.report_lost(topic);
     }
 
     /// Reads partitions from these offsets on, and discards the records that the driver has fetched.
@@ -147,7 +147,7 @@ impl Poller {
     }
 
     /// Reports a gap for messages that were deleted with their topic.
-    pub(super) fn tell_lost(&self, topic: &str) {
+    pub(super) fn report_lost(&self, topic: &str) {
         if let Some(stem) = self.names.stem(topic) {
             self.hub.gap_of(Cause::Expired, |pattern| may_match(pattern, &stem));
         }

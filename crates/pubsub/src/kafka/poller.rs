@@ -251,7 +251,7 @@ impl Poller {
         {
             (partition.next, partition.committed) = (record.offset(), -1);
             self.flush();
-            self.tell_lost(record.topic());
+            self.report_lost(record.topic());
             return self.take(record);
         }
         let receipt = partition.take(record);
@@ -350,7 +350,7 @@ impl Poller {
             self.hub.gap(Cause::Expired);
         }
         if self.has_faults {
-            self.tell_faults(&pattern);
+            self.report_faults(&pattern);
         }
         // From here on, records are delivered to the new subscription too.
         mem::swap(&mut self.decoder, &mut self.deferred);

@@ -161,7 +161,7 @@ impl Readers {
             return Ok(Vec::new());
         }
         let deadline = self.deadline;
-        let committed = self.patiently(|| {
+        let committed = self.with_retries(|| {
             let (consumer, all) = (reader.consumer()?, topics.to_vec());
             Ok(move || {
                 let committed = consumer.committed_offsets(partitions(&all, Offset::Invalid)?, deadline)?;
@@ -186,7 +186,7 @@ impl Readers {
             return Ok((Vec::new(), false));
         }
         let deadline = self.deadline;
-        let positions = self.patiently(|| {
+        let positions = self.with_retries(|| {
             let (consumer, start, topics) = (reader.consumer()?, start.clone(), topics.to_vec());
             Ok(move || positions(&consumer, &start, &topics, deadline))
         });
@@ -195,7 +195,7 @@ impl Readers {
 
     /// Repeats a query until brokers are available. The partitions of a new topic have no leader at first, and the
     /// first group of a cluster has no coordinator.
-    async fn patiently<T: Send + 'static, Q: FnOnce() -> KafkaResult<T> + Send + 'static>(
+    async fn with_retries<T: Send + 'static, Q: FnOnce() -> KafkaResult<T> + Send + 'static>(
         &self,
         question: impl Fn() -> Result<Q> + Send + Sync,
     ) -> Result<T> {

@@ -158,8 +158,8 @@ impl ChannelHubs {
     }
 
     /// Reports a gap to the subscriptions of a hub. On a cluster, only those with one of the `slots`, which are sorted,
-    /// are told.
-    fn tell(&self, hub: &Hub, cause: Cause, slots: &[u64]) {
+    /// receive it.
+    fn report_gap(&self, hub: &Hub, cause: Cause, slots: &[u64]) {
         hub.gap_of(cause, |pattern| !self.names.is_cluster() || Names::is_among(pattern, slots));
     }
 
@@ -221,7 +221,7 @@ impl ChannelSink for HubSink {
             Some(message) if !hubs.names.is_of(channel, message.topic()) => {}
             // This never waits for room, because the backend does not support `Overflow::Block`.
             Some(message) => drop(hub.try_deliver(message, &mut Lot::default())),
-            None => hubs.tell(hub, Cause::Unreadable, &[number]),
+            None => hubs.report_gap(hub, Cause::Unreadable, &[number]),
         }
     }
 
@@ -246,13 +246,13 @@ impl ChannelSink for HubSink {
             .collect();
         drop(state);
         if !self.hubs.names.is_cluster() {
-            return repaired.iter().for_each(|(_, cause, hub)| self.hubs.tell(hub, *cause, &[]));
+            return repaired.iter().for_each(|(_, cause, hub)| self.hubs.report_gap(hub, *cause, &[]));
         }
         // Report all slots together, so that a subscription with many channels sees one gap.
         repaired.sort_unstable_by_key(|(slot, ..)| *slot);
         if let Some((_, cause, hub)) = repaired.first() {
             let slots: Vec<_> = repaired.iter().map(|(slot, ..)| *slot).collect();
-            self.hubs.tell(hub, *cause, &slots);
+            self.hubs.report_gap(hub, *cause, &slots);
         }
     }
 }

@@ -104,7 +104,7 @@ fn no_lease(kind: ErrorKind) -> Error {
 }
 
 impl RequestNotifier {
-    pub(super) fn tell(&self, outcome: Outcome) {
+    pub(super) fn notify(&self, outcome: Outcome) {
         self.0.send_replace(outcome);
     }
 }
@@ -278,7 +278,7 @@ impl Leases {
         };
         drop(shard);
         if let Some(notifier) = notifier {
-            notifier.tell(outcome);
+            notifier.notify(outcome);
         }
         true
     }
@@ -331,7 +331,7 @@ impl Leases {
         for shard in &self.shards {
             for (key, lease) in shard.lock().drain() {
                 if let Some(notifier) = &lease.request {
-                    notifier.tell(Outcome::Failed(ErrorKind::Closed));
+                    notifier.notify(Outcome::Failed(ErrorKind::Closed));
                 }
                 if let Some(limit) = lease.limit.filter(|_| lease.permits > 0) {
                     all.push(UnusedPermits { key, limit, permits: lease.permits, at: lease.at });

@@ -62,7 +62,7 @@ impl<S: PermitSource, C: Clock> Drop for PermitRequest<S, C> {
     fn drop(&mut self) {
         if let Some(notifier) = self.notifier.take() {
             self.shared.leases.abandon_request(&self.lease);
-            notifier.tell(Outcome::Failed(backends::ErrorKind::Unavailable));
+            notifier.notify(Outcome::Failed(backends::ErrorKind::Unavailable));
         }
         self.shared.leases.end_request();
     }

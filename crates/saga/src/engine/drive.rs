@@ -7,7 +7,7 @@ use backends::{Error, ErrorKind, Result};
 use super::{
     Inner, Value, micros,
     outcome::known,
-    owned_saga::{OwnedSaga, patiently},
+    owned_saga::{OwnedSaga, with_retries},
     step_call::{StepCall, StepOutcome},
 };
 use crate::{
@@ -133,7 +133,7 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     begun.write(at, &mut record);
     let lease = Lease { owner: Arc::clone(&engine.owner), until: at + engine.lease };
     // Safe to repeat: for the same first record, `begin` returns `true` again.
-    if !patiently(|| engine.log.begin(&saga, &lease, &record, at)).await? {
+    if !with_retries(|| engine.log.begin(&saga, &lease, &record, at)).await? {
         return existing_outcome(&engine, &saga).await;
     }
     let owned = OwnedSaga::new(saga, 1, 1, lease.until);
@@ -218,7 +218,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             telemetry::left(&owned.saga, error);
         }
         owned.leave(engine);
-        engine.waiters.tell(&owned.saga);
+        engine.waiters.notify(&owned.saga);
         ended
     }
 

@@ -18,7 +18,7 @@ use tokio::{sync::Notify, time::timeout};
 use super::{
     Engine, Inner, Value,
     drive::{ended, read},
-    owned_saga::patiently,
+    owned_saga::with_retries,
 };
 use crate::{Ended, Phase, SagaId, SagaLog, Stored, replay::Replay};
 
@@ -103,7 +103,7 @@ async fn wait<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>, saga: &SagaId) -
         let mut end = pin!(joining.end.notified());
         // Registered before the read, so that an end in between is not missed.
         end.as_mut().enable();
-        let Some(stored) = patiently(|| engine.log.load(saga)).await? else { return Ok(None) };
+        let Some(stored) = with_retries(|| engine.log.load(saga)).await? else { return Ok(None) };
         if let Some(ended) = known(&stored, engine.log.capability().backend)? {
             return Ok(Some(ended));
         }
@@ -129,7 +129,7 @@ impl Waiters {
     }
 
     /// Notifies the callers that wait for this saga.
-    pub(super) fn tell(&self, saga: &SagaId) {
+    pub(super) fn notify(&self, saga: &SagaId) {
         if self.count.load(Ordering::SeqCst) > 0
             && let Some(end) = self.ends.lock().get(saga)
         {

@@ -166,7 +166,7 @@ impl OwnedSaga {
 }
 
 /// Repeats an idempotent call to the log for about 10 s while it fails.
-pub(super) async fn patiently<R, F: Future<Output = Result<R>>>(mut ask: impl FnMut() -> F) -> Result<R> {
+pub(super) async fn with_retries<R, F: Future<Output = Result<R>>>(mut ask: impl FnMut() -> F) -> Result<R> {
     let mut attempt = 0;
     loop {
         attempt += 1;

@@ -13,7 +13,7 @@ use super::{
     Engine, Inner, Value,
     drive::{SagaRun, UnfinishedSaga},
     micros,
-    owned_saga::{OwnedSaga, patiently},
+    owned_saga::{OwnedSaga, with_retries},
     skewed_leases::SkewedLeases,
 };
 use crate::{BoxFuture, Ended, Head, Lease, SagaId, SagaLog, Which, telemetry};
@@ -106,7 +106,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         let mut after: Option<SagaId> = None;
         loop {
             let due = Which::Due(if is_everything { FAR } else { engine.now() });
-            let heads = patiently(|| engine.log.list(due, after.as_ref(), PAGE)).await?;
+            let heads = with_retries(|| engine.log.list(due, after.as_ref(), PAGE)).await?;
             let Some(last) = heads.last() else { break };
             after = Some(last.saga.clone());
             for head in heads {
@@ -198,7 +198,7 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     lease: &Lease,
 ) -> Result<Option<(Head, UnfinishedSaga<T, S>)>> {
     // A saga that this release cannot finish is not claimed, so that another release can claim it.
-    let Some(seen) = patiently(|| engine.log.load(&head.saga)).await? else { return Ok(None) };
+    let Some(seen) = with_retries(|| engine.log.load(&head.saga)).await? else { return Ok(None) };
     let mut left = UnfinishedSaga::read(engine, &seen)?;
     let Some(stored) = engine.log.claim(head, lease).await? else { return Ok(None) };
     if stored.head.length != seen.head.length {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     Inner, micros,
-    owned_saga::patiently,
+    owned_saga::with_retries,
     recover::{FAR, PAGE},
 };
 use crate::{Head, SagaLog, Which};
@@ -53,7 +53,7 @@ impl SkewedLeases {
 async fn suspects<T, S, L: SagaLog>(engine: &Inner<T, S, L>, now: u64) -> Result<Vec<Head>> {
     let (mut suspects, mut after) = (Vec::new(), None);
     loop {
-        let mut heads = patiently(|| engine.log.list(Which::Due(FAR), after.as_ref(), PAGE)).await?;
+        let mut heads = with_retries(|| engine.log.list(Which::Due(FAR), after.as_ref(), PAGE)).await?;
         let Some(last) = heads.last() else { return Ok(suspects) };
         after = Some(last.saga.clone());
         heads.retain(|head| head.changed > now.saturating_add(engine.lease));

@@ -328,10 +328,10 @@ impl DeliveryQueue {
 
     /// Takes the results of writing the first [`dead`](Self::dead) entries to the dead letters. Written entries are removed, and the others
     /// move to the end.
-    pub(crate) fn buried(&mut self, are_buried: &[bool]) {
-        for is_buried in are_buried {
+    pub(crate) fn settle_dead(&mut self, are_appended: &[bool]) {
+        for is_appended in are_appended {
             match self.dead.pop_front() {
-                Some(dead) if *is_buried => self.finish(&dead.item),
+                Some(dead) if *is_appended => self.finish(&dead.item),
                 Some(dead) => self.dead.push_back(dead),
                 None => return,
             }

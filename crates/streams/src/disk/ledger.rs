@@ -76,7 +76,7 @@ impl Handled for DiskLedger {
         write.await
     }
 
-    async fn each(&self, tell: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
+    async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
         let mut last = 0_i64;
         loop {
             let inbox = self.inbox.to_string();
@@ -95,7 +95,7 @@ impl Handled for DiskLedger {
             let page = page.await?;
             let Some((end, _)) = page.last() else { return Ok(()) };
             last = *end;
-            page.into_iter().for_each(|(_, id)| tell(id));
+            page.into_iter().for_each(|(_, id)| visit(id));
         }
     }
 }

@@ -260,7 +260,7 @@ impl Worker {
                 }
             }
             self.commit()?;
-            self.tell();
+            self.send_results();
             let journal = self.journal.as_ref().map_or(0, JournalWriter::len);
             let observed = Observed { market: &self.market, journal };
             reads.into_iter().for_each(|read| read(&observed));
@@ -330,7 +330,7 @@ impl Worker {
     }
 
     /// Tells clients what is on disk now.
-    fn tell(&mut self) {
+    fn send_results(&mut self) {
         let is_accepted = |event: &Event| match event {
             Event::Answer(_, answer) => Some(answer.is_ok()),
             _ => None,

@@ -79,7 +79,7 @@ fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
     assert_eq!(pauses, [10, 20]);
     assert!(take(&mut queue, at(now), 10).is_empty(), "the next of its key waits until it is buried");
     assert_eq!((queue.dead()[0].attempts(), &*queue.dead()[0].reason), (3, "no"));
-    queue.buried(&[true]);
+    queue.settle_dead(&[true]);
     assert_eq!(numbers(&take(&mut queue, at(now), 10)), [2]);
 }
 
