@@ -7,6 +7,7 @@ use rate_limiter::{
     redis::{RedisStore, TooFew},
 };
 use testkit::{Failed, RedisCluster, RedisServer, eventually};
+use tokio::time::timeout;
 
 use super::load::{LONG, Load, Outcome, TASKS, Totals, limit, redis, taken, tell};
 
@@ -49,7 +50,12 @@ impl Doomed {
     /// Kills the victim while all tasks of these loads wait for it, and waits until its heir is promoted.
     async fn fail_over(&mut self, loads: &[&Load]) -> Outcome {
         self.cluster.set_node_timeout(Duration::from_secs(1))?;
+        let victim = redis(&self.victim().url()).await?;
+        let mut probe = victim.connection()?;
         self.victim().freeze()?;
+        // Until the victim is seen to be silent, the loads may still read earlier replies instead of sending requests.
+        let ping = ::redis::cmd("PING");
+        while let Ok(Ok(())) = timeout(2 * WAIT, ping.query_async(&mut probe)).await {}
         for load in loads {
             load.until(|load| load.waiting() == TASKS).await;
         }
