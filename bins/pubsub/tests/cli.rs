@@ -20,7 +20,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--subscribers 0", "use 1 to"),
         ("--publishers 2 --concurrency 2", "cannot be used with"),
         ("--payload 8", "from 32 bytes"),
-        ("--overflow spill", "known are block, drop-oldest"),
+        ("--overflow spill", "the choices are block, drop-oldest"),
         ("--batch 0", "use 1 to"),
         ("--topics 100k --subscribers 10k", "is too large"),
         ("--stall-subscriber 5", "with a unit"),

@@ -229,8 +229,11 @@ async fn what_is_wrong_is_refused_with_a_reason() {
     for (order, why) in [
         (json!({ "to": "ada" }), "say either"),
         (json!({ "to": "", "text": "x" }), "1 to 200 bytes"),
-        (json!({ "to": "ada", "text": "x", "priority": "urgent" }), "known are critical, high, normal, low"),
-        (json!({ "to": "ada", "text": "x", "category": "gossip" }), "known are news, security"),
+        (
+            json!({ "to": "ada", "text": "x", "priority": "urgent" }),
+            "choices are critical, high, normal, low",
+        ),
+        (json!({ "to": "ada", "text": "x", "category": "gossip" }), "categories are news, security"),
         (json!({ "to": "ada", "text": "x", "channels": [] }), "names none"),
         (json!({ "to": "ada", "text": "x", "at": "tomorrow" }), "not a date and time"),
         (json!({ "to": "ada", "text": "x", "zone": "Mars" }), "not a time zone"),
@@ -434,7 +437,7 @@ async fn a_recurring_notification_is_listed_until_it_is_cancelled() {
     assert_eq!(service.json("GET", "/recurring", &Value::Null).await.1, json!([]));
     for (more, why) in [
         (json!({ "repeat": "sometimes" }), "daily 09:00"),
-        (json!({ "repeat": "every 6h", "until": "2001-01-01T00:00" }), "ended"),
+        (json!({ "repeat": "every 6h", "until": "2001-01-01T00:00" }), "before the start"),
         (json!({ "until": "2999-01-01T00:00" }), "needs"),
         (json!({ "digest_s": 60, "at": "2999-01-01T00:00" }), "goes with neither"),
     ] {

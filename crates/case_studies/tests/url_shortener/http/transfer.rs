@@ -178,7 +178,7 @@ async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created
         ),
         (
             "keyword,url\na.b,https://example.com/1\n",
-            "line 2: the name \"a.b\" has more than 31 characters, or others",
+            "line 2: the name \"a.b\" has more than 31 characters, or characters other than",
         ),
         (&long, "line 2: the name \"aaaa"),
         ("url\nhttps://bit.ly/abc\n", "line 2: links to bit.ly are refused"),
