@@ -150,7 +150,7 @@ impl Disk {
     /// # Errors
     ///
     /// The errors of `job`, as converted by [`disk_error`]; `Closed`; `Unavailable` while another process locks the file. An `Ambiguous`
-    /// error means that the disk failed while the changes were written.
+    /// error means that the disk failed or became full while the changes were committed.
     ///
     /// # Panics
     ///

@@ -1,4 +1,4 @@
-use rusqlite::{Error as Sqlite, ErrorCode};
+use rusqlite::{Error as Sqlite, ErrorCode, ffi};
 
 use super::BACKEND;
 use crate::{Error, ErrorKind, Retry};
@@ -8,7 +8,7 @@ use crate::{Error, ErrorKind, Retry};
 pub fn disk_error(op: &'static str, error: Sqlite) -> Error {
     let (kind, retry, message) = match &error {
         Sqlite::SqliteFailure(failure, message) => {
-            let (kind, retry, what) = classify(failure.code);
+            let (kind, retry, what) = classify(*failure);
             let detail = message.as_deref().unwrap_or_default();
             let message = if detail.is_empty() { what.to_owned() } else { format!("{what}: {detail}") };
             (kind, retry, message)
@@ -24,8 +24,8 @@ pub fn disk_error(op: &'static str, error: Sqlite) -> Error {
     Error::new(kind, BACKEND, op, message).with_retry(retry).with_source(error)
 }
 
-fn classify(code: ErrorCode) -> (ErrorKind, Retry, &'static str) {
-    match code {
+fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
+    match failure.code {
         ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked => {
             (ErrorKind::Unavailable, Retry::Safe, "another process holds the file")
         }
@@ -34,6 +34,10 @@ fn classify(code: ErrorCode) -> (ErrorKind, Retry, &'static str) {
             (ErrorKind::Unavailable, Retry::Safe, "the transaction was rolled back")
         }
         ErrorCode::OutOfMemory => (ErrorKind::Unavailable, Retry::Safe, "no memory is left"),
+        // The index of the journal cannot grow. It is written last, so the journal may contain the change.
+        ErrorCode::SystemIoFailure if failure.extended_code == ffi::SQLITE_IOERR_SHMSIZE => {
+            (ErrorKind::Unavailable, Retry::Ambiguous, "the disk is full")
+        }
         // The journal may contain the change although its synchronization failed.
         ErrorCode::SystemIoFailure => (ErrorKind::Unavailable, Retry::Ambiguous, "the disk failed"),
         ErrorCode::DatabaseCorrupt => (ErrorKind::Corrupt, Retry::Never, "the file is damaged"),
@@ -47,5 +51,18 @@ fn classify(code: ErrorCode) -> (ErrorKind, Retry, &'static str) {
         ErrorCode::ConstraintViolation => (ErrorKind::Conflict, Retry::Never, "a constraint was violated"),
         ErrorCode::TooBig => (ErrorKind::Invalid, Retry::Never, "the value is too large"),
         _ => (ErrorKind::Invalid, Retry::Never, "the statement failed"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_room_for_the_index_of_the_journal_is_a_full_disk() {
+        let error =
+            disk_error("append", Sqlite::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_SHMSIZE), None));
+        assert!(error.to_string().contains("the disk is full"), "{error}");
+        assert_eq!(error.retry(), Retry::Ambiguous);
     }
 }
