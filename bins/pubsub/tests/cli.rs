@@ -22,7 +22,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--payload 8", "from 32 bytes"),
         ("--overflow spill", "the choices are block, drop-oldest"),
         ("--batch 0", "use 1 to"),
-        ("--topics 100k --subscribers 10k", "is too large"),
+        ("--topics 100k --subscribers 10k", "topics x subscribers is too large"),
         ("--stall-subscriber 5", "with a unit"),
         ("--url redis://127.0.0.1", "does not go with --backend memory"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
