@@ -269,12 +269,14 @@ impl Config {
                         known.ok_or_else(|| bad("sasl is plain, scram-sha-256 or scram-sha-512".into()));
                     sasl = Some(known?);
                 }
-                _ if scheme == Scheme::Postgres
-                    && let Some(read) = postgres.read(name, &value) =>
-                {
-                    read.map_err(|values| bad(format!("the option {name} is {values}")))?;
-                }
                 _ => {
+                    if scheme == Scheme::Postgres
+                        && let Some(read) = postgres.read(name, &value)
+                    {
+                        read.map_err(|values| bad(format!("the option {name} is {values}")))?;
+                        continue;
+                    }
+
                     let known = match scheme {
                         Scheme::Redis | Scheme::RedisCluster => {
                             "timeout, connect_timeout, ca, cert, key, server_name, client_name, db, sentinel_user, \
