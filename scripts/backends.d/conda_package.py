@@ -1,4 +1,4 @@
-"""Installs a package of conda-forge with the libraries that it needs: conda_package.py PLATFORM SPEC FOLDER.
+"""Installs packages of conda-forge with the libraries that they need: conda_package.py PLATFORM FOLDER SPEC...
 
 Runs in a process of its own, which has py-rattler on its path.
 """
@@ -12,14 +12,14 @@ from pathlib import Path
 import rattler  # type: ignore[import-not-found]  # only where it is installed for this
 
 
-async def install(platform: str, spec: str, folder: Path) -> None:
+async def install(platform: str, folder: Path, specs: list[str]) -> None:
     packages = await rattler.solve(
-        ["conda-forge"], [spec], platforms=[platform, "noarch"], virtual_packages=rattler.VirtualPackage.detect())
+        ["conda-forge"], specs, platforms=[platform, "noarch"], virtual_packages=rattler.VirtualPackage.detect())
     # The cache is inside the target folder, because the default one may be on another file system or not writable.
     await rattler.install(packages, target_prefix=folder, cache_dir=folder / "cache", show_progress=False)
 
 
 if __name__ == "__main__":
-    asyncio.run(install(sys.argv[1], sys.argv[2], Path(sys.argv[3])))
+    asyncio.run(install(sys.argv[1], Path(sys.argv[2]), sys.argv[3:]))
     # The threads of py-rattler continue after the call, and would crash during a regular shutdown of the interpreter.
     os._exit(0)

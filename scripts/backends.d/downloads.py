@@ -10,6 +10,7 @@ import os
 import platform
 import re
 import shutil
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -20,20 +21,20 @@ from processes import BackendError, run_tool
 
 HERE = Path(__file__).resolve().parent
 # The local Maven repository is not safe for concurrent writers, and one download at a time is fast enough.
-_one_at_a_time = threading.Lock()
+_one_at_a_time = threading.RLock()
 
 
 def _fetched(dist, pins, fetch, say):
-    """Returns the folder `dist`. Calls `fetch(folder)` to fill it, unless it is complete and its pins have not changed."""
+    """Returns the folder `dist`. Calls `fetch(folder)` to fill it, unless it is complete and the text `pins` has not changed."""
     with _one_at_a_time:
         have = dist / "pins"
-        if have.is_file() and have.read_bytes() == pins.read_bytes():
+        if have.is_file() and have.read_text() == pins:
             return dist
         say("downloading")
         shutil.rmtree(dist, ignore_errors=True)
         dist.mkdir(parents=True)
         fetch(dist)
-        shutil.copy(pins, have)
+        have.write_text(pins)
         return dist
 
 
@@ -72,6 +73,23 @@ def _rattler(dist, wanted, say):
             sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps", "--require-hashes",
             "--only-binary=:all:", "--root-user-action=ignore", "--target", folder, "-r", pins])
 
+    return _fetched(dist, pins.read_text(), fetch, say)
+
+
+def _conda_platform():
+    return {"x86_64": "linux-64", "aarch64": "linux-aarch64"}.get(platform.machine()) if sys.platform == "linux" else None
+
+
+def _from_conda(specs, pins, dist, wanted, say):
+    """Installs packages of conda-forge into `dist`, and returns that folder. `wanted` is what errors advise to put on PATH."""
+    def fetch(folder):
+        run_tool(f"installation of {dist.name} from conda-forge (or put a {wanted} on PATH)", [
+            "env", f"PYTHONPATH={rattler}", sys.executable, HERE / "conda_package.py", _conda_platform(), folder, *specs])
+        shutil.rmtree(folder / "cache", ignore_errors=True)
+
+    if _conda_platform() is None:
+        raise BackendError(f"no package of {dist.name} for {sys.platform} on {platform.machine()}: put a {wanted} on PATH")
+    rattler = _rattler(dist.parent / "rattler", wanted, say)
     return _fetched(dist, pins, fetch, say)
 
 
@@ -80,20 +98,21 @@ def server_from_conda(name, program, oldest, dist, say):
 
     `oldest` is the minimum version that a server on PATH needs, for error messages.
     """
-    wanted = f"{program} >= {oldest}"
-    pins = HERE / name / "package.txt"
-    platform_name = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}.get(platform.machine())
-    spec = dict(line.split(maxsplit=1) for line in pins.read_text().splitlines()).get(platform_name)
-    if spec is None:
-        raise BackendError(f"no package of {program} for {platform.machine()}: put a {wanted} on PATH")
+    pins = (HERE / name / "package.txt").read_text()
+    spec = dict(line.split(maxsplit=1) for line in pins.splitlines()).get(_conda_platform())
+    return _from_conda([spec], pins, dist, f"{program} >= {oldest}", say) / "bin" / program
 
-    def fetch(folder):
-        run_tool(f"installation of {name} from conda-forge (or put a {wanted} on PATH)", [
-            "env", f"PYTHONPATH={rattler}", sys.executable, HERE / "conda_package.py", platform_name, spec, folder])
-        shutil.rmtree(folder / "cache", ignore_errors=True)
 
-    rattler = _rattler(dist.parent / "rattler", wanted, say)
-    return _fetched(dist, pins, fetch, say) / "bin" / program
+def tools():
+    """Returns the packages of each tool in `tools.txt`."""
+    lines = [line.split() for line in (HERE / "tools.txt").read_text().splitlines() if not line.startswith("#")]
+    return {name: specs for name, *specs in lines}
+
+
+def tool(name, dists, say):
+    """Installs a tool of `tools.txt` into a folder below `dists`, and returns that folder."""
+    specs = tools()[name]
+    return _from_conda(specs, " ".join(specs), dists / name, name, say)
 
 
 def jars(name, dist, say):
@@ -101,24 +120,38 @@ def jars(name, dist, say):
     pins = HERE / name / "sha256sums"
 
     def fetch(folder):
-        if shutil.which("mvn") is None:
-            raise BackendError("mvn is missing: apt-get install openjdk-17-jre-headless maven")
         # Maven writes `target` beside the pom, so a copy is used outside of the checkout.
         with tempfile.TemporaryDirectory() as scratch:
             shutil.copy(HERE / name / "pom.xml", scratch)
-            run_tool(f"mvn download of {name}", ["mvn", "-q", "-B", "-f", Path(scratch) / "pom.xml", "dependency:copy-dependencies",
-                                             f"-DoutputDirectory={folder}", "-DincludeScope=runtime"])
+            run_tool(f"mvn download of {name}", [*_maven(dist.parent, Path(scratch), say), "-q", "-B", "-f", Path(scratch) / "pom.xml",
+                                             "dependency:copy-dependencies", f"-DoutputDirectory={folder}", "-DincludeScope=runtime"])
         pinned = dict(reversed(line.split()) for line in pins.read_text().splitlines())
         found = {jar.name: hashlib.sha256(jar.read_bytes()).hexdigest() for jar in folder.iterdir()}
         if found != pinned:
             wrong = sorted(n for n in found.keys() | pinned.keys() if found.get(n) != pinned.get(n))
             raise BackendError(f"jars differ from {pins}: {', '.join(wrong[:5])}: download again, or update the pins")
 
-    return _fetched(dist, pins, fetch, say)
+    return _fetched(dist, pins.read_text(), fetch, say)
 
 
-def java(oldest, newest):
-    """Returns the path of a Java with a version from `oldest` to `newest`, from JAVA_HOME, PATH or /usr/lib/jvm."""
+def _maven(dists, scratch, say):
+    """Returns the command that runs Maven: that on PATH if it finds a Java, or else that of conda-forge."""
+    if shutil.which("mvn") and subprocess.run(["mvn", "--version"], capture_output=True, stdin=subprocess.DEVNULL).returncode == 0:
+        return ["mvn"]
+    prefix = tool("java", dists, say)
+    command = ["env", f"JAVA_HOME={prefix / 'lib/jvm'}", prefix / "bin/mvn"]
+
+    # This Java has its own list of authorities, which lacks those of a company's proxy.
+    authorities = ssl.get_default_verify_paths().cafile
+    if authorities:
+        store = scratch / "authorities.jks"
+        run_tool("conversion of the system's certificates", [prefix / "bin/java", HERE / "TrustStore.java", authorities, store])
+        command.append(f"-Djavax.net.ssl.trustStore={store}")
+    return command
+
+
+def java(oldest, newest, dists, say):
+    """Returns the path of a Java with a version from `oldest` to `newest`, from JAVA_HOME, PATH, /usr/lib/jvm or conda-forge."""
     homes = [os.environ["JAVA_HOME"]] if os.environ.get("JAVA_HOME") else []
     candidates = [Path(home) / "bin/java" for home in homes]
     candidates += [Path(p) for p in [shutil.which("java")] if p] + sorted(Path("/usr/lib/jvm").glob("*/bin/java"))
@@ -130,5 +163,4 @@ def java(oldest, newest):
         version = re.search(r'version "(\d+)', answer)
         if version and oldest <= int(version[1]) <= newest:
             return candidate
-    wanted = f"Java {oldest}" + ("" if oldest == newest else " or newer")
-    raise BackendError(f"{wanted} is missing: apt-get install openjdk-17-jre-headless maven, or set JAVA_HOME")
+    return tool("java", dists, say) / "lib/jvm/bin/java"

@@ -216,7 +216,7 @@ class Java(Kind):
     server = ""  # the folder of pom.xml, pins and templates
 
     def install(self, say):
-        self.java = downloads.java(*self.java_versions)
+        self.java = downloads.java(*self.java_versions, self.home / "dist", say)
         self.jars = downloads.jars(self.server, self.home / "dist" / self.server, say)
 
     def jar_version(self, jar):
@@ -240,6 +240,10 @@ class Kafka(Java):
         # The brokers are in a later stage, so that they stop first: a broker needs a controller for a clean shutdown.
         self.brokers = [node for node in self.nodes if node.stage == 1]
         self.address = ",".join(f"{ip}:{port}" for ip, port in (node.listens[0] for node in self.brokers))
+
+    def install(self, say):
+        super().install(say)
+        self.link("java", self.java)
 
     def _java(self, *arguments):
         log4j = (HERE / "kafka/log4j2.properties").as_uri()

@@ -2,7 +2,7 @@ use std::{
     fs, io,
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream},
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
     time::Duration,
 };
@@ -30,7 +30,7 @@ impl KafkaServer {
     pub fn find() -> Result<String, String> {
         let jars = backends_home().join("dist/kafka");
         let has_java =
-            Command::new("java").arg("-version").output().is_ok_and(|output| output.status.success());
+            Command::new(java()).arg("-version").output().is_ok_and(|output| output.status.success());
         match has_java && jars.is_dir() {
             true => Ok(jars.to_string_lossy().into_owned()),
             false => Err("no Kafka: scripts/backends up kafka".to_owned()),
@@ -141,6 +141,11 @@ fn others(port: u16) -> [SocketAddr; 2] {
     [2, 3].map(|last| (Ipv4Addr::new(127, 0, 0, last), port - OTHERS + u16::from(last)).into())
 }
 
+/// The Java that `scripts/backends` chose for Kafka, which need not be in `PATH`.
+fn java() -> PathBuf {
+    fs::canonicalize(backends_home().join("bin/java")).unwrap_or_else(|_| "java".into())
+}
+
 /// The optimising compiler is off: it would take 40 % of the processor time, and a test is over before that pays.
 fn options(jars: &str) -> [String; 6] {
     let jars = format!("{jars}/*");
@@ -173,10 +178,10 @@ fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) ->
         let users = users.iter().flat_map(|&user| ["--add-scram", user]);
         // If this fails, the server fails too, and reports why.
         let _ = fs::write(&file, properties)
-            .and_then(|()| Command::new("java").args(options(jars)).args(format).args(users).output());
+            .and_then(|()| Command::new(java()).args(options(jars)).args(format).args(users).output());
         options(jars).into_iter().chain(["kafka.Kafka".to_owned(), file]).collect()
     };
-    Server::start("java", arguments, answers)
+    Server::start(java(), arguments, answers)
 }
 
 /// Asks the broker for its API versions.
