@@ -1,12 +1,6 @@
-#!/usr/bin/env python3
-"""Builds the test programs of the workspace and runs several at once, since most of them wait for servers. Another program starts only while
-the processors have time left. Otherwise servers answer so late that tests run out of time.
-
-Prints the whole output of programs that fail, and one line for each of the others. The exit status is 0 if all have passed.
-"""
+"""Builds the test programs of the workspace, lists their tests, and runs a selection of them."""
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import re
@@ -14,154 +8,110 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 CARGO = os.environ.get("CARGO", "cargo")
-SELECTION = ["--workspace", "--all-features"]
 
-# Programs that take longer are considered to hang, and are stopped.
-LONGEST_S = 1200
+# A program that takes longer is considered to hang, and is killed.
+TIMEOUT_S = 1200
 
-# These take the longest, so they start first. Those that change the schema of Cassandra do not follow each other, since that takes long.
-FIRST = ["pubsub/servers", "backends/servers", "streams/conformance", "saga/servers", "case_studies/notification", "cqrs/servers",
-         "case_studies/servers", "streams/servers", "cache/servers", "rate_limiter/servers"]
-
-# Another program starts while at least this share of the processors is idle.
-IDLE = 0.25
-
-# How long the share is measured.
-MEASURED_S = 0.5
-
-RESULT = re.compile(r"^test result: .*?(\d+) passed; (\d+) failed; (\d+) ignored", re.MULTILINE)
+FINISHED = re.compile(r"test (.*?)(?: - should panic)? +\.\.\. (?:ok|FAILED|ignored)")
+SUMMARY = re.compile(r"^test result: .*?(\d+) passed; (\d+) failed; (\d+) ignored", re.MULTILINE)
 
 
 class Program(NamedTuple):
     name: str
     executable: str
-    folder: Path
+    directory: Path
+    tests: list[str]
 
 
 class Outcome(NamedTuple):
-    program: Program
+    name: str
     seconds: float
-    status: int
     output: str
+    passed: int
+    failed: int
+    ignored: int
+    durations: dict[str, float]
 
 
-def build() -> list[Program]:
-    """Compiles all test programs. Cargo prints its progress and its errors."""
-    command = [CARGO, "test", *SELECTION, "--no-run", "--message-format=json-render-diagnostics"]
+def build(selection: list[str]) -> list[Program]:
+    """Compiles the test programs. Cargo prints its progress and its errors."""
+    command = [CARGO, "test", *selection, "--no-run", "--message-format=json-render-diagnostics"]
     cargo = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     if cargo.returncode:
         sys.exit(cargo.returncode)
+
     programs = []
     for line in cargo.stdout.splitlines():
         message = json.loads(line)
         if message["reason"] == "compiler-artifact" and message["profile"]["test"] and message["executable"]:
-            folder = Path(message["manifest_path"]).resolve().parent
-            # A library and its binary have folders of the same name.
-            package = str(folder.relative_to(ROOT)).removeprefix("crates/")
-            programs.append(Program(f"{package}/{message['target']['name']}", message["executable"], folder))
+            directory = Path(message["manifest_path"]).resolve().parent
+            # A library and its binary have directories of the same name.
+            package = str(directory.relative_to(ROOT)).removeprefix("crates/")
+            name = f"{package}/{message['target']['name']}"
+            programs.append(Program(name, message["executable"], directory, list_tests(message["executable"], directory)))
     return programs
 
 
-def start_order(program: Program) -> tuple[int, str]:
-    return (FIRST.index(program.name) if program.name in FIRST else len(FIRST), program.name)
+def list_tests(executable: str, directory: Path) -> list[str]:
+    listing = subprocess.run([executable, "--list"], cwd=directory, env=environment(directory), stdout=subprocess.PIPE, text=True, check=True)
+    return [line.removesuffix(": test") for line in listing.stdout.splitlines() if line.endswith(": test")]
 
 
-def processor_times() -> tuple[int, int] | None:
-    """Returns the idle time and the whole time of all processors, if the system tells them."""
-    try:
-        times = [int(time) for time in Path("/proc/stat").read_text(encoding="ascii").split("\n", 1)[0].split()[1:9]]
-    except (OSError, ValueError):
-        return None
-    return times[3] + times[4], sum(times)
+def environment(directory: Path) -> dict[str, str]:
+    """The variables that cargo sets for a test program."""
+    return {**os.environ, "CARGO": CARGO, "CARGO_MANIFEST_DIR": str(directory)}
 
 
-class Gate:
-    """Lets programs start one after the other, while the processors have time left or no other program runs."""
+def run(name: str, program: Program, tests: list[str], threads: int) -> Outcome:
+    """Runs these tests of a program. A test without a result counts as failed."""
+    # The harness for trials takes only one filter, but any number of names to skip.
+    selected = set(tests)
+    skips = [f"--skip={test}" for test in program.tests if test not in selected]
+    command = [program.executable, f"--test-threads={threads}", "--exact", *skips]
+    status, lines = execute(command, program.directory)
 
-    def __init__(self) -> None:
-        self.turn = threading.Lock()
-        self.count = threading.Lock()
-        self.running = 0
-
-    def enter(self) -> None:
-        with self.turn:
-            while self.running > 0:
-                before = processor_times()
-                time.sleep(MEASURED_S)
-                after = processor_times()
-                if before is None or after is None or after[0] - before[0] >= IDLE * (after[1] - before[1]):
-                    break
-            with self.count:
-                self.running += 1
-
-    def leave(self) -> None:
-        with self.count:
-            self.running -= 1
+    output = "".join(line for _, line in lines)
+    # Tests may run their own program, and its output comes first.
+    passed, _, ignored = map(int, (SUMMARY.findall(output) or [(0, 0, 0)])[-1])
+    failed = max(abs(len(tests) - passed - ignored), int(status != 0))
+    return Outcome(name, lines[-1][0], output, passed, failed, ignored, durations(tests, threads, lines))
 
 
-GATE = Gate()
+def run_doctests(selection: list[str]) -> Outcome:
+    status, lines = execute([CARGO, "test", *selection, "--doc", "--no-fail-fast"], ROOT)
+
+    output = "".join(line for _, line in lines)
+    passed, failed, ignored = (sum(int(counts[column]) for counts in SUMMARY.findall(output)) for column in range(3))
+    return Outcome("examples in the documentation", lines[-1][0], output, passed, max(failed, int(status != 0)), ignored, {})
 
 
-def run(program: Program) -> Outcome:
-    """Runs a program in the folder of its package, as cargo does."""
-    GATE.enter()
-    try:
-        return execute(program)
-    finally:
-        GATE.leave()
+def execute(command: list[str], directory: Path) -> tuple[int, list[tuple[float, str]]]:
+    """Returns the exit status, and the lines of output, each with the seconds since the start."""
+    start = time.monotonic()
+    with subprocess.Popen(command, cwd=directory, env=environment(directory), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                          stderr=subprocess.STDOUT, text=True, errors="replace") as process:
+        watchdog = threading.Timer(TIMEOUT_S, process.kill)
+        watchdog.daemon = True
+        watchdog.start()
+        lines = [(time.monotonic() - start, line) for line in process.stdout or []]
+        status = process.wait()
+        watchdog.cancel()
+
+    seconds = time.monotonic() - start
+    lines.append((seconds, f"exit status {status} after {seconds:.0f} s\n"))
+    return status, lines
 
 
-def execute(program: Program) -> Outcome:
-    began = time.monotonic()
-    environment = {**os.environ, "CARGO": CARGO, "CARGO_MANIFEST_DIR": str(program.folder)}
-    try:
-        done = subprocess.run([program.executable], cwd=program.folder, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                              stderr=subprocess.STDOUT, timeout=LONGEST_S, check=False)
-        status, output = done.returncode, done.stdout
-    except subprocess.TimeoutExpired as hung:
-        status, output = 1, (hung.stdout or b"") + f"\nstopped after {LONGEST_S} s\n".encode()
-    return Outcome(program, time.monotonic() - began, status, output.decode(errors="replace"))
+def durations(tests: list[str], threads: int, lines: list[tuple[float, str]]) -> dict[str, float]:
+    """Returns the seconds that each test took.
 
-
-def main() -> int:
-    cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--jobs", type=int, default=cpus + 1, help="programs that run at once (%(default)s)")
-    parser.add_argument("--before", metavar="COMMAND", help="run this before the programs, while the documentation tests run")
-    asked = parser.parse_args()
-    programs = sorted(build(), key=start_order)
-
-    before = subprocess.Popen(asked.before, shell=True, cwd=ROOT) if asked.before else None
-    failed = []
-    if subprocess.run([CARGO, "test", *SELECTION, "--doc", "--quiet"], cwd=ROOT, check=False).returncode:
-        failed.append("examples of the documentation")
-    if before and before.wait():
-        return before.returncode
-
-    counts = [0, 0, 0]
-    with ThreadPoolExecutor(max(asked.jobs, 1)) as pool:
-        for future in as_completed([pool.submit(run, program) for program in programs]):
-            outcome = future.result()
-            results = [[int(count) for count in result] for result in RESULT.findall(outcome.output)]
-            counts = [sum(column) for column in zip(counts, *results)]
-            if outcome.status:
-                failed.append(outcome.program.name)
-                print(outcome.output)
-            passed = sum(result[0] for result in results)
-            verdict = f"exit status {outcome.status}" if outcome.status else "ok"
-            print(f"{outcome.program.name:<48} {passed:>5} passed {outcome.seconds:>7.1f} s  {verdict}", flush=True)
-    if failed:
-        print(f"\nfailed: {', '.join(failed)}")
-    # A program that crashes before it prints its counts is a failure as well.
-    print(f"{counts[0]} passed, {max(counts[1], len(failed))} failed, {counts[2]} skipped", flush=True)
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    The stable harness prints no times. It starts the tests in the order of its list, each as soon as an earlier one has ended.
+    """
+    ends = {" ".join(match[1].split()): seconds for seconds, line in lines if (match := FINISHED.match(line))}
+    starts = [0.0] * threads + sorted(ends.values())
+    return {test: ends[test] - start for test, start in zip(tests, starts) if test in ends}

@@ -1,0 +1,116 @@
+"""Runs the tests against real servers: those that need none, and those on one Redis, Kafka, CQL server and PostgreSQL.
+
+Downloads what is missing, or installs it by the package manager if it runs as root. What cannot be had is skipped, and named in the last
+lines. With CI=true nothing is skipped. A server runs only while its tests do; one that runs already is used, and left running.
+
+With further arguments, starts the servers, leaves them running, and runs cargo test --workspace --all-features with these arguments. A
+package replaces --workspace. Example: scripts/test -p saga
+"""
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import plan
+import programs
+from prerequisites import BROWSER, Setup
+from programs import CARGO, ROOT, Outcome
+from scheduler import CPUS, Scheduler
+from servers import Servers, backends, fetch
+
+BASIC_SERVERS = ["redis", "kafka", "scylla", "postgres"]
+TWIN_SERVERS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster"]
+
+SLOWEST_SHOWN = 10
+
+
+def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
+    parser = argparse.ArgumentParser(prog="scripts/test", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
+                                     allow_abbrev=False, epilog="The exit status is 0 if no test has failed.")
+    tier = parser.add_mutually_exclusive_group()
+    tier.add_argument("--all", action="store_true", help="add Valkey, clusters, series of kills, and pages in Chromium")
+    tier.add_argument("--rest", action="store_true", help="run only what --all adds")
+    parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
+    parser.add_argument("--programs", type=int, default=CPUS + 1, metavar="N", help="test programs that run at once (%(default)s)")
+    return parser.parse_known_args()
+
+
+def run_cargo(selection: list[str], arguments: list[str], servers: Servers) -> int:
+    servers.start(servers.available)
+    if any(argument.startswith(("-p", "--package")) for argument in arguments):
+        selection = [argument for argument in selection if argument != "--workspace"]
+    return subprocess.run([CARGO, "test", *selection, *arguments], cwd=ROOT, check=False).returncode
+
+
+def print_summary(outcomes: list[Outcome], seconds_to_build: float, seconds: float) -> None:
+    durations = [(duration, outcome.name.split()[0], test) for outcome in outcomes for test, duration in outcome.durations.items()]
+    print("\nslowest tests:")
+    for duration, program, test in sorted(durations, reverse=True)[:SLOWEST_SHOWN]:
+        print(f"{duration:>7.1f} s  {program} {test}")
+
+    print(f"\n{seconds:.0f} s, of which {seconds_to_build:.0f} s to compile and download")
+    for outcome in outcomes:
+        if outcome.failed:
+            print(f"failed: {outcome.name}")
+
+    passed = sum(outcome.passed for outcome in outcomes)
+    failed = sum(outcome.failed for outcome in outcomes)
+    ignored = sum(outcome.ignored for outcome in outcomes)
+    print(f"{passed} passed, {failed} failed, {ignored} skipped")
+
+
+def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -> int:
+    start = time.monotonic()
+    is_extended = options.all or options.rest
+    kinds = BASIC_SERVERS + TWIN_SERVERS if is_extended else BASIC_SERVERS
+    selection = setup.cargo_selection()
+    browser = ["chromium"] if is_extended and setup.provide(BROWSER) else []
+
+    with ThreadPoolExecutor(1) as background:
+        downloads = background.submit(fetch, kinds)
+        built = [] if cargo_arguments else programs.build(selection)
+    servers = Servers(kinds, downloads.result(), setup)
+    seconds_to_build = time.monotonic() - start
+
+    # A test that finds no server then fails, instead of being skipped. Without all features, some backends are not compiled in.
+    required = [kind for kind in servers.required if "--all-features" in selection or not kind.startswith("kafka")]
+    os.environ["REQUIRE_BACKENDS"] = ",".join(required + browser)
+    if cargo_arguments:
+        return run_cargo(selection, cargo_arguments, servers)
+
+    scheduler = Scheduler(servers, max(options.programs, 1))
+    try:
+        if not options.rest:
+            scheduler.report(programs.run_doctests(selection))
+        scheduler.run(plan.jobs(built, basic=not options.rest, extended=is_extended))
+    finally:
+        servers.stop_all_but(set())
+
+    print_summary(scheduler.outcomes, seconds_to_build, time.monotonic() - start)
+    return int(any(outcome.failed for outcome in scheduler.outcomes))
+
+
+def main() -> int:
+    options, cargo_arguments = parse_arguments()
+    if not cargo_arguments:
+        # Incremental compilation slows down a build of everything.
+        os.environ.setdefault("CARGO_INCREMENTAL", "0")
+
+    setup = Setup()
+    try:
+        return run(options, cargo_arguments, setup)
+    except KeyboardInterrupt:
+        return 130
+    finally:
+        if options.down:
+            backends("down")
+        for reason in setup.skipped:
+            print(f"skipped: {reason}")
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,100 @@
+"""Installs what the tests need, where it can, and records what is left out."""
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import NamedTuple
+
+from programs import CARGO, ROOT
+
+
+class Prerequisite(NamedTuple):
+    name: str
+    needed_by: str
+    is_present: Callable[[], bool]
+    packages: dict[str, str]  # by package manager
+
+
+def succeeds(*command: str) -> bool:
+    try:
+        return subprocess.run(command, cwd=ROOT, stdin=subprocess.DEVNULL, capture_output=True, check=False).returncode == 0
+    except OSError:
+        return False
+
+
+def has_browser() -> bool:
+    return "CHROMIUM_BIN" in os.environ or any(map(shutil.which, ["chromium", "chromium-browser", "google-chrome"]))
+
+
+PIP = Prerequisite("pip", "downloads from conda-forge", lambda: succeeds(sys.executable, "-m", "pip", "--version"),
+                   {"apt-get": "python3-pip", "dnf": "python3-pip", "brew": "python"})
+MAKE = Prerequisite("make", "the tests of Kafka", lambda: succeeds("make", "--version"),
+                    {"apt-get": "make", "dnf": "make", "brew": "make"})
+OPENSSL = Prerequisite("OpenSSL with its headers", "the tests of TLS to Kafka", lambda: succeeds("pkg-config", "--exists", "openssl"),
+                       {"apt-get": "pkg-config libssl-dev", "dnf": "pkgconf openssl-devel", "brew": "pkgconf openssl"})
+BROWSER = Prerequisite("Chromium", "the tests of pages", has_browser,
+                       {"apt-get": "chromium", "dnf": "chromium", "brew": "--cask chromium"})
+
+
+class Setup:
+    """`skipped` has a line for each thing that cannot be had, with the remedy."""
+
+    def __init__(self) -> None:
+        self.skipped: list[str] = []
+
+    def skip(self, reason: str) -> None:
+        if os.environ.get("CI") == "true":
+            sys.exit(f"scripts/test: CI skips nothing, but cannot run {reason}")
+        self.skipped.append(reason)
+
+    def provide(self, prerequisite: Prerequisite) -> bool:
+        """Installs a missing prerequisite by the system's package manager, if this process may. Returns whether it is there."""
+        if prerequisite.is_present():
+            return True
+
+        manager = next(filter(shutil.which, prerequisite.packages), "apt-get")
+        command = [manager, "install", *prerequisite.packages[manager].split()]
+        if os.geteuid() == 0 and manager != "brew":
+            print(f"installing {prerequisite.name}: {' '.join(command)}", flush=True)
+            if manager == "apt-get":
+                succeeds("apt-get", "update")
+            succeeds("env", "DEBIAN_FRONTEND=noninteractive", *command, "-y")
+            if prerequisite.is_present():
+                return True
+
+        sudo = "" if manager == "brew" else "sudo "
+        self.skip(f"{prerequisite.needed_by}, since {prerequisite.name} is missing: {sudo}{' '.join(command)}")
+        return False
+
+    def cargo_selection(self) -> list[str]:
+        """Returns the arguments of cargo that select all packages, with every feature that can be compiled here."""
+        self.provide(PIP)
+        if not MAKE.is_present():
+            add_tool_to_path("make")
+
+        if not self.provide(MAKE):
+            return ["--workspace", "--features", features_without("kafka")]
+        if not self.provide(OPENSSL):
+            return ["--workspace", "--features", features_without("kafka-tls")]
+        return ["--workspace", "--all-features"]
+
+
+def add_tool_to_path(tool: str) -> None:
+    path = subprocess.run(["scripts/tool", tool, "printenv", "PATH"], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    if path.returncode == 0:
+        os.environ["PATH"] = path.stdout.strip()
+
+
+def features_without(word: str) -> str:
+    """Returns the features of all packages, but for those that have `word` in their name or enable such a feature."""
+    metadata = subprocess.run([CARGO, "metadata", "--no-deps", "--format-version=1"], cwd=ROOT, stdout=subprocess.PIPE, check=True)
+    return ",".join(
+        f"{package['name']}/{feature}"
+        for package in json.loads(metadata.stdout)["packages"]
+        for feature, enabled in package["features"].items()
+        if not re.search(word, " ".join([feature, *enabled])))

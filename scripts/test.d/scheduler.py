@@ -1,0 +1,74 @@
+"""Runs several test programs at once, since most of them wait for servers.
+
+Another program starts only while the processors have time left. Otherwise servers answer so late that tests run out of time.
+"""
+from __future__ import annotations
+
+import os
+from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from pathlib import Path
+
+import programs
+from plan import FAMILIES, Job
+from programs import Outcome
+from servers import Servers
+
+CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+# Another program starts once this share of the processors has been idle for `SAMPLE_S`.
+MIN_IDLE = 0.25
+SAMPLE_S = 0.5
+
+
+class Scheduler:
+    def __init__(self, servers: Servers, max_programs: int) -> None:
+        self.servers = servers
+        self.max_programs = max_programs
+        self.running: dict[Future[Outcome], Job] = {}
+        self.outcomes: list[Outcome] = []
+
+    def run(self, jobs: list[Job]) -> None:
+        with ThreadPoolExecutor(self.max_programs) as pool:
+            for index, job in enumerate(jobs):
+                self.wait_for_turn(job)
+
+                unfinished = [*self.running.values(), *jobs[index:]]
+                self.servers.stop_all_but({kind for other in unfinished for kind in FAMILIES[other.family]})
+                self.servers.start(FAMILIES[job.family])
+
+                threads = 1 if job.is_alone else CPUS
+                self.running[pool.submit(programs.run, job.name, job.program, job.tests, threads)] = job
+                if job.is_alone:
+                    self.collect(ALL_COMPLETED)
+            self.collect(ALL_COMPLETED)
+
+    def wait_for_turn(self, job: Job) -> None:
+        while self.running:
+            before = cpu_times()
+            self.collect(FIRST_COMPLETED, SAMPLE_S)
+            after = cpu_times()
+
+            has_idle_time = after[0] - before[0] >= MIN_IDLE * (after[1] - before[1])
+            if has_idle_time and len(self.running) < self.max_programs and not job.is_alone:
+                return
+
+    def collect(self, until: str, timeout: float | None = None) -> None:
+        for future in wait(self.running, timeout, until).done:
+            del self.running[future]
+            self.report(future.result())
+
+    def report(self, outcome: Outcome) -> None:
+        self.outcomes.append(outcome)
+        if outcome.failed:
+            print(outcome.output)
+        verdict = f"{outcome.failed} FAILED" if outcome.failed else "ok"
+        print(f"{outcome.name:<56} {outcome.passed:>5} passed {outcome.seconds:>7.1f} s  {verdict}", flush=True)
+
+
+def cpu_times() -> tuple[int, int]:
+    """Returns the idle time and the whole time of all processors, or zeros if the system does not tell them."""
+    try:
+        times = [int(ticks) for ticks in Path("/proc/stat").read_text(encoding="ascii").split("\n", 1)[0].split()[1:9]]
+    except (OSError, ValueError):
+        return 0, 0
+    return times[3] + times[4], sum(times)
