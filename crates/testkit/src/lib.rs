@@ -8,6 +8,7 @@
 //! | [`Backend`] | the kinds of servers, their addresses, and whether a test may use them |
 //! | [`RedisServer`], [`Server`] | private servers for a test: kill, freeze, restart; they end with the test |
 //! | [`RedisCluster`] | private masters and replicas: kill one, cut its replicas, move a slot |
+//! | [`PostgresServer`], [`PostgresStandby`] | a private primary, and a standby that can lag and be promoted |
 //! | [`Browser`] | opens pages in Chromium, clicks and types, and reads what they show |
 //! | [`Binary`] | runs a binary as a user does: exit code, output, report, Ctrl-C |
 //! | [`FaultProxy`] | delays, losses, resets and refusals between a client and a server |
@@ -38,7 +39,7 @@ pub use launcher::{
     RedisBuilder, RedisCluster, RedisClusterBuilder, RedisServer, Reply, Role, Scratch, Server,
 };
 pub use libtest_mimic::Failed;
-pub use postgres::PostgresServer;
+pub use postgres::{PostgresServer, PostgresStandby};
 pub use random::{SplitMix64, unique};
 pub use storages::on_storages;
 pub use trials::{Setup, Suite, Trials};

@@ -10,9 +10,17 @@ use std::{
 use launcher::{Server, backends_home, poll};
 use rustix::process::{Pid, Signal, getuid, kill_process, test_kill_process};
 
+mod standby;
+
+pub use standby::PostgresStandby;
+
 /// A PostgreSQL server that belongs to one test. Its user `postgres` has the password `s3cret`.
 #[derive(Debug)]
-pub struct PostgresServer(Server);
+pub struct PostgresServer {
+    server: Server,
+    program: PathBuf,
+    settings: Vec<String>,
+}
 
 impl PostgresServer {
     /// The program `postgres` that `scripts/backends` found or downloaded.
@@ -36,37 +44,63 @@ impl PostgresServer {
     ///
     /// The errors of [`Server::start`].
     pub fn start(program: &str, settings: &[&str], login: &str) -> io::Result<Self> {
+        let program = Path::new(program);
+        let settings = settings.iter().map(|&setting| setting.to_owned()).collect();
+
+        Self::launch(program, settings, |directory| {
+            let password = directory.with_file_name("password");
+            fs::write(&password, "s3cret")?;
+
+            run(tool(program, "initdb")
+                .args(["--username=postgres", "--encoding=UTF8", "--locale=C", "--no-sync", "--auth=trust"])
+                .arg(format!("--pwfile={}", password.display()))
+                .arg(directory))?;
+
+            let rules = format!("{login}\nhost replication postgres 127.0.0.1/32 trust\n");
+            fs::write(directory.join("pg_hba.conf"), rules)
+        })
+    }
+
+    /// Starts a server on the data directory that `prepare` creates.
+    fn launch(
+        program: &Path,
+        settings: Vec<String>,
+        prepare: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<Self> {
+        let command = as_user(program);
+        let mut prepared = Ok(());
+
         let arguments = |port: u16, data: &Path| {
-            let folder = data.join("postgres");
-            let password = data.join("password");
-            // If this fails, the server fails too, and reports why.
-            let _ = fs::write(&password, "s3cret").and_then(|()| {
-                let initdb = as_user(&Path::new(program).with_file_name("initdb"));
-                Command::new(&initdb[0])
-                    .args(&initdb[1..])
-                    .args([
-                        "--username=postgres",
-                        "--encoding=UTF8",
-                        "--locale=C",
-                        "--no-sync",
-                        "--auth=trust",
-                    ])
-                    .arg(format!("--pwfile={}", password.display()))
-                    .arg(&folder)
-                    .output()?;
-                fs::write(folder.join("pg_hba.conf"), format!("{login}\n"))
-            });
-            let own = [
-                "listen_addresses=127.0.0.1".to_owned(),
-                format!("port={port}"),
-                "unix_socket_directories=".to_owned(),
-            ];
-            let settings = own.into_iter().chain(settings.iter().map(|&setting| setting.to_owned()));
-            let command = as_user(Path::new(program)).into_iter().skip(1);
-            let place = ["-D".to_owned(), folder.to_string_lossy().into_owned()];
-            command.chain(place).chain(settings.map(|setting| format!("--{setting}"))).collect()
+            let directory = data.join("postgres");
+            prepared = prepare(&directory);
+
+            let mut arguments = command[1..].to_vec();
+            arguments.extend([
+                "-D".to_owned(),
+                directory.to_string_lossy().into_owned(),
+                "--listen_addresses=127.0.0.1".to_owned(),
+                format!("--port={port}"),
+                "--unix_socket_directories=".to_owned(),
+            ]);
+            arguments.extend(settings.iter().map(|setting| format!("--{setting}")));
+            arguments
         };
-        Server::start(&as_user(Path::new(program))[0], arguments, answers).map(Self)
+        let server = Server::start(&command[0], arguments, answers);
+
+        prepared?;
+        Ok(Self { server: server?, program: program.to_owned(), settings })
+    }
+
+    /// Runs statements as `postgres` by `psql`, and returns their rows as lines, with `|` between the columns.
+    ///
+    /// # Errors
+    ///
+    /// Returns the message of `psql` if a statement fails.
+    pub fn sql(&self, statements: &str) -> io::Result<String> {
+        run(tool(&self.program, "psql")
+            .args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only"])
+            .arg(format!("--dbname={}/postgres", self.url()))
+            .arg(format!("--command={statements}")))
     }
 
     /// Kills all processes of the server by SIGKILL, as a crash of the machine would; returns when they have ended.
@@ -75,9 +109,9 @@ impl PostgresServer {
     ///
     /// Returns an error if the server is already down.
     pub fn kill(&mut self) -> io::Result<()> {
-        let parent = self.0.pid().unwrap_or_default();
+        let parent = self.server.pid().unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;
-        self.0.kill()?;
+        self.server.kill()?;
         let children = children.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
         for child in children {
             // Most end by themselves. The next start needs the memory that they share.
@@ -96,16 +130,16 @@ impl PostgresServer {
     ///
     /// The errors of [`Server::restart`].
     pub fn restart(&mut self) -> io::Result<()> {
-        if self.0.pid().is_some() {
+        if self.server.pid().is_some() {
             self.kill()?;
         }
-        self.0.restart()
+        self.server.restart()
     }
 
     /// The address of the server, even while it is down.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
-        self.0.addr()
+        self.server.addr()
     }
 
     /// The URL of the server, with user and password.
@@ -113,6 +147,23 @@ impl PostgresServer {
     pub fn url(&self) -> String {
         format!("postgres://postgres:s3cret@{}", self.addr())
     }
+}
+
+/// The command for the program `name` in the directory of `postgres`.
+fn tool(postgres: &Path, name: &str) -> Command {
+    let words = as_user(&postgres.with_file_name(name));
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
+    command
+}
+
+/// Returns the output of a command that succeeds.
+fn run(command: &mut Command) -> io::Result<String> {
+    let output = command.output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// The command that runs `program`, which refuses to run as root, as another user. The capability lets that user into folders of root.

@@ -10,7 +10,8 @@ use std::{
 };
 
 use testkit::{
-    Backend, Browser, Direction, Failed, FaultProxy, RedisCluster, RedisServer, Setup, Suite, eventually,
+    Backend, Browser, Direction, Failed, FaultProxy, PostgresServer, RedisCluster, RedisServer, Setup, Suite,
+    eventually,
 };
 
 /// Set in a child process that starts a server and waits to be killed; the value is the program.
@@ -23,6 +24,7 @@ fn main() -> ExitCode {
     }
     let setup =
         |backend| Setup::compiled(|case: &Case, program| (case.1)(program)).at(RedisServer::find(backend));
+    let postgres = Setup::compiled(|case: &Case, program| (case.1)(program)).at(PostgresServer::find());
     Suite::new(CASES.to_vec(), |case| case.0)
         .on(Backend::Redis, setup(Backend::Redis))
         .on(Backend::Valkey, setup(Backend::Valkey))
@@ -30,6 +32,7 @@ fn main() -> ExitCode {
             Suite::new(PAGES.to_vec(), |page| page.0)
                 .on(Backend::Chromium, Setup::compiled(|page: &Case, program| (page.1)(program))),
         )
+        .and(Suite::new(vec![STANDBY], |case| case.0).on(Backend::Postgres, postgres))
         .main()
 }
 
@@ -63,6 +66,24 @@ const PAGES: &[Case] = &[
         Ok(())
     }),
 ];
+
+const STANDBY: Case = Case("a_promoted_standby_lacks_what_was_written_while_it_lagged", |program| {
+    let mut primary = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
+    let standby = primary.standby()?;
+
+    standby.disconnect()?;
+    primary.sql("CREATE TABLE numbers AS SELECT 1 AS number")?;
+    standby.reconnect()?;
+    standby.catch_up(&primary)?;
+
+    standby.disconnect()?;
+    primary.sql("INSERT INTO numbers VALUES (2)")?;
+    primary.kill()?;
+    standby.promote()?;
+
+    assert_eq!(standby.sql("INSERT INTO numbers VALUES (3); SELECT * FROM numbers")?, "1\n3");
+    Ok(())
+});
 
 const CASES: &[Case] = &[
     Case("a_killed_server_comes_back_with_its_data_at_the_same_address", |program| {
