@@ -39,7 +39,7 @@ pub use launcher::{
     RedisBuilder, RedisCluster, RedisClusterBuilder, RedisServer, Reply, Role, Scratch, Server,
 };
 pub use libtest_mimic::Failed;
-pub use postgres::{PostgresServer, PostgresStandby};
+pub use postgres::{Isolation, PostgresServer, PostgresStandby};
 pub use random::{SplitMix64, unique};
 pub use storages::on_storages;
 pub use trials::{Setup, Suite, Trials};

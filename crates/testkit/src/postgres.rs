@@ -10,8 +10,10 @@ use std::{
 use launcher::{Server, backends_home, poll};
 use rustix::process::{Pid, Signal, getuid, kill_process, test_kill_process};
 
+mod isolation;
 mod standby;
 
+pub use isolation::Isolation;
 pub use standby::PostgresStandby;
 
 /// A PostgreSQL server that belongs to one test. Its user `postgres` has the password `s3cret`.

@@ -2,7 +2,7 @@ use std::{collections::HashSet, fmt, io::Write, process::ExitCode, sync::Arc, ti
 
 use libtest_mimic::{Arguments, Completion, Failed, FormatSetting, Trial};
 
-use crate::{Backend, RedisServer, wait};
+use crate::{Backend, Isolation, RedisServer, wait};
 
 /// Leaves room for other test programs that take the processor.
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -71,6 +71,8 @@ pub struct Suite<C> {
 /// The trials of one backend.
 struct BackendTrials<C> {
     backend: Backend,
+    /// Begins the names of the trials, if the backend has several rows.
+    variant: String,
     setup: Setup<C>,
     cases: Arc<Vec<C>>,
     name: fn(&C) -> &'static str,
@@ -150,7 +152,36 @@ impl<C: Send + Sync + 'static> Suite<C> {
     /// Adds the trials of all cases on `backend`.
     #[must_use]
     pub fn on(mut self, backend: Backend, setup: Setup<C>) -> Self {
-        self.rows.push(BackendTrials { backend, setup, cases: Arc::clone(&self.cases), name: self.name });
+        let cases = Arc::clone(&self.cases);
+        self.rows.push(BackendTrials { backend, variant: String::new(), setup, cases, name: self.name });
+        self
+    }
+
+    /// Adds the trials of all cases on PostgreSQL, once with each isolation level as the default. Their names begin with `prefix`, and
+    /// with the level unless it is `READ COMMITTED`.
+    #[must_use]
+    pub fn on_postgres(mut self, prefix: &str, setup: impl Fn() -> Setup<C>) -> Self {
+        for level in Isolation::ALL {
+            let variant = match level {
+                Isolation::ReadCommitted => prefix.to_owned(),
+                _ => format!("{prefix}{}::", level.name()),
+            };
+
+            let setup = match Backend::Postgres.locate().map(|url| level.apply(&url)) {
+                Ok(Some(url)) => setup().at(Ok(url)),
+                Ok(None) => setup().gated_by(|_| Err("a server of scripts/backends")),
+                Err(_) => setup(),
+            };
+
+            let cases = Arc::clone(&self.cases);
+            self.rows.push(BackendTrials {
+                backend: Backend::Postgres,
+                variant,
+                setup,
+                cases,
+                name: self.name,
+            });
+        }
         self
     }
 
@@ -211,7 +242,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
 
     fn trials(self, prefix: &str, arguments: &Arguments, required: &[Backend]) -> (Vec<Trial>, String) {
         let (mut trials, mut summary) = (Vec::new(), String::new());
-        for BackendTrials { backend, setup, cases, name } in self.rows {
+        for BackendTrials { backend, variant, setup, cases, name } in self.rows {
             let target = match setup.target {
                 Target::Shared => backend.locate(),
                 Target::Found(found) => found,
@@ -233,14 +264,22 @@ impl<C: Send + Sync + 'static> Suite<C> {
                         Plan::Missing { reason: reason.clone(), required: required.contains(&backend) }
                     }
                 };
-                trials.push(plan.trial(backend, &format!("{prefix}{name}"), arguments, self.deadline));
+                trials.push(plan.trial(
+                    backend,
+                    &format!("{prefix}{variant}{name}"),
+                    arguments,
+                    self.deadline,
+                ));
             }
             let total = cases.len();
             let ran = total - gated.len();
+            let variant = if variant.is_empty() { variant } else { format!(" as {variant}*") };
             summary += &match &target {
-                Err(reason) => format!("{backend:<15}0 of {total} cases: {reason}\n"),
-                Ok(_) if gated.is_empty() => format!("{backend:<15}{total} of {total} cases\n"),
-                Ok(_) => format!("{backend:<15}{ran} of {total} cases, gated: {}\n", gated.join(", ")),
+                Err(reason) => format!("{backend:<15}0 of {total} cases{variant}: {reason}\n"),
+                Ok(_) if gated.is_empty() => format!("{backend:<15}{total} of {total} cases{variant}\n"),
+                Ok(_) => {
+                    format!("{backend:<15}{ran} of {total} cases{variant}, gated: {}\n", gated.join(", "))
+                }
             };
         }
         (trials, summary)
