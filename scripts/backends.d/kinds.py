@@ -19,6 +19,11 @@ from processes import BackendError, run_tool
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 LOOPBACK = "127.0.0.1"
+# Tests end before an optimising compiler pays, and never cut the power of a shared server. Benchmarks need both the compiler and the disk.
+FOR_TESTS = os.environ.get("BACKENDS_FOR_TESTS") == "1"
+JAVA_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"] if FOR_TESTS else []
+CASSANDRA_OPTIONS = ["-Dcassandra.skip_sync=true", "-Dcassandra.test.flush_local_schema_changes=false",
+                     "-Dcassandra.unsafesystem=true"] if FOR_TESTS else []
 
 
 class Node(NamedTuple):
@@ -247,7 +252,7 @@ class Kafka(Java):
 
     def _java(self, *arguments):
         log4j = (HERE / "kafka/log4j2.properties").as_uri()
-        return [self.java, "-XX:+UseSerialGC", f"-Dlog4j2.configurationFile={log4j}", "-cp", f"{self.jars}/*", *arguments]
+        return [self.java, *JAVA_OPTIONS, "-XX:+UseSerialGC", f"-Dlog4j2.configurationFile={log4j}", "-cp", f"{self.jars}/*", *arguments]
 
     def _config(self, node):
         return self.data / node.name / "server.properties"
@@ -295,7 +300,8 @@ class Cassandra(Java):
 
     def command(self, node):
         folder = self.data / node.name
-        return [self.java, f"@{HERE / 'cassandra/jvm.options'}", f"-Dcassandra.jmx.local.port={node.listens[2][1]}",
+        return [self.java, f"@{HERE / 'cassandra/jvm.options'}", *JAVA_OPTIONS, *CASSANDRA_OPTIONS,
+                f"-Dcassandra.jmx.local.port={node.listens[2][1]}",
                 f"-Dcassandra.storagedir={folder}", f"-Dcassandra.config={(folder / 'conf/cassandra.yaml').as_uri()}",
                 f"-Dlogback.configurationFile={(HERE / 'cassandra/logback.xml').as_uri()}", "-cp", f"{self.jars}/*",
                 "org.apache.cassandra.service.CassandraDaemon"]
@@ -349,6 +355,8 @@ class Postgres(Kind):
         ip, port = node.listens[0]
         # Many connections are needed, because several test programs run at once, each with several pools.
         settings = {"listen_addresses": ip, "port": port, "unix_socket_directories": "", "max_connections": 500}
+        if FOR_TESTS:
+            settings["fsync"] = "off"
         return self._as_user(self.server, "-D", self.data / node.name, *(f"--{name}={value}" for name, value in settings.items()))
 
     def answers(self, node):

@@ -10,8 +10,7 @@ from programs import ROOT
 
 
 def backends(*arguments: str, quiet: bool = False) -> subprocess.CompletedProcess[str]:
-    # The optimising compilers of the Java servers would take 40 % of their processor time, and tests are over before that pays.
-    environment = {**os.environ, "JDK_JAVA_OPTIONS": "-XX:TieredStopAtLevel=1"}
+    environment = {**os.environ, "BACKENDS_FOR_TESTS": "1"}
     return subprocess.run(["scripts/backends", *arguments], cwd=ROOT, env=environment, stdin=subprocess.DEVNULL,
                           stdout=subprocess.DEVNULL if quiet else None, stderr=subprocess.PIPE, text=True, check=False)
 

@@ -146,10 +146,21 @@ fn java() -> PathBuf {
     fs::canonicalize(backends_home().join("bin/java")).unwrap_or_else(|_| "java".into())
 }
 
-/// The optimising compiler is off: it would take 40 % of the processor time, and a test is over before that pays.
-fn options(jars: &str) -> [String; 6] {
+/// The optimising compiler is off: it would take 40 % of the processor time, and a test is over before that pays. The
+/// jars have been checked against their hashes, so their classes need no verification.
+fn options(jars: &str) -> [String; 8] {
     let jars = format!("{jars}/*");
-    ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xms256m", "-Xmx256m", "-cp", &jars].map(str::to_owned)
+    [
+        "-XX:TieredStopAtLevel=1",
+        "-XX:+UnlockDiagnosticVMOptions",
+        "-XX:-BytecodeVerificationRemote",
+        "-XX:+UseSerialGC",
+        "-Xms256m",
+        "-Xmx256m",
+        "-cp",
+        &jars,
+    ]
+    .map(str::to_owned)
 }
 
 /// Starts the broker with this id. The first one is the controller, too, and listens on the port `controller` as such.
