@@ -3,7 +3,7 @@
 use std::{
     any::{Any, TypeId},
     collections::HashMap,
-    fmt,
+    fmt, mem,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -17,7 +17,7 @@ use crate::Kafka;
 use crate::Postgres;
 #[cfg(feature = "redis")]
 use crate::Redis;
-use crate::{Error, ErrorKind, Result, text::check_name};
+use crate::{BoxFuture, Error, ErrorKind, Name, Result};
 
 mod address;
 
@@ -37,7 +37,7 @@ const BACKEND: &str = "backends";
 /// | `postgres://host/database` | PostgreSQL | `postgres` |
 ///
 /// [`Config`](crate::Config) lists all URLs and their options. Patterns open on a `Backend` by a name, such as
-/// `saga::open(&backend, "orders")`. The name separates services that share a server.
+/// `saga::open(&backend, "orders")`. The [`Name`] separates services that share a server.
 ///
 /// Several storages can be named, separated by white space: `scylla://db/shop kafka://broker memory:`. Each pattern uses the first one that
 /// can hold its data.
@@ -88,6 +88,8 @@ struct InMemory {
     values: HashMap<(TypeId, String), (u64, Box<dyn Any + Send>)>,
     /// The number of values so far, which distinguishes a value from its successor.
     count: u64,
+    /// Whether the backend was closed.
+    is_closed: bool,
 }
 
 impl Backend {
@@ -124,8 +126,9 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// `Unsupported` if no storage can hold it. The text names those that can.
+    /// `Unsupported` if no storage can hold it; the text names those that can. `Closed` after [`close`](Self::close).
     pub fn choose(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
+        self.check_open("open")?;
         let found = self.storages.iter().find(|storage| kinds.contains(&storage.name()));
         found.ok_or_else(|| self.unsupported(what, kinds))
     }
@@ -137,6 +140,7 @@ impl Backend {
     /// The errors of [`choose`](Self::choose).
     pub fn choose_volatile(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
         static MEMORY: Storage = Storage::Memory;
+        self.check_open("open")?;
         let has_folder = self.storages.iter().any(|storage| storage.name() == "disk");
         self.choose(what, kinds).or_else(|error| if has_folder { Ok(&MEMORY) } else { Err(error) })
     }
@@ -156,10 +160,56 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// The error of the first one that cannot.
+    /// The error of the first one that cannot; `Closed` after [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
+        self.check_open("health")?;
         for storage in &*self.storages {
             storage.health().await?;
+        }
+        Ok(())
+    }
+
+    /// Closes every storage, for all clones. Pending writes to a folder and to Kafka are completed first. Afterwards, `health` and the
+    /// function `open` of every pattern return `Closed`. Closing twice is not an error.
+    ///
+    /// Close the patterns first. One that is still open keeps its own handle on a server, and its data in memory, until it is closed or
+    /// dropped. In a folder, its calls return `Closed`.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> backends::Result<()> {
+    /// let backend = backends::Backend::open("memory:").await?;
+    /// backend.close().await?;
+    /// assert!(backend.health().await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// `Timeout` if Kafka has not stored a record in time. The other storages are closed nevertheless.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may leave storages open. Another call closes them.
+    pub async fn close(&self) -> Result<()> {
+        let values = {
+            let mut in_memory = self.in_memory.lock().unwrap_or_else(PoisonError::into_inner);
+            in_memory.is_closed = true;
+            mem::take(&mut in_memory.values)
+        };
+        drop(values);
+
+        let mut result = Ok(());
+        for storage in &*self.storages {
+            result = result.and(storage.close().await);
+        }
+        result
+    }
+
+    fn check_open(&self, op: &'static str) -> Result<()> {
+        if self.in_memory.lock().unwrap_or_else(PoisonError::into_inner).is_closed {
+            return Err(Error::new(ErrorKind::Closed, BACKEND, op, "the backend was closed"));
         }
         Ok(())
     }
@@ -169,7 +219,7 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that servers refuse, and the errors of `make`.
+    /// The errors of [`Name::new`], and the errors of `make`.
     #[doc(hidden)]
     pub async fn in_memory<T, F>(
         &self,
@@ -181,7 +231,7 @@ impl Backend {
         T: Clone + Send + 'static,
         F: Future<Output = Result<()>>,
     {
-        check_name("data", name).map_err(|text| Error::new(ErrorKind::Invalid, "memory", "open", text))?;
+        Name::new(name)?;
         let found = self.found::<T>(name);
         let mut closed = None;
         if let Some((number, value)) = found {
@@ -284,6 +334,26 @@ impl Storage {
             Self::Postgres(postgres) => postgres.health().await,
         }
     }
+
+    // Not `async fn`, which would await nothing without features.
+    fn close(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            match self {
+                Self::Memory => {}
+                #[cfg(feature = "disk")]
+                Self::Disk(disk) => disk.close().await,
+                #[cfg(feature = "redis")]
+                Self::Redis(redis) => redis.close().await,
+                #[cfg(feature = "kafka")]
+                Self::Kafka(kafka) => kafka.close().await?,
+                #[cfg(feature = "scylla")]
+                Self::Cql(cql) => cql.close().await,
+                #[cfg(feature = "postgres")]
+                Self::Postgres(postgres) => postgres.close().await,
+            }
+            Ok(())
+        })
+    }
 }
 
 #[cfg_attr(
@@ -384,7 +454,7 @@ mod tests {
         let after = open(&backend, "orders", false).await.unwrap();
         assert_ne!(after, orders);
         assert_eq!(open(&backend, "orders", true).await.unwrap(), after);
-        assert_eq!(open(&backend, "a b", true).await.unwrap_err().kind(), ErrorKind::Invalid);
+        assert_eq!(open(&backend, "", true).await.unwrap_err().kind(), ErrorKind::Invalid);
         backend.health().await.unwrap();
     }
 

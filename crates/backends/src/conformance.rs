@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Error, ErrorKind, Result};
+use crate::{Backend, Error, ErrorKind, Result};
 
 /// Declares the type `Case` of a conformance suite, for its fixture and the capability of its backends.
 #[macro_export]
@@ -49,6 +49,47 @@ macro_rules! cases {
     ($($name:ident $(.needs($needs:expr))?),+ $(,)?) => {
         vec![$(Case::new(stringify!($name), |f| Box::pin($name(f)))$(.needs($needs))?),+]
     };
+}
+
+/// The contract of `open(&backend, name)`, for every pattern: the same [names](crate::Name) are valid on every storage, a name finds its
+/// data again, different names never meet, and a closed backend opens nothing.
+///
+/// `visit` opens the pattern under a name, leaves a trace in it, and returns how many traces it found there. It is called at most twice for
+/// a name. All names contain `unique`, which no other test may use. The case closes `backend`.
+///
+/// # Panics
+///
+/// If the pattern breaks the contract.
+pub async fn names_separate(
+    backend: &Backend,
+    unique: &str,
+    mut visit: impl AsyncFnMut(&str) -> Result<u64>,
+) {
+    for name in ["", "a\nb", &"a".repeat(201)] {
+        assert_eq!(kind_of(visit(name).await), ErrorKind::Invalid, "{name:?}");
+    }
+
+    // Separators of keys and topics, and characters that servers refuse.
+    let mut names = Vec::new();
+    for suffix in ["", ".staging", ":0", " {é}", " {É}"] {
+        let name = format!("{unique}{suffix}");
+        match visit(&name).await {
+            // A pattern may refuse a name whose data would meet that of an earlier one.
+            Err(error) if error.kind() == ErrorKind::Conflict && error.to_string().contains(&name) => {}
+            traces => {
+                assert_eq!(done(traces), 0, "{name:?} has met another name");
+                names.push(name);
+            }
+        }
+    }
+    for name in &names {
+        assert_eq!(done(visit(name).await), 1, "{name:?} must find its own trace and no other");
+    }
+
+    done(backend.close().await);
+    done(backend.close().await);
+    assert_eq!(kind_of(visit(&format!("{unique}-late")).await), ErrorKind::Closed);
+    assert_eq!(kind_of(backend.health().await), ErrorKind::Closed);
 }
 
 /// The value of a call that must succeed.

@@ -26,6 +26,7 @@ mod http;
 #[cfg(feature = "kafka")]
 #[cfg_attr(not(feature = "rdkafka-0_39"), expect(unreachable_pub, dead_code, reason = "public with it"))]
 mod kafka;
+mod name;
 #[cfg(feature = "postgres")]
 #[cfg_attr(
     not(feature = "tokio-postgres-0_7"),
@@ -60,6 +61,7 @@ pub use contract::BoxFuture;
 ))]
 pub use drivers::*;
 pub use error::{Error, ErrorKind, Result, Retry};
+pub use name::Name;
 
 #[cfg(feature = "disk")]
 pub use crate::disk::Disk;

@@ -222,6 +222,12 @@ impl Redis {
         self.config.scheme().as_str()
     }
 
+    /// The number of the database. Channels are common to all databases of a server.
+    #[must_use]
+    pub fn database(&self) -> u64 {
+        self.config.path().and_then(|database| database.parse().ok()).unwrap_or(0)
+    }
+
     /// The URL without the login and the options. Connections with the same URL have the same keys.
     #[must_use]
     pub fn url(&self) -> String {

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use backends::{Backend, Result, Storage};
+use backends::{Backend, Name, Result, Storage};
 
 #[cfg(feature = "redis")]
 use crate::RedisStore;
@@ -33,20 +33,22 @@ let member = FleetMember::join(&breaker, shared, "payments", FleetRules::new(2, 
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold circuits, or its feature of this crate is not enabled; `Invalid` for a name with characters other
-/// than letters, digits, dots, dashes and underscores.
+/// `Unsupported` if no storage can hold circuits, or its feature of this crate is not enabled; `Invalid` for a name that is no valid
+/// [`Name`].
 ///
 /// # Cancel safety
 ///
 /// Cancel safe.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+    let name = Name::new(name)?;
+
     Ok(match backend.choose_volatile("circuits", &["memory", "redis"])? {
         Storage::Memory => {
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            backend.in_memory(name, health, || Ok(Arc::new(Memory::new()))).await?
+            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), name)?),
+        Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), &name.portable_without_colons())?),
         other => return Err(other.not_compiled("circuit_breaker")),
     })
 }

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Error, ErrorKind, Result, Storage};
+use backends::{Backend, BoxFuture, Error, ErrorKind, Name, Result, Storage};
 
 #[cfg(feature = "scylla")]
 use crate::CqlStore;
@@ -15,7 +15,8 @@ use crate::{DynRegisters, DynStore, Memory, Register, Registers};
 /// Opens the event store `name` where `backend` says: in memory, in a folder, on Redis, ScyllaDB, Cassandra or PostgreSQL. Stores of
 /// different names are separate.
 ///
-/// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name.
+/// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name, or under its
+/// [substitute](Name::or_substitute) if they refuse the name.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -34,8 +35,8 @@ use crate::{DynRegisters, DynStore, Memory, Register, Registers};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold events, or its feature of this crate is not enabled; `Invalid` for a name that the
-/// storage refuses; the errors of the storage.
+/// `Unsupported` if no storage can hold events, or its feature of this crate is not enabled; `Invalid` for a name that is no
+/// valid [`Name`]; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -50,21 +51,41 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    Ok(match backend.choose("events", &["memory", "disk", "redis", "scylla", "postgres"])? {
+    let storage = backend.choose("events", &["memory", "disk", "redis", "scylla", "postgres"])?;
+    let name = match (Name::new(name), storage) {
+        // Earlier releases accepted any name in a folder.
+        #[cfg(feature = "disk")]
+        (Err(_), Storage::Disk(disk)) if has_store(disk, name).await => {
+            return Ok(Arc::new(DiskStore::open(disk, name).await?));
+        }
+        (name, _) => name?,
+    };
+
+    Ok(match storage {
         Storage::Memory => {
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            backend.in_memory(name, health, || Ok(Arc::new(Memory::new()))).await?
+            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(DiskStore::open(disk, name).await?),
+        Storage::Disk(disk) => Arc::new(DiskStore::open(disk, name.as_str()).await?),
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), name).await?),
+        Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), &name.portable()).await?),
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => Arc::new(CqlStore::open(cql.clone(), name).await?),
+        Storage::Cql(cql) => Arc::new(CqlStore::open(cql.clone(), &name.portable()).await?),
         #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => Arc::new(PostgresStore::open(postgres.clone(), name).await?),
+        Storage::Postgres(postgres) => {
+            Arc::new(PostgresStore::open(postgres.clone(), &name.portable()).await?)
+        }
         other => return Err(other.not_compiled("cqrs")),
     })
+}
+
+/// Whether the folder has a store of this name. One without any store lacks the table.
+#[cfg(feature = "disk")]
+async fn has_store(disk: &backends::Disk, name: &str) -> bool {
+    let name = name.to_owned();
+    let sql = "SELECT 1 FROM cqrs_logs WHERE name = ?1";
+    disk.read("open", move |connection| connection.query_row(sql, [name], |_| Ok(()))).await.is_ok()
 }
 
 /// For reactors and snapshots. `Unsupported` if the store has no registers.

@@ -35,6 +35,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+pub(crate) use self::names::is_prefix;
 use self::{
     names::Discovery,
     producer::Producer,

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use backends::{Backend, Result, Storage};
+use backends::{Backend, Name, Result, Storage};
 
 #[cfg(feature = "kafka")]
 use crate::KafkaBus;
@@ -12,7 +12,8 @@ use crate::{DynBus, Memory};
 /// messages, so memory stands for it.
 ///
 /// Buses with different names on one server get none of each other's messages. On Redis, it is the bus of
-/// `RedisBus::with_prefix(redis, "name:")`; on Kafka, that of `KafkaBus::builder().prefix("name.")`.
+/// `RedisBus::with_prefix(redis, "name:")`; on Kafka, that of `KafkaBus::builder().prefix("name.")`. A name that these
+/// refuse is replaced by its [substitute](Name::or_substitute). Buses on different databases of a Redis server are separate as well.
 ///
 /// ```
 /// use pubsub::{Bus, Event, Message, Options};
@@ -32,22 +33,29 @@ use crate::{DynBus, Memory};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can carry messages, or its feature of this crate is not enabled; `Invalid` for a name that the
-/// storage refuses.
+/// `Unsupported` if no storage can carry messages, or its feature of this crate is not enabled; `Invalid` for a name that is no
+/// valid [`Name`]; `Config` for a Redis database above 30, whose messages cannot be told from those of other databases.
 ///
 /// # Cancel safety
 ///
 /// Cancel safe.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynBus>> {
+    let name = Name::new(name)?;
+
     Ok(match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
         Storage::Memory => {
             let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
-            backend.in_memory(name, health, || Ok(Arc::new(Memory::new()))).await?
+            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?),
+        Storage::Redis(redis) => {
+            crate::redis::check_database(redis)?;
+            let name = name.or_substitute(|name| !name.contains('{'));
+            Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?)
+        }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
+            let name = name.or_substitute(crate::kafka::is_prefix);
             Arc::new(KafkaBus::builder().prefix(format!("{name}.")).build(kafka.clone())?)
         }
         other => return Err(other.not_compiled("pubsub")),

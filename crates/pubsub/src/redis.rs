@@ -6,6 +6,7 @@
 //! | order | is kept for each publisher and topic; on a cluster, for each publisher and first token. During a failover, messages that the old master received may arrive late, after the [`Gap`](crate::Event::Gap) |
 //! | single server | a topic is a channel and a pattern is a glob. Wildcards in a glob also match dots; the bus drops the excess messages |
 //! | cluster | one sharded channel for each slot, chosen by the first token of the topic. `orders.*` needs one channel; `>` and `*.x` need all of them, on connections to all masters |
+//! | databases | Buses on the databases 0 to 30 are separate; higher ones count as 30. A bus of release 0.1.0 hears all databases, and is heard by all |
 //! | moved slots and promoted replicas | are followed within a second. A [`Gap`](crate::Event::Gap) is reported to the affected subscriptions |
 //! | slow subscribers | are handled by their [`Overflow`](crate::Overflow) policy. The bus keeps reading the connection |
 //! | message format | a versioned [frame] of at most 8 MiB, because servers disconnect subscribers with much more unsent data |
@@ -25,6 +26,7 @@ mod names;
 
 use channel_hubs::{ChannelHubs, HubSink};
 use names::Names;
+pub(crate) use names::check_database;
 
 /// Servers disconnect a subscriber with more than 8 MiB of unsent data for a minute, or with more than 32 MiB at any
 /// time.
@@ -103,7 +105,7 @@ impl RedisBus {
     /// As [`new`](Self::new).
     pub fn with_prefix(redis: Redis, prefix: &str) -> Result<Self> {
         let is_cluster = redis.backend() == "redis-cluster";
-        let names = Arc::new(Names::new(prefix, redis.backend(), is_cluster)?);
+        let names = Arc::new(Names::new(prefix, redis.backend(), is_cluster)?.on_database(redis.database()));
         let subscriber = Mutex::new(Some(Subscriber::open(&redis, &names)?));
         let shared = Arc::new(Inner { redis, names, subscriber });
         Ok(Self { shared, publisher: Publisher::default() })
@@ -138,7 +140,7 @@ impl RedisBus {
         let names = &self.shared.names;
         let command: &[u8] = if names.is_cluster() { b"SPUBLISH" } else { b"PUBLISH" };
         let channel = names.of_topic(message.topic());
-        batch.push_filled(&[command, &channel], len, |out| frame::encode(&message, out));
+        batch.push_filled(&[command, &channel], len, |out| names.encode(&message, out));
         Ok(())
     }
 }

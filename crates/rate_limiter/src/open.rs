@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use backends::{Backend, Result, Storage};
+use backends::{Backend, Name, Result, Storage};
 
 #[cfg(feature = "scylla")]
 use crate::CqlStore;
@@ -16,7 +16,8 @@ use crate::{DynStore, Limit, Memory};
 /// quota, and a restart resets it.
 ///
 /// On Redis, `name` is the prefix of the keys; `RedisStore::new` uses `rl:`. In CQL it is the name of the table, in which `_` and two
-/// hexadecimal digits replace every character that a table cannot have: `shop-api` becomes `shop_2dapi`.
+/// hexadecimal digits replace every character that a table cannot have: `shop-api` becomes `shop_2dapi`. A name that a server
+/// refuses is replaced by its [substitute](Name::or_substitute).
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter};
@@ -34,32 +35,46 @@ use crate::{DynStore, Limit, Memory};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold limits, or its feature of this crate is not enabled; `Invalid` for a name that the storage refuses;
+/// `Unsupported` if no storage can hold limits, or its feature of this crate is not enabled; `Invalid` for a name that is no valid [`Name`];
 /// the errors of the storage.
 ///
 /// # Cancel safety
 ///
 /// A dropped call may have created the table.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+    let name = Name::new(name)?;
+
     Ok(match backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])? {
         Storage::Memory => {
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
             let make = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
-            backend.in_memory(name, health, make).await?
+            backend.in_memory(name.as_str(), health, make).await?
         }
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStore::builder().prefix(name).build(redis.clone())),
+        Storage::Redis(redis) => Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone())),
         #[cfg(feature = "scylla")]
         Storage::Cql(cql) => Arc::new(CqlStore::create(cql.clone(), &table(name)).await?),
         #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => Arc::new(PostgresStore::open(postgres.clone(), name).await?),
+        Storage::Postgres(postgres) => {
+            Arc::new(PostgresStore::open(postgres.clone(), &name.portable()).await?)
+        }
         other => return Err(other.not_compiled("rate_limiter")),
     })
 }
 
 /// The table for `name`, which is `name` itself if a table can have it.
 #[cfg(feature = "scylla")]
-fn table(name: &str) -> String {
+fn table(name: Name<'_>) -> String {
+    /// The maximum length of the name of a table, which begins with a letter.
+    const MAX_LEN: usize = 48;
+
+    let fits =
+        |name: &str| name.starts_with(|c: char| c.is_ascii_lowercase()) && escape(name).len() <= MAX_LEN;
+    escape(&name.or_substitute(fits))
+}
+
+#[cfg(feature = "scylla")]
+fn escape(name: &str) -> String {
     let is_table = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     if name.bytes().all(is_table) {
         return name.to_owned();
@@ -72,7 +87,9 @@ fn table(name: &str) -> String {
 
 #[cfg(all(test, feature = "scylla"))]
 mod tests {
-    use super::table;
+    fn table(name: &str) -> String {
+        super::table(backends::Name::new(name).unwrap())
+    }
 
     #[test]
     fn every_name_has_a_table_of_its_own() {
@@ -80,5 +97,8 @@ mod tests {
         assert_eq!(table("shop-api"), "shop_2dapi");
         assert_eq!(table("shop-api_2"), "shop_2dapi_5f2");
         assert_ne!(table("Shop"), table("shop"));
+        for name in ["Shop", "7", &"shop-".repeat(40)] {
+            assert!(table(name).starts_with('x') && table(name).len() <= 48, "{name}");
+        }
     }
 }

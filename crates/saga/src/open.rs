@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Result, Storage};
+use backends::{Backend, BoxFuture, Name, Result, Storage};
 
 #[cfg(feature = "scylla")]
 use crate::CqlLog;
@@ -17,7 +17,8 @@ use crate::{DynSagaLog, Memory};
 /// Opens the log `name` where `backend` says: in memory, in a folder, on Redis, Kafka, ScyllaDB, Cassandra or PostgreSQL. Use a log of its
 /// own for each kind of saga.
 ///
-/// The log is the one that `DiskLog::open`, `RedisLog::open` and the others open under this name.
+/// The log is the one that `DiskLog::open`, `RedisLog::open` and the others open under this name, or under its
+/// [substitute](Name::or_substitute) if they refuse the name.
 ///
 /// ```
 /// use saga::{Ended, Engine, Saga, StepResult, no_undo, step};
@@ -40,7 +41,7 @@ use crate::{DynSagaLog, Memory};
 ///
 /// # Errors
 ///
-/// `Unsupported` for a storage whose feature of this crate is not enabled; `Invalid` for a name that the storage refuses; the
+/// `Unsupported` for a storage whose feature of this crate is not enabled; `Invalid` for a name that is no valid [`Name`]; the
 /// errors of the storage.
 ///
 /// # Cancel safety
@@ -56,21 +57,33 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSagaLog>> {
-    Ok(match backend.choose("sagas", &["memory", "disk", "redis", "kafka", "scylla", "postgres"])? {
+    let storage = backend.choose("sagas", &["memory", "disk", "redis", "kafka", "scylla", "postgres"])?;
+    let name = match (Name::new(name), storage) {
+        // Earlier releases accepted any name in a folder.
+        #[cfg(feature = "disk")]
+        (Err(_), Storage::Disk(disk)) if DiskLog::names(disk).await?.iter().any(|log| log == name) => {
+            return Ok(Arc::new(DiskLog::open(disk.clone(), name).await?));
+        }
+        (name, _) => name?,
+    };
+
+    Ok(match storage {
         Storage::Memory => {
             let health = async |log: Arc<dyn DynSagaLog>| log.as_ref().health().await;
-            backend.in_memory(name, health, || Ok(Arc::new(Memory::new()))).await?
+            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(DiskLog::open(disk.clone(), name).await?),
+        Storage::Disk(disk) => Arc::new(DiskLog::open(disk.clone(), name.as_str()).await?),
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisLog::open(redis.clone(), name)?),
+        Storage::Redis(redis) => Arc::new(RedisLog::open(redis.clone(), &name.portable())?),
         #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => Arc::new(KafkaLog::open(kafka.clone(), name).await?),
+        Storage::Kafka(kafka) => {
+            Arc::new(KafkaLog::open(kafka.clone(), &name.portable_without_colons()).await?)
+        }
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => Arc::new(CqlLog::open(cql.clone(), name)?),
+        Storage::Cql(cql) => Arc::new(CqlLog::open(cql.clone(), &name.portable())?),
         #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => Arc::new(PostgresLog::open(postgres.clone(), name)?),
+        Storage::Postgres(postgres) => Arc::new(PostgresLog::open(postgres.clone(), &name.portable())?),
         other => return Err(other.not_compiled("saga")),
     })
 }

@@ -1,7 +1,9 @@
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Result, Storage};
+use backends::{Backend, BoxFuture, Name, Result, Storage};
 
+#[cfg(feature = "redis")]
+use self::redis::check_separate;
 #[cfg(feature = "disk")]
 use crate::DiskStream;
 #[cfg(feature = "kafka")]
@@ -12,9 +14,13 @@ use crate::PostgresStream;
 use crate::RedisStream;
 use crate::{DynStream, Memory};
 
+#[cfg(feature = "redis")]
+mod redis;
+
 /// Opens the stream `name` where `backend` says: in memory, in a folder, on Redis, Kafka or PostgreSQL. A missing stream is created.
 ///
-/// The stream is the one that `DiskStream::open`, `KafkaStream::builder().open` and the others open under this name.
+/// The stream is the one that `DiskStream::open`, `KafkaStream::builder().open` and the others open under this name, or under its
+/// [substitute](Name::or_substitute) if they refuse the name.
 ///
 /// ```
 /// use streams::{Consumer, Options, Record, Stream};
@@ -36,7 +42,8 @@ use crate::{DynStream, Memory};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold streams, or its feature of this crate is not enabled; `Invalid` for a name that the storage refuses;
+/// `Unsupported` if no storage can hold streams, or its feature of this crate is not enabled; `Invalid` for a name that is no valid [`Name`];
+/// `Conflict` on Redis for a new stream that would share a key with an existing one, as `orders:0` does with the first partition of `orders`;
 /// the errors of the storage.
 ///
 /// # Cancel safety
@@ -52,19 +59,29 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
+    let name = Name::new(name)?;
+
     Ok(match backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])? {
         Storage::Memory => {
             let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
-            backend.in_memory(name, health, || Ok(Arc::new(Memory::new(name)))).await?
+            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new(name.as_str())))).await?
         }
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), name).await?),
+        Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStream::open(redis.clone(), name).await?),
+        Storage::Redis(redis) => {
+            let name = name.portable();
+            check_separate(redis, &name).await?;
+            Arc::new(RedisStream::open(redis.clone(), &name).await?)
+        }
         #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => Arc::new(KafkaStream::builder().open(kafka.clone(), name).await?),
+        Storage::Kafka(kafka) => {
+            Arc::new(KafkaStream::builder().open(kafka.clone(), &name.portable_without_colons()).await?)
+        }
         #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => Arc::new(PostgresStream::open(postgres.clone(), name).await?),
+        Storage::Postgres(postgres) => {
+            Arc::new(PostgresStream::open(postgres.clone(), &name.portable()).await?)
+        }
         other => return Err(other.not_compiled("streams")),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backends::{Backend, Storage};
+use backends::{Backend, Storage, conformance::names_separate};
 use circuit_breaker::{Ask, CircuitBreaker, FleetMember, FleetRules, State, Store};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
@@ -13,7 +13,9 @@ pub(crate) fn trials() -> Trials {
         (Server::Disk, Storage::COMPILED.contains(&"disk")),
         (Server::Redis, cfg!(feature = "redis")),
     ];
-    on_storages("circuits_are_where_the_text_says", &storages, async |text: &str| opens(text).await).into()
+    on_storages("circuits_are_where_the_text_says", &storages, async |text: &str| opens(text).await)
+        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
+        .into()
 }
 
 async fn opens(text: &str) -> Result<(), Failed> {
@@ -41,5 +43,18 @@ async fn opens(text: &str) -> Result<(), Failed> {
     };
     tokio::time::timeout(Duration::from_secs(30), told).await??;
     assert!(!is_open(&format!("{name}.other")).await?, "another name has circuits of its own");
+    Ok(())
+}
+
+async fn names(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let rules = FleetRules::new(1, Duration::from_secs(600));
+    let visit = async |name: &str| {
+        let store = circuit_breaker::open(&backend, name).await?;
+        let found = store.ask("payments", &rules, 1, Ask::Look).await?;
+        store.ask("payments", &rules, 1, Ask::Open { epoch: found.epoch }).await?;
+        Ok(u64::from(found.state == State::Open))
+    };
+    names_separate(&backend, &unique("names"), visit).await;
     Ok(())
 }

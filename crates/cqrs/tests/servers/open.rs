@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use backends::{Backend, Storage};
+use backends::{Backend, Storage, conformance::names_separate};
 use bank::{Account, Ask, SOON};
 use cqrs::{
     Aggregates, CommandIds, EventError, EventStore, Projection, Reaction, Reactor, Recorded, StreamId, View,
@@ -54,7 +54,31 @@ impl Reaction for Mails {
     }
 }
 
+async fn names(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let ann = StreamId::new("account", "ann")?;
+    let visit = async |name: &str| {
+        let events = cqrs::open(&backend, name).await?;
+        let traces = events.read(&ann, 0, 10).await?.iter().count();
+        assert!(Aggregates::<Account, _>::new(&events).execute("ann", Ask::Deposit(5)).await.is_ok());
+        Ok(traces as u64)
+    };
+    names_separate(&backend, &unique("names"), visit).await;
+
+    #[cfg(feature = "disk")]
+    if let Storage::Disk(disk) = &Backend::open(text).await?.storages()[0] {
+        let backend = Backend::from(disk.clone());
+        let events = cqrs::DiskStore::open(disk, "").await?;
+        assert!(Aggregates::<Account, _>::new(&events).execute("ann", Ask::Deposit(5)).await.is_ok());
+        let found = events_of_ann(&cqrs::open(&backend, "").await?).await?;
+        assert_eq!(found, 1, "a name that only earlier releases accept");
+    }
+    Ok(())
+}
+
 async fn records(text: &str) -> Result<(), Failed> {
+    names(text).await?;
+
     let (backend, name, mails) = (Backend::open(text).await?, unique("open"), Mails::default());
     let counted = tokio::spawn({
         let (backend, name, mails) = (backend.clone(), name.clone(), mails.clone());

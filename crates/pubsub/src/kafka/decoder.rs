@@ -6,6 +6,7 @@ use backends::rdkafka_0_39::Record;
 use bytes::BytesMut;
 
 use super::{
+    names::is_of_another_bus,
     record::{self, parse_origin},
     source::SourceTopic,
 };
@@ -52,6 +53,7 @@ impl Decoder {
     /// Adds a record. Returns whether the caller should now [`take`](Self::take) the messages.
     pub(super) fn push(&mut self, source: &mut SourceTopic, record: &Record, receipt: Receipt) -> bool {
         let Self { buffer, parts } = self;
+        let start = buffer.len();
         buffer.extend_from_slice(record.payload());
         buffer.extend_from_slice(record.key().unwrap_or_default());
         let before_headers = buffer.len();
@@ -84,6 +86,11 @@ impl Decoder {
         if origin.is_none() {
             origin = id.and_then(parse_origin);
             id = id.filter(|_| origin.is_none());
+        }
+        if origin.is_some() && is_of_another_bus(record.topic(), &source.stem) {
+            buffer.truncate(start);
+            receipt.acknowledge();
+            return false;
         }
         let before_id = buffer.len();
         match id {

@@ -121,6 +121,18 @@ impl Names {
     }
 }
 
+/// Returns whether the names of a bus's Kafka topics can begin with this.
+pub(crate) fn is_prefix(prefix: &str) -> bool {
+    is_legal(prefix) && !prefix.starts_with(INTERNAL)
+}
+
+/// Returns whether a record that some bus has written to this Kafka topic belongs to a bus with a longer prefix, as
+/// those in `shop.staging.orders` do for the prefix `shop.`. A bus writes only to topics with one token after its
+/// prefix. One without a prefix reads all records.
+pub(super) fn is_of_another_bus(kafka_topic: &str, stem: &Topic) -> bool {
+    stem.as_str().contains('.') && kafka_topic != stem.as_str()
+}
+
 /// Returns whether Kafka accepts the name for a topic.
 pub(super) fn is_legal(name: &str) -> bool {
     name.len() <= LENGTH && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))

@@ -214,11 +214,12 @@ impl ChannelSink for HubSink {
         // A slice would keep the whole read buffer in memory while the message is queued.
         let is_small = payload.len() < SMALL;
         let payload = if is_small { Bytes::copy_from_slice(&payload) } else { payload };
+        let is_of_database = self.hubs.names.is_of_database(&payload);
         let message = frame::decode(payload);
         let Some((hubs, hub)) = self.hub(number) else { return };
         match message {
             // A glob may also match the channels of a bus with a longer prefix.
-            Some(message) if !hubs.names.is_of(channel, message.topic()) => {}
+            Some(message) if !is_of_database || !hubs.names.is_of(channel, message.topic()) => {}
             // This never waits for room, because the backend does not support `Overflow::Block`.
             Some(message) => drop(hub.try_deliver(message, &mut Lot::default())),
             None => hubs.report_gap(hub, Cause::Unreadable, &[number]),

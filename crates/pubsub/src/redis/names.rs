@@ -1,17 +1,41 @@
 //! Maps topics and patterns to the server's channels.
 
-use backends::{Channel, ChannelKind, Error, ErrorKind, Result, hash_slot};
+use backends::{Channel, ChannelKind, Error, ErrorKind, Redis, Result, hash_slot};
 use bytes::Bytes;
 
-use crate::{Pattern, Topic};
+use crate::{Message, Pattern, Topic, frame};
 
 const SLOTS: usize = 16_384;
+
+/// Channels are common to all databases of a server, so a frame names its database: the number plus one, in the bits of
+/// its flags from this one on. Earlier releases ignore these bits and leave them zero, so both hear each other.
+const DATABASE_SHIFT: u32 = 3;
+/// The highest number that fits. Higher ones share it.
+const MAX_DATABASE: u64 = 30;
+/// The index of the flags in a frame.
+const FLAGS: usize = 1;
+
+/// Checks that buses on this database do not hear those on another.
+pub(crate) fn check_database(redis: &Redis) -> Result<()> {
+    let database = redis.database();
+    if database <= MAX_DATABASE {
+        return Ok(());
+    }
+
+    let text = format!(
+        "a bus on database {database} would hear those on other databases: use one up to {MAX_DATABASE}, or \
+         RedisBus::with_prefix with a prefix of its own"
+    );
+    Err(Error::new(ErrorKind::Config, redis.backend(), "open", text))
+}
 
 #[derive(Debug)]
 pub(super) struct Names {
     prefix: Box<str>,
     /// On a cluster, the channel of each slot.
     by_slot: Option<Box<[Channel]>>,
+    /// The number of the database plus one.
+    database: u8,
 }
 
 impl Names {
@@ -20,7 +44,25 @@ impl Names {
             // A hash tag in the prefix would put all channels into one slot.
             return Err(Error::new(ErrorKind::Invalid, backend, "connect", "the prefix has a brace"));
         }
-        Ok(Self { prefix: prefix.into(), by_slot: is_cluster.then(|| by_slot(prefix)) })
+        Ok(Self { prefix: prefix.into(), by_slot: is_cluster.then(|| by_slot(prefix)), database: 1 })
+    }
+
+    /// Sets the database, which is 0 by default.
+    pub(super) fn on_database(self, database: u64) -> Self {
+        Self { database: database.min(MAX_DATABASE) as u8 + 1, ..self }
+    }
+
+    /// Appends the frame of a message, with the database.
+    pub(super) fn encode(&self, message: &Message, out: &mut Vec<u8>) {
+        let start = out.len();
+        frame::encode(message, out);
+        out[start + FLAGS] |= self.database << DATABASE_SHIFT;
+    }
+
+    /// Returns whether a frame was published on this database, or does not tell.
+    pub(super) fn is_of_database(&self, frame: &[u8]) -> bool {
+        let database = frame.get(FLAGS).map_or(0, |flags| flags >> DATABASE_SHIFT);
+        database == 0 || database == self.database
     }
 
     /// Returns the channel on which messages of the topic are published.
@@ -151,6 +193,24 @@ mod tests {
         let slots = [1, u64::from(hash_slot(b"orders"))];
         let is_among = |pattern: &str| Names::is_among(&pattern.parse().unwrap(), &slots);
         assert!(is_among("orders.x") && is_among("*.x") && is_among(">") && !is_among("x.orders"));
+    }
+
+    #[test]
+    fn databases_are_separate_and_earlier_releases_are_heard() {
+        let on = |database| Names::new("p:", "redis", false).unwrap().on_database(database);
+        let message = Message::new(&"orders".parse().unwrap(), "7").with_key("ann");
+        let mut earlier = Vec::new();
+        frame::encode(&message, &mut earlier);
+
+        for database in 0..=MAX_DATABASE {
+            let mut sent = Vec::new();
+            on(database).encode(&message, &mut sent);
+            for other in 0..=MAX_DATABASE {
+                assert_eq!(on(other).is_of_database(&sent), other == database);
+            }
+            assert!(on(database).is_of_database(&earlier));
+            assert_eq!(frame::decode(sent.into()).unwrap().payload(), message.payload());
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use testkit::{Backend, Setup, Suite, Trials};
 #[cfg(feature = "kafka")]
 mod brokers;
 #[cfg(feature = "kafka")]
-mod clean;
+pub(crate) mod clean;
 #[cfg(feature = "kafka")]
 mod given;
 #[cfg(feature = "kafka")]
@@ -25,6 +25,7 @@ pub(crate) fn trials() -> Trials {
     let shared = [
         "others_read_a_cloud_event",
         "records_of_others_are_read",
+        "a_longer_prefix_is_another_bus",
         "a_cloud_event_of_others_keeps_its_type",
         "a_header_may_be_named_in_any_bytes",
         "records_without_an_id_have_one_each",
@@ -69,6 +70,7 @@ pub(crate) fn trials() -> Trials {
 fn kafka() -> Setup<&'static str> {
     Setup::asynchronous(async |case: &&str, target| match *case {
         "others_read_a_cloud_event" => records::written(target).await,
+        "a_longer_prefix_is_another_bus" => records::of_another_bus(target).await,
         "records_of_others_are_read" => records::read(target).await,
         "a_cloud_event_of_others_keeps_its_type" => records::typed(target).await,
         "a_header_may_be_named_in_any_bytes" => records::named_in_bytes(target).await,

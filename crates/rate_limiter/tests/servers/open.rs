@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backends::{Backend, Storage};
+use backends::{Backend, Storage, conformance::names_separate};
 use rate_limiter::{Limit, Quota, RateLimiter};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
@@ -15,6 +15,7 @@ pub(crate) fn trials() -> Trials {
         (Server::Postgres, cfg!(feature = "postgres")),
     ];
     on_storages("a_limit_applies_where_the_text_says", &storages, async |text: &str| limits(text).await)
+        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
         .into()
 }
 
@@ -32,5 +33,19 @@ async fn limits(text: &str) -> Result<(), Failed> {
     assert!(allowed(name.clone()).await?);
     assert!(!allowed(name.clone()).await?, "the same name has the same quotas");
     assert!(allowed(format!("{name}.other")).await?, "another name has quotas of its own");
+    Ok(())
+}
+
+async fn names(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let limit = Limit::token_bucket("10/day".parse()?)?;
+    let visit = async |name: &str| {
+        let limiter = RateLimiter::new(rate_limiter::open(&backend, name).await?, limit.clone());
+        match limiter.acquire("ann", 1).await? {
+            rate_limiter::Decision::Allowed { remaining, .. } => Ok(9 - remaining),
+            _ => Ok(10),
+        }
+    };
+    names_separate(&backend, &unique("names"), visit).await;
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! One saga on every storage, which is chosen by a string alone.
 
-use backends::{Backend, Storage};
+use backends::{Backend, Storage, conformance::names_separate};
 use saga::{Ended, Engine, Saga, SagaLog, StepResult, no_undo, step};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
@@ -28,7 +28,43 @@ async fn greet(name: &mut String, _: &saga::Call<()>) -> StepResult {
     Ok(())
 }
 
+async fn names(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let mut opened = std::collections::BTreeSet::new();
+    let visit = async |name: &str| {
+        let log = saga::open(&backend, name).await?;
+        opened.insert(name.to_owned());
+        let traces = u64::from(log.load(&"visit".into()).await?.is_some());
+        let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
+        assert!(matches!(engine.execute("visit", "ann".to_owned()).await?, Ended::Completed(_)));
+        Ok(traces)
+    };
+    names_separate(&backend, &unique("names"), visit).await;
+
+    let backend = Backend::open(text).await?;
+    match &backend.storages()[0] {
+        #[cfg(feature = "disk")]
+        Storage::Disk(disk) => {
+            let log = saga::DiskLog::open(disk.clone(), "").await?;
+            let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
+            assert!(matches!(engine.execute("first", "ann".to_owned()).await?, Ended::Completed(_)));
+            has("a name that only earlier releases accept", &saga::open(&backend, "").await?, true).await?;
+        }
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => {
+            for name in &opened {
+                let name = backends::Name::new(name)?.portable_without_colons();
+                saga::KafkaLog::open(kafka.clone(), &name).await?.remove().await?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
 async fn runs(text: &str) -> Result<(), Failed> {
+    names(text).await?;
+
     let (backend, name) = (Backend::open(text).await?, unique("open"));
     let ended = tokio::spawn({
         let (backend, name) = (backend.clone(), name.clone());

@@ -1,6 +1,6 @@
 //! One stream on every storage, which is chosen by a string alone.
 
-use backends::{Backend, Storage};
+use backends::{Backend, Storage, conformance::names_separate};
 use streams::{Consumer, Options, Record, Stream};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
@@ -12,7 +12,9 @@ pub(crate) fn trials() -> Trials {
         (Server::Kafka, cfg!(feature = "kafka")),
         (Server::Postgres, cfg!(feature = "postgres")),
     ];
-    on_storages("a_stream_is_where_the_text_says", &storages, async |text: &str| delivers(text).await).into()
+    on_storages("a_stream_is_where_the_text_says", &storages, async |text: &str| delivers(text).await)
+        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
+        .into()
 }
 
 async fn delivers(text: &str) -> Result<(), Failed> {
@@ -60,6 +62,36 @@ async fn delivers(text: &str) -> Result<(), Failed> {
             streams::PostgresStream::open(postgres.clone(), &other).await?.remove().await?;
         }
         _ => {}
+    }
+    Ok(())
+}
+
+async fn names(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let mut opened = std::collections::BTreeSet::new();
+    let visit = async |name: &str| {
+        let stream = streams::open(&backend, name).await?;
+        opened.insert(stream.name().to_owned());
+        let traces = stream.waiting("visitors").await?;
+        // A record without a key goes to the first partition, whose key on Redis is at stake.
+        stream.append_one(Record::new("visit")).await?;
+        Ok(traces)
+    };
+    names_separate(&backend, &unique("names"), visit).await;
+
+    #[cfg(feature = "kafka")]
+    if let Storage::Kafka(kafka) = &Backend::open(text).await?.storages()[0] {
+        for name in &opened {
+            streams::KafkaStream::builder().open(kafka.clone(), name).await?.remove().await?;
+        }
+    }
+    #[cfg(feature = "redis")]
+    if text.starts_with("redis") {
+        // The same two names in the other order.
+        let (backend, orders) = (Backend::open(text).await?, unique("names"));
+        streams::open(&backend, &format!("{orders}:0")).await?;
+        let refused = streams::open(&backend, &orders).await.err().map(|error| error.kind());
+        assert_eq!(refused, Some(streams::ErrorKind::Conflict));
     }
     Ok(())
 }

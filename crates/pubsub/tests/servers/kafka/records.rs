@@ -102,6 +102,23 @@ pub(crate) async fn read(url: &str) -> Result<(), Failed> {
     .await
 }
 
+/// The Kafka topic `shop.staging.orders` has a message of the bus `shop.staging.`, and then a record of another producer.
+pub(crate) async fn of_another_bus(url: &str) -> Result<(), Failed> {
+    round(url, async |bus, prefix| {
+        let builder = KafkaBus::builder().prefix(format!("{prefix}staging.")).partitions(1);
+        let staging = connect(url, builder).await?;
+        staging.publish(Message::new(&"orders.paid".parse()?, "of another bus")).await?;
+        staging.close().await?;
+        block_in_place(|| send(url, &format!("{prefix}staging.orders"), OwnedHeaders::new()))?;
+
+        let options = Options::new().start(pubsub::Start::Beginning);
+        let mut all = bus.subscribe(&">".parse()?, options).await?;
+        assert_eq!(receive(&mut all).await?.payload(), "v");
+        Ok(())
+    })
+    .await
+}
+
 pub(crate) async fn typed(url: &str) -> Result<(), Failed> {
     round(url, async |bus, prefix| {
         let mut subscription = bus.subscribe(&"orders".parse()?, Options::new()).await?;

@@ -1,0 +1,117 @@
+//! The names under which patterns are opened.
+
+use std::borrow::Cow;
+
+use crate::{Error, ErrorKind, Result, text::check_name};
+
+/// The maximum length of a name, in bytes.
+const MAX_LEN: usize = 200;
+/// How many characters of a name its substitute keeps. With the hash it has 48, as many as the name of a table in CQL.
+const KEPT: usize = 14;
+const HASH_DIGITS: usize = 32;
+
+/// A valid name for the function `open` of a pattern: 1 to 200 bytes without control characters.
+///
+/// The same names are valid for every pattern on every storage, and different names have separate data. A storage that does not accept
+/// a name in its keys, topics or tables gets a [substitute](Self::or_substitute). Names of lower-case letters, digits and dashes are the
+/// easiest to find on a server.
+///
+/// ```
+/// use backends::Name;
+///
+/// assert_eq!(Name::new("shop.eu")?.portable(), "shop.eu");
+/// assert!(Name::new("My Shop")?.portable().starts_with("xmyshop_"));
+/// assert!(Name::new("").is_err());
+/// # Ok::<(), backends::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Name<'a>(&'a str);
+
+impl<'a> Name<'a> {
+    /// Checks `name`.
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if it is empty, is longer than 200 bytes, or has a control character.
+    pub fn new(name: &'a str) -> Result<Self> {
+        if (1..=MAX_LEN).contains(&name.len()) && !name.contains(char::is_control) {
+            return Ok(Self(name));
+        }
+
+        let text =
+            format!("{name:?} is not a valid name: use 1 to {MAX_LEN} bytes without control characters");
+        Err(Error::new(ErrorKind::Invalid, "backends", "open", text))
+    }
+
+    /// The name as it was given, for a storage that accepts any text.
+    #[must_use]
+    pub const fn as_str(self) -> &'a str {
+        self.0
+    }
+
+    /// The name if it has only ASCII letters, digits, dots, dashes, colons and underscores; otherwise its substitute.
+    #[must_use]
+    pub fn portable(self) -> Cow<'a, str> {
+        self.or_substitute(|name| check_name("data", name).is_ok())
+    }
+
+    /// The same for a storage that accepts no colons, such as Kafka.
+    #[must_use]
+    pub fn portable_without_colons(self) -> Cow<'a, str> {
+        self.or_substitute(|name| check_name("data", name).is_ok() && !name.contains(':'))
+    }
+
+    /// The name if `is_accepted`; otherwise a substitute that every storage accepts: `x`, the first letters and digits of the name in
+    /// lower case, `_`, and a hash of 32 hexadecimal digits. It is the same in every release.
+    #[must_use]
+    pub fn or_substitute(self, is_accepted: impl FnOnce(&str) -> bool) -> Cow<'a, str> {
+        // A name that looks like a substitute could be that of another name.
+        if is_accepted(self.0) && !is_substitute(self.0) {
+            return Cow::Borrowed(self.0);
+        }
+
+        let kept: String = self.0.chars().filter(char::is_ascii_alphanumeric).take(KEPT).collect();
+        Cow::Owned(format!("x{}_{:032x}", kept.to_ascii_lowercase(), fnv1a(self.0)))
+    }
+}
+
+fn is_substitute(name: &str) -> bool {
+    let Some((kept, hash)) = name.strip_prefix('x').and_then(|rest| rest.split_once('_')) else {
+        return false;
+    };
+    kept.len() <= KEPT && hash.len() == HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// FNV-1a with 128 bits. Without features, this crate has no dependencies.
+fn fnv1a(text: &str) -> u128 {
+    const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+    const PRIME: u128 = (1 << 88) + 0x13b;
+
+    text.bytes().fold(OFFSET_BASIS, |hash, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn substitute(name: &str) -> String {
+        Name::new(name).unwrap().or_substitute(|_| false).into_owned()
+    }
+
+    /// Stored data is found by it.
+    #[test]
+    fn a_substitute_never_changes() {
+        assert_eq!(substitute("a"), "xa_d228cb696f1a8caf78912b704e4a8964");
+    }
+
+    #[test]
+    fn a_substitute_fits_every_storage_and_belongs_to_one_name() {
+        for name in ["My Shop", "é", "{}", &"A".repeat(200)] {
+            let first = substitute(name);
+            assert!(first.len() <= 48, "{first}");
+            assert!(first.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')), "{first}");
+            assert_ne!(Name::new(&first).unwrap().portable(), first);
+        }
+        assert_ne!(substitute("my shop"), substitute("My Shop"));
+    }
+}
