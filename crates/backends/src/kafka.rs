@@ -28,6 +28,8 @@ mod leaders;
 #[cfg(feature = "rdkafka-0_39")]
 mod log_reader;
 #[cfg(feature = "rdkafka-0_39")]
+mod partition_reader;
+#[cfg(feature = "rdkafka-0_39")]
 mod position;
 mod producer;
 mod queries;

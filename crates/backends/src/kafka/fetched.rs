@@ -67,6 +67,9 @@ impl<C: ConsumerContext + 'static> Fetched<C> {
     }
 
     /// Takes the available records, at most `most`.
+    ///
+    /// The driver counts an error among them as a record that was read, and skips that record when it resumes the partition after a pause
+    /// or a rebalance. Seek back to the record after an error.
     #[must_use]
     pub fn take(&self, most: usize) -> Taken<C> {
         let mut records = Vec::with_capacity(most);

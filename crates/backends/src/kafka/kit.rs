@@ -2,6 +2,7 @@
 
 pub use super::{
     blocking, drop_later,
+    partition_reader::{Continuity, PartitionReader},
     position::{first_kept, leader_epochs, set_leader_epochs},
     producer::flush,
     rebalance::{Rebalance, Rebalances, refresh_topics},

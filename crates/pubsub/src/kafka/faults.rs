@@ -3,11 +3,11 @@
 //! The driver retries forever, and recovers without help. It reports some errors only once, however. The poller
 //! therefore makes it report them again, and treats a fault that is not repeated as over.
 
-use std::{mem, time::Duration};
+use std::time::Duration;
 
 use backends::{Error, ErrorKind, Retry, rdkafka_0_39::kafka_error};
 use rdkafka::{
-    Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaError, types::RDKafkaErrorCode as Code,
+    TopicPartitionList, consumer::Consumer as _, error::KafkaError, types::RDKafkaErrorCode as Code,
 };
 use tokio::time::Instant;
 
@@ -55,7 +55,7 @@ impl Poller {
     pub(super) fn note(&mut self, topic: &str, partition: i32, code: Code) {
         let source = self.sources.get_mut(topic);
         let failed = source.and_then(|source| source.partitions.get_mut(&partition));
-        failed.into_iter().for_each(|partition| partition.has_failed = true);
+        failed.into_iter().for_each(|partition| partition.reader.fail());
         match code {
             Code::Fatal => return self.hub.close(),
             Code::AutoOffsetReset => return self.lose(topic, partition),
@@ -118,10 +118,10 @@ impl Poller {
             let mut still = TopicPartitionList::new();
             for (name, source) in &mut self.sources {
                 for (&number, partition) in &mut source.partitions {
-                    if partition.seen == partition.next {
+                    if partition.seen == partition.reader.next_offset() {
                         still.add_partition(name, number);
                     }
-                    partition.seen = partition.next;
+                    partition.seen = partition.reader.next_offset();
                 }
             }
             // This makes the driver forget which errors it has reported. The calls fail only for partitions that are no
@@ -135,14 +135,13 @@ impl Poller {
         self.has_faults = !faults.is_empty();
     }
 
-    /// Resets failed partitions to their next record. When the driver hands out records in batches, it counts an error
-    /// as the missing record, and would skip that record after a pause. It reports errors that persist again.
+    /// Rewinds failed partitions to their next record. The driver reports errors that persist again.
     pub(super) fn go_back(&mut self) {
         let mut failed = TopicPartitionList::new();
         for (name, source) in &mut self.sources {
             for (&number, partition) in &mut source.partitions {
-                if mem::take(&mut partition.has_failed) {
-                    let _ = failed.add_partition_offset(name, number, Offset::Offset(partition.next));
+                if let Some(offset) = partition.reader.take_rewind() {
+                    let _ = failed.add_partition_offset(name, number, offset);
                 }
             }
         }

@@ -139,7 +139,7 @@ impl Poller {
                 .find_partition(&position.topic, position.partition)
                 .map(|position| position.offset())
             {
-                partition.committed = next;
+                partition.resume(next);
             }
             source.partitions.insert(position.partition, partition);
         }

@@ -75,11 +75,12 @@ impl Poller {
             {
                 match go_on(&self.consumer, name, number) {
                     Ok(next) => {
-                        if next < partition.next {
+                        if next < partition.reader.next_offset() {
                             partition.begin(next, 0);
                             partition.begun = LOOKS;
                         }
-                        (partition.next, partition.is_lost) = (next, false);
+                        partition.reader.reset(next);
+                        partition.is_lost = false;
                         self.hub.gap(Cause::Expired);
                     }
                     // If the topic does not exist, its partitions are marked again when it is re-created.

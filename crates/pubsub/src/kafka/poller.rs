@@ -16,7 +16,7 @@ use backends::{
     Result,
     rdkafka_0_39::{
         Fetched, Record,
-        kit::{Rebalances, first_kept},
+        kit::{Continuity, Rebalances},
     },
 };
 use hashbrown::HashMap;
@@ -98,13 +98,6 @@ pub(super) enum Role {
     Own { acknowledges: bool },
     /// A single member of a consumer group.
     Member(GroupState),
-}
-
-/// Whether the brokers have deleted or lost records at the expected offset. Transactions and compaction leave gaps in the offsets, too.
-fn is_missing(consumer: &Consumer, record: &Record, expected: i64) -> bool {
-    let first = || first_kept(consumer, record.topic(), record.partition());
-    expected >= 0
-        && (record.offset() < expected || first().is_some_and(|first| first.cast_signed() > expected))
 }
 
 struct Unpark(Thread);
@@ -241,18 +234,17 @@ impl Poller {
         self.taken.1 += (record.payload().len() + record.key().map_or(0, <[u8]>::len)) as u64;
         let Some(source) = self.sources.get_mut(record.topic()) else { return };
         let Some(partition) = source.partitions.get_mut(&record.partition()) else { return };
-        if record.offset() < partition.next {
-            return self.take_anew(record);
-        }
-        let expected = partition.next.max(partition.committed);
-        if record.offset() != expected
-            && matches!(self.role, Role::Member(_))
-            && is_missing(&self.consumer, record, expected)
-        {
-            (partition.next, partition.committed) = (record.offset(), -1);
-            self.flush();
-            self.report_lost(record.topic());
-            return self.take(record);
+        match partition.reader.check(&self.consumer, record) {
+            Continuity::Continuous => {}
+            Continuity::Replaced if !partition.is_resumed => return self.take_anew(record),
+            // Outside of groups, the driver reports deleted records as an error.
+            _ if !matches!(self.role, Role::Member(_)) => {}
+            Continuity::Replaced | Continuity::Deleted { .. } => {
+                partition.reader.reset(record.offset());
+                self.flush();
+                self.report_lost(record.topic());
+                return self.take(record);
+            }
         }
         let receipt = partition.take(record);
         let decoder =
@@ -376,7 +368,7 @@ impl Poller {
         let is_early = |sources: &Sources, position: &PartitionOffset| {
             let partition =
                 sources.get(&position.topic).and_then(|source| source.partitions.get(&position.partition));
-            partition.is_some_and(|partition| partition.next < position.offset)
+            partition.is_some_and(|partition| partition.reader.next_offset() < position.offset)
         };
         while positions.iter().any(|position| is_early(&self.sources, position)) && Instant::now() < until {
             if !self.poll() {

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicI32, Ordering},
 };
 
-use backends::rdkafka_0_39::Record;
+use backends::rdkafka_0_39::{Record, kit::PartitionReader};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
@@ -36,18 +36,15 @@ pub(super) struct SourceTopic {
 pub(super) struct Partition {
     /// The number of the partition, in the upper bits of its messages' places.
     number: u64,
-    /// The offset of the next record.
-    pub(super) next: i64,
-    /// The committed offset of the group, until the first record arrives; negative if there is none.
-    pub(super) committed: i64,
+    pub(super) reader: PartitionReader,
+    /// Whether the reader is at the committed offset of the group, and no record has arrived yet.
+    pub(super) is_resumed: bool,
     /// The log in which messages are acknowledged, if they are.
     pub(super) log: Option<Arc<AckLog>>,
     /// Records from this offset on are held back for a subscription that starts there.
     pub(super) held_from: i64,
-    /// The value of `next` at the last check for partitions without progress.
+    /// The next offset at the last check for partitions without progress.
     pub(super) seen: i64,
-    /// Whether the driver reported an error since the partition was last reset.
-    pub(super) has_failed: bool,
     /// Whether the next record does not exist.
     pub(super) is_lost: bool,
     /// For how many more listings of topics the partition counts as restarted by the driver.
@@ -126,25 +123,34 @@ impl Partition {
         let log = is_acknowledged.then(log);
         Self {
             number,
-            next,
-            committed: -1,
+            reader: PartitionReader::new(next, -1),
+            is_resumed: false,
             log,
             held_from: i64::MAX,
             seen: next,
-            has_failed: false,
             is_lost: false,
             begun: 0,
         }
     }
 
+    /// Continues at the committed offset of the group.
+    pub(super) fn resume(&mut self, committed: i64) {
+        self.reader.reset(committed);
+        self.seen = committed;
+        self.is_resumed = true;
+    }
+
     /// Returns whether reading continues behind the first record.
     pub(super) fn continues(&self) -> bool {
-        self.next.max(self.committed) > 0
+        self.reader.next_offset() > 0
     }
 
     /// Restarts a partition whose records were replaced by others.
     pub(super) fn begin(&mut self, offset: i64, id: u128) {
-        (self.next, self.committed, self.held_from) = (offset, -1, i64::MAX);
+        self.reader.reset(offset);
+        self.is_resumed = false;
+        self.held_from = i64::MAX;
+
         // Subscribers may still acknowledge old messages in the old log, which is no longer committed.
         self.log = self.log.take().map(|log| {
             let (name, topic, partition) = (Arc::clone(&log.name), log.topic.clone(), log.partition);
@@ -155,9 +161,11 @@ impl Partition {
     /// Records that a record has arrived, and returns its receipt.
     pub(super) fn take(&mut self, record: &Record) -> Receipt {
         let offset = record.offset();
-        (self.next, self.committed) = (offset + 1, -1);
+        self.reader.advance(record);
+        self.is_resumed = false;
+
         let log = self.log.as_ref().map(|log| {
-            log.epoch.store(record.leader_epoch(), Ordering::Relaxed);
+            log.epoch.store(self.reader.leader_epoch(), Ordering::Relaxed);
             log.offsets.lock().push(offset);
             Arc::clone(log) as Arc<dyn Acknowledge>
         });

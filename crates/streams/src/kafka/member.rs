@@ -6,7 +6,9 @@ use backends::{
     Error, ErrorKind, Result,
     rdkafka_0_39::{
         Fetched as Queue, Record, kafka_error,
-        kit::{Rebalance, Rebalances, blocking, first_kept, leader_epochs, set_leader_epochs},
+        kit::{
+            Continuity, PartitionReader, Rebalance, Rebalances, blocking, leader_epochs, set_leader_epochs,
+        },
     },
 };
 use rdkafka::{
@@ -61,9 +63,9 @@ struct AssignedPartition {
     _bell: PartitionQueue<Rebalances>,
     /// `None` if the group has committed nothing for the partition and no record was read.
     progress: Option<Progress>,
-    next: u64,
-    /// The leader epoch of the last record.
-    epoch: i32,
+    reader: PartitionReader,
+    /// After an error, the partition is not rewound before this time.
+    next_rewind: Instant,
     /// The progress has changed since the last commit.
     is_dirty: bool,
     /// The group does not know yet that a consumer has received entries.
@@ -75,6 +77,8 @@ const COMMIT_EVERY: Duration = Duration::from_millis(100);
 const REST: Duration = Duration::from_millis(100);
 /// How long a broker may take to return the end of a log, and the driver to seek.
 const SEEK: Duration = Duration::from_secs(1);
+/// The shortest time between two rewinds of a partition whose error persists.
+const REWIND_EVERY: Duration = Duration::from_secs(1);
 /// Records that are read before other tasks of this thread run.
 const BURST: usize = 4_096;
 
@@ -154,6 +158,9 @@ impl KafkaMember {
             self.assigned.iter_mut().enumerate().partition(|(place, _)| *place >= self.rotation);
         let mut is_more = false;
         for (step, (_, (partition, held))) in first.into_iter().chain(others).enumerate() {
+            if !held.recover(consumer, topic, *partition) {
+                continue;
+            }
             // Partitions get equal parts. Later ones also get what the earlier ones did not use.
             let part = most.saturating_sub(entries.len()).div_ceil(count - step);
             let taken = held.records.take(part);
@@ -161,16 +168,21 @@ impl KafkaMember {
             let mut places = Vec::new();
             for found in taken.iter() {
                 if let Some(code) = found.error() {
-                    // The driver continues by itself.
-                    self.faults.note(code, Some((*partition, held.next)));
+                    held.reader.fail();
+                    self.faults.note(code, Some((*partition, held.next())));
                     continue;
                 }
                 let offset = found.offset() as u64;
-                if offset < held.next {
-                    self.cut = Some(missing(topic, *partition, offset, held.next));
-                    held.cut(offset);
-                }
-                self.lost += held.pass_to(offset, || first_kept(consumer, topic, *partition));
+                let first_kept = match held.reader.check(consumer, found) {
+                    Continuity::Continuous => None,
+                    Continuity::Deleted { first_kept } => Some(first_kept),
+                    Continuity::Replaced => {
+                        self.cut = Some(missing(topic, *partition, offset, held.next()));
+                        held.cut(offset);
+                        None
+                    }
+                };
+                self.lost += held.pass_to(offset, first_kept);
                 if let Some(tries) = held.accept(found) {
                     self.batch.add(found.key().unwrap_or_default(), found.payload(), found.fields());
                     places.push((Place::numbered(*partition as u32, offset), tries));
@@ -282,7 +294,7 @@ impl KafkaMember {
             let mut metadata = String::new();
             progress.encode().iter().for_each(|byte| _ = write!(metadata, "{byte:02x}"));
             commits.push((*partition, progress.low() as i64, metadata));
-            epochs.push(held.epoch);
+            epochs.push(held.reader.leader_epoch());
         }
         if commits.is_empty() {
             return Ok(());
@@ -324,26 +336,44 @@ impl AssignedPartition {
         let (records, waker) = (Queue::of_partition(consumer, topic, partition)?, Arc::clone(notifier));
         queue.set_nonempty_callback(move || waker.notify());
         let next = progress.as_ref().map_or(0, Progress::low);
+        let reader = PartitionReader::new(next as i64, epoch);
+        let next_rewind = Instant::now();
         Some((
             partition,
-            Self { records, _bell: queue, progress, next, epoch, is_dirty: false, is_new: true },
+            Self { records, _bell: queue, progress, reader, next_rewind, is_dirty: false, is_new: true },
         ))
+    }
+
+    /// The offset of the next record.
+    fn next(&self) -> u64 {
+        self.reader.next_offset() as u64
+    }
+
+    /// Rewinds the partition after an error, since a rebalance may have made the driver skip a record. Returns whether it may be read.
+    fn recover(&mut self, consumer: &Consumer, topic: &str, partition: i32) -> bool {
+        if self.reader.has_failed() && Instant::now() >= self.next_rewind {
+            self.next_rewind = Instant::now() + REWIND_EVERY;
+            self.reader.rewind(consumer, topic, partition);
+        }
+        !self.reader.has_failed()
     }
 
     /// Forgets the progress from `offset` on: the records there were replaced.
     fn cut(&mut self, offset: u64) {
         self.progress.iter_mut().for_each(|progress| progress.cut(offset));
-        (self.next, self.is_dirty) = (offset, true);
+        self.reader.reset(offset as i64);
+        self.is_dirty = true;
     }
 
     /// Moves on to the record at `offset`. Returns how many records before it were deleted unhandled.
-    fn pass_to(&mut self, offset: u64, first_kept: impl FnOnce() -> Option<u64>) -> u64 {
+    fn pass_to(&mut self, offset: u64, first_kept: Option<u64>) -> u64 {
+        let next = self.next();
         let progress = self.progress.get_or_insert_with(|| Progress::new(offset));
-        let next = self.next.max(progress.low());
+        let next = next.max(progress.low());
         if next >= offset {
             return 0;
         }
-        let lost = match first_kept() {
+        let lost = match first_kept {
             Some(first) if first > next => progress.forget(next, first.min(offset)),
             _ => 0,
         };
@@ -356,13 +386,13 @@ impl AssignedPartition {
     /// Accepts a record. Returns how often it was delivered, or `None` if it is handled.
     fn accept(&mut self, record: &Record) -> Option<u32> {
         let offset = record.offset() as u64;
-        (self.next, self.epoch) = (offset + 1, record.leader_epoch());
+        self.reader.advance(record);
         let progress = self.progress.as_mut()?;
         if progress.is_done(offset) {
             return None;
         }
         let tries = progress.tries(offset);
-        progress.hand_out(self.next);
+        progress.hand_out(offset + 1);
         Some(tries)
     }
 }
@@ -447,7 +477,7 @@ impl Member for KafkaMember {
             let mut is_urgent = ask.flush || !ask.again.is_empty();
             for held in self.assigned.values_mut().filter(|held| held.is_new) {
                 // If this member dies with its first entries, the next one has to know that they were delivered.
-                if held.progress.as_ref().is_some_and(|progress| held.next > progress.low()) {
+                if held.progress.as_ref().is_some_and(|progress| held.next() > progress.low()) {
                     (held.is_new, held.is_dirty, is_urgent) = (false, true, true);
                 }
             }

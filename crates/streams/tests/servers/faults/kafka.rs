@@ -14,9 +14,9 @@ use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{BaseConsumer, CommitMode, Consumer as _},
 };
-use streams::{Consumer, KafkaStream, Options, Record, Stream};
-use testkit::{Failed, KafkaServer};
-use tokio::{task::block_in_place, time::timeout};
+use streams::{Consumer, ErrorKind, KafkaStream, Options, Record, Stream};
+use testkit::{Failed, KafkaServer, eventually};
+use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 
 use super::Case;
 
@@ -28,8 +28,10 @@ pub(crate) const CASES: [Case; 3] = [
 ];
 
 /// Cases that start their own broker.
-pub(crate) const OWN: [Case; 1] =
-    [("records_in_place_of_lost_ones_are_handled", |program| Box::pin(replaced(program)))];
+pub(crate) const OWN: [Case; 2] = [
+    ("records_in_place_of_lost_ones_are_handled", |program| Box::pin(replaced(program))),
+    ("a_rebalance_before_the_right_to_read_skips_no_record", |program| Box::pin(forbidden(program))),
+];
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const GROUP: &str = "billing";
@@ -169,6 +171,40 @@ async fn replaced(jars: String) -> Result<(), Failed> {
     consumer.flush().await?;
     assert!(consumer.stats().troubles > 0, "nothing was told: {:?}", consumer.stats());
     Ok(consumer.close().await?)
+}
+
+/// A service is deployed with two instances, and gets its right to read afterwards.
+async fn forbidden(jars: String) -> Result<(), Failed> {
+    // Without any ACL for a resource, everything is allowed.
+    let settings = format!(
+        "{SETTINGS}authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+         allow.everyone.if.no.acl.found=true\n"
+    );
+    let broker = block_in_place(|| KafkaServer::start(&jars, &settings, &[]))?;
+    let kafka = Kafka::connect(&Config::parse(&format!("kafka://{}", broker.addr()))?).await?;
+    let stream = KafkaStream::builder().partitions(8).open(kafka, "orders").await?;
+    // From now on, the client may only write to the topic and describe it.
+    block_in_place(|| broker.allow_writing("orders"))?;
+    // Some partitions get a single record, so no later one shows that it is missing.
+    append(&stream, 0..10).await?;
+
+    let runtime = Handle::current();
+    let first = Consumer::join(&stream, GROUP, Options::new().lease(Duration::from_millis(400))).await?;
+    let is_refused =
+        || runtime.block_on(stream.health()).is_err_and(|error| error.kind() == ErrorKind::Config);
+    block_in_place(|| eventually(PATIENCE, "a refusal", is_refused));
+
+    let mut second = stream.join(GROUP, PATIENCE).await?;
+    let has_partitions = || runtime.block_on(second.beat(&[])).is_ok_and(|hold| !hold.partitions.is_empty());
+    block_in_place(|| eventually(PATIENCE, "a rebalance", has_partitions));
+    second.leave().await?;
+
+    block_in_place(|| broker.allow_reading("orders"))?;
+    let mut handled = handle(&first, 10).await?;
+    handled.sort_unstable();
+    assert_eq!(handled, (0..10).collect::<Vec<_>>());
+    assert_eq!(first.stats().lost, 0);
+    Ok(first.close().await?)
 }
 
 /// Removes files that the broker creates again: indexes and snapshots.
