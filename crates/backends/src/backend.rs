@@ -34,7 +34,7 @@ const BACKEND: &str = "backends";
 /// | `redis://host`, `redis-cluster://host`, .. | Redis or Valkey | `redis` |
 /// | `kafka://host` | Apache Kafka | `kafka` |
 /// | `scylla://host/keyspace` | ScyllaDB or Cassandra | `scylla` |
-/// | `postgres://host/database` | PostgreSQL | `postgres` |
+/// | `postgres://host/database`, or `host=.. dbname=..` as the whole text | PostgreSQL | `postgres` |
 ///
 /// [`Config`](crate::Config) lists all URLs and their options. Patterns open on a `Backend` by a name, such as
 /// `saga::open(&backend, "orders")`. The [`Name`] separates services that share a server.
@@ -107,7 +107,21 @@ impl Backend {
     ///
     /// Cancel safe. A dropped call may have created the folder.
     pub async fn open(text: &str) -> Result<Self> {
-        let addresses = address::parse(text)?;
+        Self::open_with_env(text, |_| None).await
+    }
+
+    /// The same, with the `PG*` variables that [`Config::parse_with_env`](crate::Config::parse_with_env) reads. `env` looks up a variable:
+    /// `|name| std::env::var(name).ok()`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`open`](Self::open).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe. A dropped call may have created the folder.
+    pub async fn open_with_env(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        let addresses = address::parse(text, &env)?;
         let mut storages = Vec::with_capacity(addresses.len());
         for address in addresses {
             storages.push(connect(address).await?);

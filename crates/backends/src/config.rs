@@ -2,6 +2,10 @@ use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 use crate::{Error, ErrorKind, Result, text::parse_duration};
 
+pub(crate) mod postgres;
+
+use postgres::PostgresOptions;
+
 /// Longer time-outs are reduced to this, 24 days: it can be added to any time, and every driver can count it in milliseconds.
 #[cfg(any(feature = "redis", feature = "kafka", feature = "scylla", feature = "postgres"))]
 pub(crate) const LONGEST: Duration = Duration::from_millis(i32::MAX as u64);
@@ -22,11 +26,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// | `kafka+ssl://..` | the same with TLS |
 /// | `scylla://[user:password@]host[:port],..[/keyspace]` | ScyllaDB or Cassandra, by some of its nodes |
 /// | `postgres://[user:password@]host[:port],..[/database]` | PostgreSQL; of several hosts the first that takes writes |
+/// | `host=10.0.0.1 user=app dbname=shop` | the same as a keyword string of libpq |
 ///
 /// `valkey` can replace `redis`: `valkey://`, `valkeys://`, `valkey-cluster://`. User and password must be percent-encoded if they contain
 /// `:`, `/`, `@`, `,`, `?` or `%`. Neither is ever displayed. For Redis, a single word before the `@` is the password; a user without a
-/// password is written `user:@`. PostgreSQL has the user `postgres` if none is named, and the database of the user's name. A host that is a
-/// percent-encoded path, `%2Frun%2Fpostgresql`, is the folder of its socket.
+/// password is written `user:@`.
 ///
 /// Options follow after `?`, separated by `&`:
 ///
@@ -35,18 +39,25 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// | `timeout=50ms`, `connect_timeout=2s` | [`request_timeout`](Self::request_timeout) and [`connect_timeout`](Self::connect_timeout), with a unit |
 /// | `ca=/path/ca.pem` | with TLS: the trusted certificate authorities, instead of those of the system |
 /// | `cert=/path/client.pem`, `key=/path/client.key` | with TLS: the client certificate and its key, both or neither |
-/// | `server_name=redis.example` | Redis with TLS: the name in the server's certificate, if it differs from the host |
+/// | `server_name=redis.example` | Redis and PostgreSQL with TLS: the name in the server's certificate, if it differs from the host |
 /// | `client_name=orders` | Redis: the name of the connections in `CLIENT LIST` |
 /// | `db=2` | Redis: the database, for a socket |
 /// | `sentinel_user=u`, `sentinel_password=p` | the login at the sentinels, if they require one |
 /// | `sasl=plain`, `sasl=scram-sha-256`, `sasl=scram-sha-512` | the login mechanism of Kafka: by default `plain` with TLS, which encrypts the password, and `scram-sha-512` without |
 /// | `datacenter=dc1` | CQL: the datacentre whose nodes are used while one of them is available |
-/// | `sslmode=verify-full` | PostgreSQL: with TLS. `require` and `verify-ca` mean the same, so the server always has to prove its name. `disable`, the default: without |
 /// | `schema=shop` | PostgreSQL: the schema for the tables and functions of patterns, by default `patterns` |
 /// | `max_connections=20` | PostgreSQL: the size of the pool, by default 16 |
 ///
-/// The URL of PostgreSQL may also have these options of its own tools: `sslrootcert`, `sslcert`, `sslkey`, `channel_binding`,
-/// `application_name`, `options`, and `connect_timeout` in seconds without a unit.
+/// PostgreSQL also takes the options of libpq, such as `host`, `user`, `passfile`, `target_session_attrs` and `keepalives_idle`. An option
+/// that asks for something which is not implemented, such as `sslcrl` or `service`, is refused. The default user is `postgres`, and the
+/// default database has the name of the user. [`parse_with_env`](Self::parse_with_env) adds the `PG*` variables.
+///
+/// | `sslmode` | connection |
+/// |---|---|
+/// | `disable` | not encrypted |
+/// | `prefer`, the default, and `allow` | encrypted if the server offers or demands that, and the feature `postgres-tls` is enabled. This does not keep an attacker from taking the server's place |
+/// | `verify-ca` with `sslrootcert=FILE` | encrypted; the certificate is in the file, or is signed by one that is |
+/// | `verify-full`, `require`, and `verify-ca` without a file | the same, and the certificate has the name of the host. Without a file, the authorities of the system are trusted |
 ///
 /// ```
 /// use std::time::Duration;
@@ -79,51 +90,6 @@ pub(crate) struct Sentinel {
     pub(crate) master: String,
     user: String,
     password: String,
-}
-
-/// Options that only the URL of PostgreSQL supports.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct PostgresOptions {
-    /// The schema for the tables and functions of patterns.
-    pub(crate) schema: Option<String>,
-    /// Settings of the session.
-    pub(crate) session: Option<String>,
-    pub(crate) max_connections: Option<usize>,
-    /// Whether the login requires channel binding, which detects a proxy that decrypts the connection.
-    pub(crate) binds_channel: bool,
-    /// Whether `sslmode` asks for TLS.
-    is_encrypted: bool,
-}
-
-impl PostgresOptions {
-    /// Reads an option. Returns `None` if there is no such option, and `Some(Err(_))` with a description of the valid values if the value
-    /// is invalid.
-    fn read(&mut self, name: &str, value: &str) -> Option<Result<(), &'static str>> {
-        let is_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
-        match (name, value) {
-            ("sslmode", "disable") => self.is_encrypted = false,
-            ("sslmode", "require" | "verify-ca" | "verify-full") => self.is_encrypted = true,
-            ("sslmode", _) => return Some(Err("disable or verify-full")),
-            ("channel_binding", "disable" | "prefer") => self.binds_channel = false,
-            ("channel_binding", "require") => self.binds_channel = true,
-            ("channel_binding", _) => return Some(Err("disable, prefer or require")),
-            ("schema", _)
-                if value.len() < 64
-                    && value.bytes().all(is_name)
-                    && !value.starts_with(|c: char| c.is_ascii_digit()) =>
-            {
-                self.schema = Some(value.to_owned());
-            }
-            ("schema", _) => return Some(Err("lower-case letters, digits and _")),
-            ("options", _) => self.session = Some(value.to_owned()),
-            ("max_connections", _) => match value.parse() {
-                Ok(count) if (1..=10_000).contains(&count) => self.max_connections = Some(count),
-                _ => return Some(Err("a number from 1")),
-            },
-            _ => return None,
-        }
-        Some(Ok(()))
-    }
 }
 
 /// Settings of a TLS connection. The files are in PEM format.
@@ -210,6 +176,46 @@ impl Config {
     ///
     /// `Config` if the URL is malformed. The message names the problem, without user or password.
     pub fn parse(url: &str) -> Result<Self> {
+        Self::parse_with_env(url, |_| None)
+    }
+
+    /// Parses a URL, and takes what a URL of PostgreSQL leaves out from the variables that `psql` reads: `PGHOST`, `PGPASSWORD`, `PGSSLMODE`
+    /// and the others, and `HOME` for the file `.pgpass`. `env` looks up a variable.
+    ///
+    /// ```
+    /// # fn f() -> backends::Result<()> {
+    /// let config = backends::Config::parse_with_env("postgres://10.0.0.1/shop", |name| std::env::var(name).ok())?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`parse`](Self::parse), also for the value of a variable.
+    pub fn parse_with_env(url: &str, env: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        postgres::parse(url, &env).unwrap_or_else(|| Self::parse_url(url))
+    }
+
+    /// A configuration without nodes and options.
+    fn empty(scheme: Scheme) -> Self {
+        Self {
+            scheme,
+            login: None,
+            nodes: Vec::new(),
+            path: None,
+            tls: None,
+            client_name: None,
+            sentinel: None,
+            datacenter: None,
+            sasl: None,
+            postgres: PostgresOptions::default(),
+            connect_timeout: TIMEOUT,
+            request_timeout: None,
+        }
+    }
+
+    /// Parses the URL of any server but PostgreSQL.
+    fn parse_url(url: &str) -> Result<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
         let Some((scheme, way, mut tls)) = scheme_of(scheme) else {
             let known = Scheme::ALL.map(|scheme| format!("{}://", scheme.as_str())).join(", ");
@@ -228,22 +234,19 @@ impl Config {
         }
         let (mut connect_timeout, mut request_timeout, mut sasl) = (TIMEOUT, None, None);
         let (mut client_name, mut database, mut datacenter) = (None, None, None);
-        let (mut sentinel, mut postgres) = (Sentinel::default(), PostgresOptions::default());
+        let mut sentinel = Sentinel::default();
         for option in options.split('&').filter(|option| !option.is_empty()) {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
             let value = decode(value).filter(|value| !value.is_empty());
             let value = value.ok_or_else(|| bad(format!("the option {name} has no value")))?;
-            let name = if scheme == Scheme::Postgres { name_of(name) } else { name };
             let time = || {
-                let seconds =
-                    value.parse().ok().filter(|_| scheme == Scheme::Postgres).map(Duration::from_secs);
-                let time = seconds.or_else(|| parse_duration(&value).ok()).filter(|time| !time.is_zero());
+                let time = parse_duration(&value).ok().filter(|time| !time.is_zero());
                 time.ok_or_else(|| bad(format!("the option {name} is not a duration such as 50ms or 2s")))
             };
             match (name, &mut tls) {
                 ("timeout", _) => request_timeout = Some(time()?),
                 ("connect_timeout", _) => connect_timeout = time()?,
-                ("client_name", _) if is_redis || scheme == Scheme::Postgres => {
+                ("client_name", _) if is_redis => {
                     // The characters that servers accept.
                     if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
                         return Err(bad("the option client_name must be printable ASCII".into()));
@@ -270,33 +273,19 @@ impl Config {
                     sasl = Some(known?);
                 }
                 _ => {
-                    if scheme == Scheme::Postgres
-                        && let Some(read) = postgres.read(name, &value)
-                    {
-                        read.map_err(|values| bad(format!("the option {name} is {values}")))?;
-                        continue;
-                    }
-
                     let known = match scheme {
                         Scheme::Redis | Scheme::RedisCluster => {
                             "timeout, connect_timeout, ca, cert, key, server_name, client_name, db, sentinel_user, \
                              sentinel_password"
                         }
                         Scheme::Kafka => "timeout, connect_timeout, ca, cert, key, sasl",
-                        Scheme::Scylla => "timeout, connect_timeout, datacenter",
-                        Scheme::Postgres => {
-                            "timeout, connect_timeout, sslmode, ca, cert, key, channel_binding, application_name, options, schema, \
-                             max_connections"
-                        }
+                        _ => "timeout, connect_timeout, datacenter",
                     };
                     return Err(bad(format!(
                         "unknown option {name:?} for this kind of url: the options are {known}"
                     )));
                 }
             }
-        }
-        if scheme == Scheme::Postgres && !postgres.is_encrypted && tls.take() != Some(TlsFiles::default()) {
-            return Err(bad("the options ca, cert and key are for tls: sslmode=verify-full".into()));
         }
         if tls.as_ref().is_some_and(|tls| tls.cert.is_some() != tls.key.is_some()) {
             return Err(bad("the options cert and key go together".into()));
@@ -341,13 +330,10 @@ impl Config {
             (_, None) => true,
             (Scheme::Redis, Some(path)) => path.parse::<u16>().is_ok(),
             (Scheme::Scylla, Some(path)) => path.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_'),
-            (Scheme::Postgres, Some(path)) => !path.contains('/') && decode(path).is_some(),
-            (Scheme::RedisCluster | Scheme::Kafka, Some(_)) => false,
+            (_, Some(_)) => false,
         };
         if !path_is_good {
-            return Err(bad(
-                "the path after the hosts is not a valid database number, keyspace or database name".into(),
-            ));
+            return Err(bad("the path after the hosts is not a valid database number or keyspace".into()));
         }
         if sasl.is_some() && login.is_none() {
             return Err(bad("the option sasl needs a user and a password".into()));
@@ -363,9 +349,9 @@ impl Config {
             sentinel,
             datacenter,
             sasl,
-            postgres,
             connect_timeout,
             request_timeout,
+            ..Self::empty(scheme)
         })
     }
 
@@ -560,26 +546,12 @@ fn scheme_of(text: &str) -> Option<(Scheme, Addressing, Option<TlsFiles>)> {
     if text == "kafka+ssl" {
         return Some((Scheme::Kafka, Addressing::Direct, Some(TlsFiles::default())));
     }
-    if matches!(&*text, "postgres" | "postgresql") {
-        // Whether TLS is used depends on an option.
-        return Some((Scheme::Postgres, Addressing::Direct, Some(TlsFiles::default())));
-    }
     if text == "redis-sentinel" {
         return Some((Scheme::Redis, Addressing::Sentinels, tls));
     }
-    let scheme = Scheme::ALL.into_iter().find(|known| known.as_str() == text)?;
+    let scheme =
+        Scheme::ALL.into_iter().find(|known| known.as_str() == text && *known != Scheme::Postgres)?;
     Some((scheme, Addressing::Direct, tls))
-}
-
-/// Our name of an option that the tools of PostgreSQL call otherwise.
-fn name_of(name: &str) -> &str {
-    match name {
-        "sslrootcert" => "ca",
-        "sslcert" => "cert",
-        "sslkey" => "key",
-        "application_name" => "client_name",
-        name => name,
-    }
 }
 
 /// Parses `host`, `host:port` or `[ipv6]:port`. An IPv6 address keeps its brackets.
@@ -684,11 +656,7 @@ mod tests {
             "kafka://h/topic",
             "scylla://u:secret@h/a-b",
             "scylla://u:secret@[::1",
-            "postgres://u:secret@h/a/b",
-            "postgres://u:secret@h?sslmode=prefer",
-            "postgres://u:secret@h?sslrootcert=/x",
-            "postgres://u:secret@h?schema=My",
-            "postgres://u:secret@h?max_connections=0",
+            "postgres",
         ] {
             let error = Config::parse(url).expect_err(url);
             assert_eq!(error.kind(), ErrorKind::Config, "{url}");
@@ -712,7 +680,7 @@ mod tests {
         let config =
             Config::parse("postgres://h?sslrootcert=/x&sslmode=verify-full&connect_timeout=10").unwrap();
         assert_eq!((config.tls.unwrap().ca, config.connect_timeout), (path("/x"), Duration::from_secs(10)));
-        assert_eq!(Config::parse("postgres://h").unwrap().tls, None);
+        assert_eq!(Config::parse("postgres://h?sslmode=disable").unwrap().tls, None);
     }
 
     #[test]

@@ -11,9 +11,13 @@ use tokio_postgres::{GenericClient, Row, types::FromSql};
 use crate::{Config, Error, ErrorKind, Result, Retry, Scheme};
 
 mod cancel;
+mod connect;
 mod error;
 mod migrate;
+mod passfile;
 mod pool;
+mod schema;
+mod session;
 mod tls;
 
 pub use error::postgres_error;
@@ -23,8 +27,6 @@ use pool::Pool;
 pub use pool::{Connection, Value};
 
 const BACKEND: &str = Scheme::Postgres.as_str();
-/// The schema as the statements of this workspace have it.
-const SCHEMA: &str = "patterns";
 
 /// A pool of connections to PostgreSQL 15 or later.
 ///
@@ -32,7 +34,7 @@ const SCHEMA: &str = "patterns";
 /// the others.
 ///
 /// Patterns keep their data in tables of the schema `patterns`, which they create when they are first used. They use no state of a session,
-/// so PgBouncer may stand between, also in transaction mode.
+/// so PgBouncer may stand between, also in transaction mode. They work with every `default_transaction_isolation`.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -49,7 +51,7 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Connects to the first server in `config` that takes writes. Needs a Tokio runtime with I/O and time.
+    /// Connects to the first server in `config` that takes writes, or that suits its `target_session_attrs`. Needs a Tokio runtime with I/O and time.
     ///
     /// Cancel safe: a dropped call leaves no connection.
     ///
@@ -59,7 +61,7 @@ impl Postgres {
     /// TLS without the feature `postgres-tls`; `Unavailable` if no server takes writes, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         let postgres = Self::connect_later(config)?;
-        drop(postgres.pool("connect")?.take("connect").await?);
+        postgres.pool("connect")?.take("connect").await?.mark_clean();
         Ok(postgres)
     }
 
@@ -75,7 +77,7 @@ impl Postgres {
         Ok(Self { config: config.clone(), pool: RwLock::new(Some(pool)) })
     }
 
-    /// Checks that the server answers.
+    /// Checks that the server answers and takes writes. With `target_session_attrs` in the URL, it has to suit that instead.
     ///
     /// Cancel safe.
     ///
@@ -83,7 +85,7 @@ impl Postgres {
     ///
     /// `Unavailable`, `Timeout`, `Overloaded` or `Closed`.
     pub async fn health(&self) -> Result<()> {
-        self.query("health", "SELECT 1", &[]).await.map(drop).map_err(Error::of_read)
+        self.pool("health")?.health().await.map_err(Error::of_read)
     }
 
     /// Closes this handle: later calls return `Closed`. Requests in progress still get their answers. The last handle closes the
@@ -95,7 +97,8 @@ impl Postgres {
         self.pool.write().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// A connection of the pool, for transactions of your own. It returns to the pool when it is dropped. Patterns take part in such a
+    /// A connection of the pool, for transactions of your own. It has the default isolation level of the database. When it is dropped, the
+    /// pool rolls back an open transaction and resets the session, or closes it. Patterns take part in such a
     /// transaction by their functions that end in `_in`.
     ///
     /// Cancel safe.
@@ -110,8 +113,11 @@ impl Postgres {
     /// Runs one statement in a transaction of its own, in a single round trip. `patterns.` in the statement stands for the schema of the
     /// URL.
     ///
+    /// The isolation level is READ COMMITTED, whatever the default of the database is; for another one, use
+    /// [`connection`](Self::connection). After a serialization failure or a deadlock, the statement is repeated until the request time-out.
+    ///
     /// After the request time-out, the statement is cancelled. The error is `Safe` if the server confirmed that, and `Ambiguous` if the
-    /// statement may have been executed.
+    /// statement may have been executed. That includes a commit which no synchronous standby has confirmed.
     ///
     /// # Errors
     ///
@@ -119,7 +125,7 @@ impl Postgres {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may still be executed.
+    /// A dropped call may still be executed. Its statement is cancelled if it runs for another second.
     pub async fn query(&self, op: &'static str, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
         self.pool(op)?.query(op, &self.sql(sql), values).await
     }
@@ -162,10 +168,11 @@ impl Postgres {
 
     /// The statement with the schema of the URL.
     fn sql<'a>(&self, sql: &'a str) -> Cow<'a, str> {
-        match self.config.postgres().schema.as_deref() {
-            None | Some(SCHEMA) => sql.into(),
-            Some(schema) => sql.replace("patterns.", &format!("{schema}.")).into(),
-        }
+        schema::rewrite(sql, self.schema())
+    }
+
+    fn schema(&self) -> &str {
+        self.config.postgres().schema.as_deref().unwrap_or(schema::DEFAULT)
     }
 
     fn pool(&self, op: &'static str) -> Result<Arc<Pool>> {

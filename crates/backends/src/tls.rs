@@ -16,7 +16,7 @@ use tokio_rustls::{
     },
 };
 
-use crate::{Config, Error, ErrorKind, Result};
+use crate::{Config, Error, ErrorKind, Result, config::TlsFiles};
 
 /// Accepts a server that other nodes of its cluster have announced by address, also if its certificate is for a name in the
 /// configuration: managed clusters announce addresses, but have certificates for names.
@@ -68,8 +68,14 @@ impl ServerCertVerifier for ByName {
 }
 
 /// Creates the TLS connector for `config`, and reads its certificate files. Returns `None` if `config` does not use TLS.
+#[cfg(feature = "redis-tls")]
 pub(crate) fn connector(config: &Config) -> Result<Option<TlsConnector>> {
     let Some(tls) = config.tls() else { return Ok(None) };
+    connector_with(config, tls, verifier(config, tls)?).map(Some)
+}
+
+/// Checks the issuer and the name of a server's certificate.
+pub(crate) fn verifier(config: &Config, tls: &TlsFiles) -> Result<Arc<dyn ServerCertVerifier>> {
     let bad = |what: String| Error::new(ErrorKind::Config, config.scheme().as_str(), "connect", what);
     let roots = match tls.ca.as_deref() {
         Some(file) => {
@@ -90,7 +96,7 @@ pub(crate) fn connector(config: &Config) -> Result<Option<TlsConnector>> {
         return Err(bad("there are no trusted certificates: name a file with ?ca=".into()));
     }
     let provider = Arc::new(ring::default_provider());
-    let roots = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+    let roots = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
     let verifier = roots.build().map_err(|error| bad(error.to_string().to_lowercase()))?;
     let name = |host: &String| match ServerName::try_from(host.clone()) {
         Ok(name @ ServerName::DnsName(_)) => Some(name),
@@ -98,11 +104,21 @@ pub(crate) fn connector(config: &Config) -> Result<Option<TlsConnector>> {
     };
     let nodes = config.nodes().iter().map(|(host, _)| host);
     let names = nodes.chain(&tls.hosts).filter_map(name).collect();
-    let builder = ClientConfig::builder_with_provider(provider)
+    Ok(Arc::new(ByName { verifier, names }))
+}
+
+/// A connector that trusts whom `verifier` accepts, and shows the client certificate of `tls`.
+pub(crate) fn connector_with(
+    config: &Config,
+    tls: &TlsFiles,
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> Result<TlsConnector> {
+    let bad = |what: String| Error::new(ErrorKind::Config, config.scheme().as_str(), "connect", what);
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| bad(error.to_string().to_lowercase()))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ByName { verifier, names }));
+        .with_custom_certificate_verifier(verifier);
     let client = match (tls.cert.as_deref(), tls.key.as_deref()) {
         (Some(cert), Some(key)) => {
             let chain = certificates(cert).map_err(bad)?;
@@ -113,10 +129,10 @@ pub(crate) fn connector(config: &Config) -> Result<Option<TlsConnector>> {
         }
         _ => builder.with_no_client_auth(),
     };
-    Ok(Some(TlsConnector::from(Arc::new(client))))
+    Ok(TlsConnector::from(Arc::new(client)))
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match read {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),

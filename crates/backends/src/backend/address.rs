@@ -3,7 +3,13 @@
 use std::path::PathBuf;
 
 use super::BACKEND;
-use crate::{Config, Error, ErrorKind, Result, Scheme, config::decode};
+use crate::{
+    Config, Error, ErrorKind, Result, Scheme,
+    config::{
+        decode,
+        postgres::{Env, is_keyword_string},
+    },
+};
 
 /// Where a storage is.
 #[derive(Debug, PartialEq)]
@@ -32,8 +38,12 @@ const SERVERS: [&str; 14] = [
 ];
 
 /// The addresses in `text`, separated by white space. No message repeats an address, which may contain a password.
-pub(super) fn parse(text: &str) -> Result<Vec<Address>> {
-    let addresses = text.split_whitespace().map(parse_one).collect::<Result<Vec<_>>>()?;
+pub(super) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
+    if is_keyword_string(text) {
+        return Ok(vec![Address::Server(Config::parse_with_env(text, env)?.into())]);
+    }
+
+    let addresses = text.split_whitespace().map(|word| parse_one(word, env)).collect::<Result<Vec<_>>>()?;
     if addresses.is_empty() {
         return Err(config("no storage is named: use memory:, a folder such as ./data, or redis://host"));
     }
@@ -52,7 +62,12 @@ pub(super) fn parse(text: &str) -> Result<Vec<Address>> {
     Ok(addresses)
 }
 
-fn parse_one(text: &str) -> Result<Address> {
+fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
+    if is_keyword_string(text) {
+        return Err(config(
+            "keyword=value pairs of PostgreSQL have to be the whole text; beside other storages, write a URL: postgres://host/database",
+        ));
+    }
     let lower = text.to_ascii_lowercase();
     if matches!(&*lower, "memory" | "memory:" | "memory://") {
         return Ok(Address::Memory);
@@ -72,7 +87,7 @@ fn parse_one(text: &str) -> Result<Address> {
                 "the path of a folder cannot contain ://, and the URL of a server begins with a scheme such as redis://",
             ));
         }
-        return Config::parse(text).map(|config| Address::Server(config.into()));
+        return Config::parse_with_env(text, env).map(|config| Address::Server(config.into()));
     }
     let (first, rest) = lower.split_at(lower.find([':', '/']).unwrap_or(lower.len()));
     if !is_path
@@ -117,6 +132,10 @@ fn config(text: &str) -> Error {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Vec<Address>> {
+        super::parse(text, &|_| None)
+    }
+
     #[test]
     fn folders_and_servers_are_told_apart() {
         let folder = |path: &str| Address::Folder(path.into());
@@ -133,6 +152,8 @@ mod tests {
             ("file:///srv/my%20data", folder("/srv/my data")),
             ("file:/srv/data", folder("/srv/data")),
             ("redis://u:p@h/2", server("redis://u:p@h/2")),
+            ("host=h password='a b' dbname=shop", server("postgres://:a%20b@h/shop")),
+            ("./host=h", folder("./host=h")),
             ("Redis://h", server("redis://h")),
             ("SCYLLA://h/Shop", server("scylla://h/Shop")),
         ] {
@@ -157,6 +178,7 @@ mod tests {
             ("redsi://u:secret@h", "does not begin with one of"),
             ("file://data", "absolute path"),
             ("~/data", "absolute path"),
+            ("redis://a password=secret", "the whole text"),
             ("./my data", "two folders"),
             ("redis://a redis-cluster://b", "two servers of one kind"),
         ] {

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
@@ -13,8 +14,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_postgres::{
-    CancelToken, Config as Driver, Error, NoTls,
-    config::Host,
+    CancelToken, Error, NoTls,
     tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream},
 };
 
@@ -24,25 +24,33 @@ use crate::BoxFuture;
 /// PgBouncer keeps a request for up to 10 s while all its connections are in use.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// Where a connection leads.
+#[derive(Clone)]
+pub(super) enum Peer {
+    Tcp {
+        address: SocketAddr,
+        /// The name that its certificate has.
+        name: String,
+    },
+    #[cfg(unix)]
+    Unix { directory: std::path::PathBuf, port: u16 },
+}
+
 /// Sends the cancel request in the background. The server does not report whether the statement was cancelled.
-pub(super) fn cancel(token: CancelToken, driver: Driver, tls: Option<Tls>) {
+pub(super) fn cancel(token: CancelToken, peer: Peer, tls: Option<Tls>) {
     tokio::spawn(timeout(PATIENCE, async move {
-        let (Some(host), Some(port)) = (driver.get_hosts().first(), driver.get_ports().first()) else {
-            return;
-        };
-        let _ = match host {
-            Host::Tcp(host) => match TcpStream::connect((&**host, *port)).await {
-                Ok(stream) => send(token, stream, host, tls).await,
-                Err(_) => return,
-            },
-            #[cfg(unix)]
-            Host::Unix(folder) => {
-                match tokio::net::UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await {
-                    Ok(stream) => send(token, stream, "", None).await,
-                    Err(_) => return,
-                }
+        match peer {
+            Peer::Tcp { address, name } => {
+                let stream = TcpStream::connect(address).await.ok()?;
+                send(token, stream, &name, tls).await.ok()
             }
-        };
+            #[cfg(unix)]
+            Peer::Unix { directory, port } => {
+                let socket = directory.join(format!(".s.PGSQL.{port}"));
+                let stream = tokio::net::UnixStream::connect(socket).await.ok()?;
+                send(token, stream, "", None).await.ok()
+            }
+        }
     }));
 }
 
@@ -50,10 +58,13 @@ async fn send<S>(token: CancelToken, stream: S, host: &str, tls: Option<Tls>) ->
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    match tls.map(|mut tls| MakeTlsConnect::<S>::make_tls_connect(&mut tls, host)) {
+    // With `sslmode=prefer`, the server may decline TLS.
+    let stream = ClosedByServer(stream);
+
+    match tls.map(|mut tls| MakeTlsConnect::<ClosedByServer<S>>::make_tls_connect(&mut tls, host)) {
         Some(Ok(tls)) => token.cancel_query_raw(stream, ClosedByServerTls(tls)).await,
         Some(Err(_)) => Ok(()),
-        None => token.cancel_query_raw(ClosedByServer(stream), NoTls).await,
+        None => token.cancel_query_raw(stream, NoTls).await,
     }
 }
 

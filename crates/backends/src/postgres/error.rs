@@ -29,15 +29,70 @@ pub(super) fn connect_error(op: &'static str, error: Driver) -> Error {
     if error.as_db_error().is_some() {
         return postgres_error(op, error).of_read();
     }
-    let text = error.to_string();
+
     // Neither a wrong certificate nor a missing password is different next time.
-    let is_refused = text.contains("TLS handshake") && !is_io(&error) || text.contains("authentication");
-    let kind = if is_refused || text.contains("configuration") { Kind::Config } else { Kind::Unavailable };
-    let text = match std::error::Error::source(&error) {
-        Some(source) => format!("no server can be used: {}", first_line(&source.to_string()).to_lowercase()),
-        None => format!("no server can be used: {text}"),
-    };
+    let what = error.to_string();
+    let is_refused =
+        is_tls_refusal(&error) || what.contains("authentication") || what.contains("configuration");
+    let kind = if is_refused { Kind::Config } else { Kind::Unavailable };
+
+    let cause = cause_of(&error).unwrap_or(what);
+    let text = format!("no server can be used: {cause}{}", remedy(&cause));
     Error::new(kind, BACKEND, op, text).with_source(error)
+}
+
+/// Whether a login may succeed with TLS after it failed without, or the other way round. A certificate that `sslrootcert` does not
+/// vouch for is no reason to give up encryption.
+pub(super) fn depends_on_encryption(error: &Driver) -> bool {
+    match error.code() {
+        Some(code) => *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
+        None => {
+            error.to_string().contains("TLS handshake")
+                && !cause_of(error).is_some_and(|cause| cause.contains("invalid peer certificate"))
+        }
+    }
+}
+
+/// Whether the server has rolled the transaction back in favour of another one.
+pub(super) fn is_serialization_failure(error: &Driver) -> bool {
+    matches!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE | &SqlState::T_R_DEADLOCK_DETECTED))
+}
+
+/// Whether the statement was refused because the server takes no writes.
+pub(super) fn is_read_only(error: &Driver) -> bool {
+    error.as_db_error().is_some_and(needs_primary)
+}
+
+fn needs_primary(error: &DbError) -> bool {
+    match *error.code() {
+        SqlState::READ_ONLY_SQL_TRANSACTION => true,
+        // A standby has no unlogged tables. The name of the routine is not translated.
+        SqlState::FEATURE_NOT_SUPPORTED | SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE => {
+            error.routine() == Some("get_relation_info")
+                || error.message().contains("during recovery")
+                || error.message().contains("recovery is in progress")
+        }
+        _ => false,
+    }
+}
+
+fn cause_of(error: &Driver) -> Option<String> {
+    std::error::Error::source(error).map(|source| first_line(&source.to_string()).to_lowercase())
+}
+
+/// What to change in the URL after a failed handshake.
+fn remedy(cause: &str) -> &'static str {
+    if !cause.contains("invalid peer certificate") || cause.contains("expired") {
+        ""
+    } else if cause.contains("not valid for name") || cause.contains("notvalidforname") {
+        "; give the name that it has by server_name=NAME, or check only its issuer by sslmode=verify-ca&sslrootcert=FILE"
+    } else {
+        "; sslrootcert=FILE trusts its authority or the certificate itself, and sslmode=prefer encrypts without a check"
+    }
+}
+
+fn is_tls_refusal(error: &Driver) -> bool {
+    error.to_string().contains("TLS handshake") && !is_io(error)
 }
 
 fn is_io(error: &Driver) -> bool {
@@ -57,7 +112,7 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
         SqlState::QUERY_CANCELED => (Kind::Timeout, Retry::Safe, "cancelled, without an effect"),
         SqlState::CANNOT_CONNECT_NOW => (Kind::Unavailable, Retry::Safe, "the server is not ready"),
         // After a failover, a connection may lead to a replica.
-        SqlState::READ_ONLY_SQL_TRANSACTION => (Kind::Unavailable, Retry::Safe, "the server is read-only"),
+        _ if needs_primary(error) => (Kind::Unavailable, Retry::Safe, "the server is read-only"),
         SqlState::TOO_MANY_CONNECTIONS => {
             (Kind::Overloaded, Retry::Safe, "the server has too many connections")
         }

@@ -3,9 +3,9 @@
 use std::{fmt::Write, sync::Arc, sync::PoisonError, time::Duration};
 
 use tokio::time::{sleep, timeout};
-use tokio_postgres::{Client, Error as Driver, error::SqlState, types::Type};
+use tokio_postgres::{Client, Error as Driver, IsolationLevel, error::SqlState, types::Type};
 
-use super::{BACKEND, Postgres, SCHEMA, column, pool::Pool, postgres_error};
+use super::{BACKEND, Postgres, column, pool::Pool, postgres_error, schema};
 use crate::{Backoff, Error, ErrorKind, Result};
 
 /// How long the steps may take. They wait for other processes that apply them.
@@ -14,6 +14,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// How often another process may be faster.
 const ATTEMPTS: usize = 10;
+
+/// Lets one process at a time apply steps.
+const LOCK: &str = "pg_advisory_xact_lock(7310579629371452)";
 
 /// Tells which steps a database has.
 const FORMAT: &str =
@@ -36,6 +39,12 @@ pub(super) async fn migrate(
         match applied {
             Ok(Ok(())) => break,
             Ok(Err(error)) if left > 0 && error.code().is_some_and(is_race) => left -= 1,
+            Ok(Err(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                let what = format!(
+                    "the tables of {pattern} need the SQL of `patterns migration`, or the documented rights"
+                );
+                return Err(postgres_error("migrate", error).about(&what));
+            }
             Ok(Err(error)) => return Err(postgres_error("migrate", error).of_read()),
             Err(_) => {
                 let text = "another process holds the tables";
@@ -44,6 +53,8 @@ pub(super) async fn migrate(
         }
         sleep(backoff.pause()).await;
     }
+
+    connection.mark_clean();
     pool.migrated.lock().unwrap_or_else(PoisonError::into_inner).push(known);
     Ok(())
 }
@@ -52,13 +63,14 @@ pub(super) async fn migrate(
 /// has not run yet, so the SQL of a later release brings a database up to date that has the tables of an earlier one.
 #[must_use]
 pub fn migration(schema: &str, pattern: &str, steps: &[&str]) -> String {
-    let mut sql = format!("CREATE SCHEMA IF NOT EXISTS {schema};\n{FORMAT}\n");
+    let mut sql = format!("{FORMAT}\n");
     for (place, step) in steps.iter().enumerate() {
         let (step, number) = (step.trim_matches('\n'), place + 1);
         // Writing to a string cannot fail.
         let _ = writeln!(
             sql,
             "\nDO $migration$ BEGIN
+PERFORM {LOCK};
 IF NOT EXISTS (SELECT FROM patterns.format1 WHERE pattern = '{pattern}' AND steps >= {number}) THEN
 EXECUTE $step$
 {step}
@@ -68,7 +80,15 @@ END IF;
 END $migration$;"
         );
     }
-    if schema == SCHEMA { sql } else { sql.replace("patterns.", &format!("{schema}.")) }
+    format!("{}\n{}", create_schema(schema), schema::rewrite(&sql, schema))
+}
+
+/// `CREATE SCHEMA IF NOT EXISTS` would need the right to create schemas also where it exists.
+fn create_schema(name: &str) -> String {
+    let name = schema::quote(name);
+    format!(
+        "DO $schema$ BEGIN IF to_regnamespace('{name}') IS NULL THEN CREATE SCHEMA {name}; END IF; END $schema$;"
+    )
 }
 
 async fn apply(
@@ -78,7 +98,11 @@ async fn apply(
     steps: &[&str],
 ) -> Result<(), Driver> {
     // Most services find everything there, and have no right to create it.
-    match count(postgres, client, pattern).await {
+    let transaction =
+        client.build_transaction().isolation_level(IsolationLevel::ReadCommitted).start().await?;
+    let counted = count(postgres, &transaction, pattern).await;
+    transaction.rollback().await?;
+    match counted {
         Ok(done) if done >= steps.len() => return Ok(()),
         Err(error)
             if !matches!(error.code(), Some(&SqlState::UNDEFINED_TABLE | &SqlState::INVALID_SCHEMA_NAME)) =>
@@ -87,14 +111,14 @@ async fn apply(
         }
         _ => {}
     }
-    let transaction = client.transaction().await?;
-    // Not on every server that speaks this protocol, so a race is possible nevertheless.
-    transaction.batch_execute("SELECT pg_advisory_xact_lock(7310579629371452)").await?;
-    let schema = postgres.sql("patterns.");
-    let exists = format!("SELECT to_regnamespace('{}')::text", schema.trim_end_matches('.'));
-    if transaction.query_typed(&exists, &[]).await?.iter().all(|row| row.try_get::<_, String>(0).is_err()) {
-        transaction.batch_execute(&format!("CREATE SCHEMA {}", schema.trim_end_matches('.'))).await?;
-    }
+
+    // What is read after the lock has to include what its last holder did.
+    let transaction =
+        client.build_transaction().isolation_level(IsolationLevel::ReadCommitted).start().await?;
+    // Not on every server that speaks this protocol, so a race is possible nevertheless. A step that waits for a table blocks the
+    // statements of running services, so it soon gives way.
+    transaction.batch_execute(&format!("SELECT {LOCK}; SET LOCAL lock_timeout = '2s'")).await?;
+    transaction.batch_execute(&create_schema(postgres.schema())).await?;
     transaction.batch_execute(&postgres.sql(FORMAT)).await?;
     let done = count(postgres, &transaction, pattern).await?;
     for step in steps.iter().skip(done) {
@@ -118,11 +142,12 @@ async fn count(
     Ok(steps.and_then(|steps| usize::try_from(steps).ok()).unwrap_or(0))
 }
 
-/// Whether the code is one of those that a server returns if two processes create the same thing.
+/// Whether the code is one of those that a server returns if two processes create the same thing, or if a table is in use.
 fn is_race(code: &SqlState) -> bool {
     [
         SqlState::UNIQUE_VIOLATION,
         SqlState::INTERNAL_ERROR,
+        SqlState::LOCK_NOT_AVAILABLE,
         SqlState::DUPLICATE_TABLE,
         SqlState::DUPLICATE_SCHEMA,
         SqlState::DUPLICATE_OBJECT,

@@ -1,27 +1,29 @@
+//! The pool. A connection keeps its permit until it is clean or closed, so the server never has more of them than the limit.
+
 use std::{
+    mem,
     ops::{Deref, DerefMut},
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_postgres::{
-    Client, Config as Driver, NoTls, Row,
-    config::{ChannelBinding, SslMode, TargetSessionAttrs},
+    Client, Error as Driver, Row,
     types::{ToSql, Type},
 };
 
 use super::{
     BACKEND,
-    cancel::cancel,
-    error::{connect_error, postgres_error},
-    tls::{self, Tls},
+    connect::{Connector, mismatch},
+    error::{is_read_only, is_serialization_failure, postgres_error},
+    session::{GRACE, Session, is_utility},
 };
-use crate::{Config, Error, ErrorKind, Result, config::decode};
+use crate::{Backoff, Config, Error, ErrorKind, Result, config::postgres::Target};
 
 /// A parameter of a statement, and its type. The type saves a round trip.
 pub type Value<'a> = (&'a (dyn ToSql + Sync), Type);
@@ -29,92 +31,61 @@ pub type Value<'a> = (&'a (dyn ToSql + Sync), Type);
 /// The size of a pool.
 const CONNECTIONS: usize = 16;
 /// A connection that was idle for this long is checked before it is used.
-const STALE: Duration = Duration::from_secs(10);
-/// How long to wait for the end of a cancelled statement, or for the check of a connection.
-const GRACE: Duration = Duration::from_secs(1);
+const MAX_IDLE: Duration = Duration::from_secs(10);
+/// A busy connection is checked this often: the role and the settings of its server may change, also behind a pooler.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Pauses after a serialization failure or a deadlock.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 /// The connections that the clones of a handle share.
 pub(super) struct Pool {
-    /// The settings for each host, in the order in which they are tried.
-    hosts: Vec<Driver>,
-    config: Config,
-    tls: Option<Tls>,
+    connector: Connector,
+    target: Target,
     connect_timeout: Duration,
     request_timeout: Duration,
     permits: Arc<Semaphore>,
-    /// Reused in LIFO order, so that connections which are not needed become stale.
-    idle: Mutex<Vec<IdleConnection>>,
+    /// Reused in LIFO order, so that connections which are not needed stay unused.
+    idle: Mutex<Vec<IdleSession>>,
     /// The patterns whose tables are known to be up to date.
     pub(super) migrated: Mutex<Vec<(&'static str, usize)>>,
 }
 
-struct IdleConnection {
-    client: Client,
-    /// The index of its host.
-    host: usize,
-    /// When the connection was known to work; `None` if a statement may still be in progress.
-    good: Option<Instant>,
+struct IdleSession {
+    session: Session,
+    since: Instant,
 }
 
 /// A connection of the pool. It is a `tokio_postgres::Client`.
+///
+/// When it is dropped, the pool rolls back an open transaction, cancels a statement that runs for another second, and resets settings,
+/// role, cursors, temporary tables and advisory locks. If that fails, it closes the connection. Behind a pooler such as PgBouncer, only
+/// the transaction and the statement are ended.
 pub struct Connection {
-    client: Option<Client>,
-    host: usize,
+    /// Only `drop` takes it.
+    held: Option<(Session, OwnedSemaphorePermit)>,
     pool: Arc<Pool>,
     state: State,
-    _permit: OwnedSemaphorePermit,
+    /// Whether it was opened for this caller.
+    is_new: bool,
 }
 
-/// What is known about a connection when it is dropped.
+/// What has to happen to a connection when it is dropped.
 #[derive(Clone, Copy, PartialEq)]
 enum State {
-    /// It answered its last statement.
-    Good,
-    /// A user may have left a statement in progress.
-    Lent,
-    /// A statement is in progress. It may be waiting for a lock, so the connection is closed if it is dropped now.
-    InProgress,
+    /// It can be used at once.
+    Clean,
+    /// It may have a running statement, an open transaction or other settings.
+    Dirty,
+    /// It is closed.
+    Retired,
 }
 
 impl Pool {
     pub(super) fn new(config: &Config) -> Result<Self> {
-        let (user, password) = config.login().unwrap_or(("postgres", ""));
-        let bad = |text: &str| Error::new(ErrorKind::Config, BACKEND, "connect", text);
-        let mut driver = Driver::new();
-        let database = config.path().filter(|path| !path.is_empty()).and_then(decode);
-        driver.user(user).dbname(database.unwrap_or_else(|| user.to_owned()));
-        if !password.is_empty() {
-            driver.password(password);
-        }
-        if let Some(name) = config.called() {
-            driver.application_name(name);
-        }
         let options = config.postgres();
-        if let Some(session) = &options.session {
-            driver.options(session);
-        }
-        if options.binds_channel {
-            driver.channel_binding(ChannelBinding::Require);
-        }
-        if config.nodes().len() > 1 {
-            driver.target_session_attrs(TargetSessionAttrs::ReadWrite);
-        }
-        // Without these, a connection to a host that is gone hangs for 15 minutes.
-        driver.keepalives_idle(Duration::from_secs(30)).keepalives_interval(Duration::from_secs(10));
-        driver.keepalives_retries(3).tcp_user_timeout(Duration::from_secs(60));
-        driver.connect_timeout(config.connect_deadline());
-        let tls = tls::of(config)?;
-        driver.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
-        let host = |(host, port): &(String, u16)| {
-            let host = decode(host).ok_or_else(|| bad("the host is not percent-encoded utf-8"))?;
-            let mut driver = driver.clone();
-            driver.host(host.trim_start_matches('[').trim_end_matches(']')).port(*port);
-            Ok(driver)
-        };
         Ok(Self {
-            hosts: config.nodes().iter().map(host).collect::<Result<_>>()?,
-            config: config.clone(),
-            tls,
+            connector: Connector::new(config)?,
+            target: options.target,
             connect_timeout: config.connect_deadline(),
             request_timeout: config.request_deadline(),
             permits: Arc::new(Semaphore::new(options.max_connections.unwrap_or(CONNECTIONS))),
@@ -130,95 +101,210 @@ impl Pool {
             let text = "all connections of the pool are in use";
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, op, text));
         };
-        let connection = |(client, host)| Connection {
-            client: Some(client),
-            host,
-            pool: Arc::clone(self),
-            state: State::Lent,
-            _permit: permit,
+
+        let reused = self.reuse().await;
+        let is_new = reused.is_none();
+        let session = match reused {
+            Some(session) => session,
+            // Boxed, so that the future of every statement is small.
+            None => Box::pin(self.connector.connect(op)).await?,
         };
+
+        Ok(Connection { held: Some((session, permit)), pool: Arc::clone(self), state: State::Dirty, is_new })
+    }
+
+    /// An idle session that still works.
+    async fn reuse(&self) -> Option<Session> {
         loop {
-            let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-            let Some(IdleConnection { client, host, good }) = idle else { break };
-            if client.is_closed() {
+            let IdleSession { mut session, since } = self.idle().pop()?;
+            if session.client.is_closed() {
                 continue;
             }
-            if good.is_some_and(|good| good.elapsed() < STALE)
-                || matches!(timeout(GRACE, client.check_connection()).await, Ok(Ok(())))
-            {
-                return Ok(connection((client, host)));
+            if since.elapsed() < MAX_IDLE && session.checked_at.elapsed() < CHECK_INTERVAL {
+                return Some(session);
             }
-        }
-        self.connect(op).await.map(connection)
-    }
 
-    /// Connects to the first host that can be used, and returns its index.
-    async fn connect(&self, op: &'static str) -> Result<(Client, usize)> {
-        let mut last = None;
-        for (place, driver) in self.hosts.iter().enumerate() {
-            // The driver limits only the time until the host accepts the connection.
-            match timeout(self.connect_timeout, self.connect_to(driver)).await {
-                Ok(Ok(client)) => return Ok((client, place)),
-                Ok(Err(error)) => last = Some(connect_error(op, error)),
-                Err(_) => {}
-            }
-        }
-        let silent = || Error::new(ErrorKind::Unavailable, BACKEND, op, "no server answered in time");
-        Err(last.unwrap_or_else(silent).at(&self.config))
-    }
-
-    async fn connect_to(&self, driver: &Driver) -> Result<Client, tokio_postgres::Error> {
-        match &self.tls {
-            None => {
-                let (client, connection) = driver.connect(NoTls).await?;
-                tokio::spawn(connection);
-                Ok(client)
-            }
-            Some(tls) => {
-                let (client, connection) = driver.connect(tls.clone()).await?;
-                tokio::spawn(connection);
-                Ok(client)
+            match timeout(GRACE, session.check()).await {
+                Ok(Ok(())) if self.suits(&session) => return Some(session),
+                Ok(_) => {}
+                Err(_) => {
+                    // The others would each take as long to fail.
+                    session.abort();
+                    self.idle().retain(|idle| idle.since.elapsed() < MAX_IDLE);
+                }
             }
         }
     }
 
+    /// Runs a statement, and repeats it after errors that have rolled it back and that another attempt avoids.
     pub(super) async fn query(
         self: &Arc<Self>,
         op: &'static str,
         sql: &str,
         values: &[Value<'_>],
     ) -> Result<Vec<Row>> {
+        let started = Instant::now();
+        let mut backoff = BACKOFF;
+
+        loop {
+            let mut connection = self.take(op).await?;
+            let error = match connection.run(op, sql, values).await? {
+                Ok(rows) => return Ok(rows),
+                Err(error) => error,
+            };
+
+            let mut is_worth_repeating = is_serialization_failure(&error);
+            if is_read_only(&error)
+                && matches!(self.target, Target::PreferReadWrite | Target::ReadWrite | Target::Primary)
+            {
+                // The name of the host may lead to the primary by now.
+                is_worth_repeating = !connection.is_new;
+                connection.retire_with_idle();
+            }
+            if !is_worth_repeating || started.elapsed() >= self.request_timeout {
+                return Err(postgres_error(op, error));
+            }
+
+            drop(connection);
+            sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Checks that a server answers, and is of the kind that the URL asks for.
+    pub(super) async fn health(self: &Arc<Self>) -> Result<()> {
+        let op = "health";
         let mut connection = self.take(op).await?;
-        connection.state = State::InProgress;
-        let answer = {
-            let mut answer = pin!(connection.query_typed(sql, values));
-            match timeout(self.request_timeout, &mut answer).await {
-                Ok(answer) => Some(answer),
+        let mut problem = connection.check(op).await?;
+
+        if problem.is_some() && !connection.is_new {
+            drop(connection);
+            problem = self.take(op).await?.check(op).await?;
+        }
+
+        problem.map_or(Ok(()), |text| Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text)))
+    }
+
+    /// Resets or closes a session that is not clean.
+    async fn recycle(self: Arc<Self>, mut session: Session, state: State, _permit: OwnedSemaphorePermit) {
+        if state == State::Dirty {
+            match timeout(GRACE, session.reset()).await {
+                Ok(Ok(())) if self.suits(&session) => return self.put_back(session),
+                Ok(_) => {}
+                Err(_) => session.cancel(),
+            }
+        }
+
+        // A cancel request needs a connection of its own.
+        session.close(self.connect_timeout.min(CHECK_INTERVAL)).await;
+    }
+
+    fn put_back(&self, session: Session) {
+        self.idle().push(IdleSession { session, since: Instant::now() });
+    }
+
+    fn suits(&self, session: &Session) -> bool {
+        mismatch(self.target, session.status()).is_none()
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<IdleSession>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connection {
+    /// Declares that nothing is left in the session, which saves its reset.
+    pub(super) fn mark_clean(&mut self) {
+        self.state = State::Clean;
+    }
+
+    /// Runs a statement within the request time-out. The outer error says that the outcome is unknown.
+    async fn run(
+        &mut self,
+        op: &'static str,
+        sql: &str,
+        values: &[Value<'_>],
+    ) -> Result<Result<Vec<Row>, Driver>> {
+        let Some((session, _)) = &self.held else { unreachable!("only `drop` takes the session") };
+        let mut answer = pin!(session.query(sql, values));
+
+        let (answer, is_cancelled) = match timeout(self.pool.request_timeout, &mut answer).await {
+            Ok(answer) => (Some(answer), false),
+            Err(_) => {
                 // A statement that waits for a lock would otherwise be executed some time later.
-                Err(_) => {
-                    cancel(connection.cancel_token(), self.hosts[connection.host].clone(), self.tls.clone());
-                    timeout(GRACE, answer).await.ok()
-                }
+                self.state = State::Retired;
+                session.cancel();
+                (timeout(GRACE, answer).await.ok(), true)
             }
         };
-        let Some(answer) = answer else {
-            return Err(Error::new(ErrorKind::Timeout, BACKEND, op, "no answer in time"));
-        };
-        connection.state = State::Good;
-        answer.map_err(|error| postgres_error(op, error))
+
+        let unknown = |text| Err(Error::new(ErrorKind::Timeout, BACKEND, op, text));
+        match answer {
+            None => unknown("no answer in time"),
+            Some(Ok(_)) if session.has_skipped_replication() => {
+                self.state = State::Retired;
+                unknown("committed, but no synchronous standby has confirmed it")
+            }
+            // A cancel also ends the wait for the standbys, and the statement succeeds. A proxy may have dropped the warning.
+            Some(Ok(_)) if is_cancelled => unknown("no answer in time"),
+            Some(answer) => {
+                // An error may have left our own transaction open.
+                let has_ended = answer.is_ok() || session.status().is_read_committed;
+                let is_conflict = answer.as_ref().is_err_and(is_serialization_failure);
+                // After a conflict, the reset finds out whether the default isolation level has changed.
+                if has_ended && !is_cancelled && !is_conflict && !is_utility(sql) {
+                    self.state = State::Clean;
+                }
+                Ok(answer)
+            }
+        }
+    }
+
+    /// Reads the status of the server, and returns why it does not suit the URL.
+    async fn check(&mut self, op: &'static str) -> Result<Option<&'static str>> {
+        let request_timeout = self.pool.request_timeout;
+        match timeout(request_timeout, self.session_mut().check()).await {
+            Ok(checked) => checked.map_err(|error| postgres_error(op, error))?,
+            Err(_) => return Err(Error::new(ErrorKind::Timeout, BACKEND, op, "no answer in time")),
+        }
+
+        let problem = mismatch(self.pool.target, self.session().status());
+        match problem {
+            Some(_) => self.retire_with_idle(),
+            None => self.mark_clean(),
+        }
+        Ok(problem)
+    }
+
+    /// Closes this connection when it is dropped, and the idle ones now, which probably lead to the same server.
+    fn retire_with_idle(&mut self) {
+        self.state = State::Retired;
+        let idle = mem::take(&mut *self.pool.idle());
+        drop(idle);
+    }
+
+    fn session(&self) -> &Session {
+        &self.held.as_ref().expect("only `drop` takes the session").0
+    }
+
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.held.as_mut().expect("only `drop` takes the session").0
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let good = match self.state {
-            State::Good => Some(Instant::now()),
-            State::Lent => None,
-            State::InProgress => return,
-        };
-        let Some(client) = self.client.take().filter(|client| !client.is_closed()) else { return };
-        let idle = IdleConnection { client, host: self.host, good };
-        self.pool.idle.lock().unwrap_or_else(PoisonError::into_inner).push(idle);
+        let Some((session, permit)) = self.held.take() else { return };
+        if session.client.is_closed() {
+            return;
+        }
+
+        if self.state == State::Clean {
+            self.pool.put_back(session);
+        } else {
+            // At once rather than before the next use: an open transaction holds locks.
+            let runtime = session.runtime.clone();
+            runtime.spawn(Arc::clone(&self.pool).recycle(session, self.state, permit));
+        }
     }
 }
 
@@ -226,14 +312,13 @@ impl Deref for Connection {
     type Target = Client;
 
     fn deref(&self) -> &Client {
-        // Only `drop` takes the client.
-        self.client.as_ref().expect("the client is there until the connection is dropped")
+        &self.session().client
     }
 }
 
 impl DerefMut for Connection {
     fn deref_mut(&mut self) -> &mut Client {
-        self.client.as_mut().expect("the client is there until the connection is dropped")
+        &mut self.session_mut().client
     }
 }
 

@@ -3,6 +3,14 @@
 use crate::{Config, Result};
 
 #[cfg(feature = "postgres-tls")]
+mod certificate;
+#[cfg(test)]
+#[cfg(feature = "postgres-tls")]
+mod tests;
+#[cfg(feature = "postgres-tls")]
+mod verifier;
+
+#[cfg(feature = "postgres-tls")]
 pub(super) use with_rustls::Tls;
 #[cfg(not(feature = "postgres-tls"))]
 pub(super) type Tls = tokio_postgres::NoTls;
@@ -10,7 +18,10 @@ pub(super) type Tls = tokio_postgres::NoTls;
 /// The TLS settings of `config`. Reads the files that it names.
 #[cfg(not(feature = "postgres-tls"))]
 pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
-    if config.tls().is_none() {
+    use crate::config::postgres::SslMode;
+
+    let options = config.postgres();
+    if options.ssl_mode <= SslMode::Prefer && options.binds_channel != Some(true) {
         return Ok(None);
     }
     let text = "tls is not compiled in: backends needs the feature postgres-tls";
@@ -20,7 +31,9 @@ pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
 /// The TLS settings of `config`. Reads the files that it names.
 #[cfg(feature = "postgres-tls")]
 pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
-    Ok(crate::tls::connector(config)?.map(Tls))
+    let Some(files) = config.tls() else { return Ok(None) };
+    let verifier = std::sync::Arc::new(verifier::Verifier::new(config, files)?);
+    Ok(Some(Tls(crate::tls::connector_with(config, files, verifier)?)))
 }
 
 #[cfg(feature = "postgres-tls")]
@@ -36,6 +49,7 @@ mod with_rustls {
     use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
     use tokio_rustls::{TlsConnector, client, rustls::pki_types::ServerName};
 
+    use super::certificate::Certificate;
     use crate::BoxFuture;
 
     #[derive(Clone)]
@@ -84,11 +98,7 @@ mod with_rustls {
 
     /// The digest of a certificate that identifies the server in a login, by the algorithm of its signature (RFC 5929, section 4.1).
     fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
-        let (fields, _) = element(certificate)?;
-        let (_, fields) = element(fields)?;
-        let (signature, _) = element(fields)?;
-        let (object, _) = element(signature)?;
-        let algorithm: &Algorithm = match object {
+        let algorithm: &Algorithm = match Certificate::parse(certificate)?.signature_oid()? {
             // SHA-1 and SHA-256, with RSA and with ECDSA.
             [.., 1, 1, 5 | 11] | [.., 4, 1] | [.., 4, 3, 2] => &SHA256,
             [.., 1, 1, 12] | [.., 4, 3, 3] => &SHA384,
@@ -96,23 +106,6 @@ mod with_rustls {
             _ => return None,
         };
         Some(digest(algorithm, certificate).as_ref().to_vec())
-    }
-
-    /// The content of the first element of DER, and what follows it.
-    fn element(der: &[u8]) -> Option<(&[u8], &[u8])> {
-        let (&[_, length], rest) = der.split_first_chunk()?;
-        let (length, rest) = if length < 0x80 {
-            (usize::from(length), rest)
-        } else {
-            let (bytes, rest) = rest.split_at_checked(usize::from(length & 0x7f))?;
-            (
-                bytes
-                    .iter()
-                    .try_fold(0_usize, |all, byte| all.checked_mul(256)?.checked_add((*byte).into()))?,
-                rest,
-            )
-        };
-        rest.split_at_checked(length)
     }
 
     impl<S: Transport> AsyncRead for Encrypted<S> {

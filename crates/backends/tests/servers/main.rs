@@ -109,10 +109,20 @@ fn main() -> ExitCode {
             "a_statement_that_waits_too_long_has_no_effect",
             "a_lost_answer_is_ambiguous",
             "a_pool_has_its_size",
+            "a_borrowed_connection_returns_clean",
+            "dropped_calls_keep_to_the_limit",
         ])
         .on(Backend::Postgres, postgres()),
     )
-    .and(suite(&["a_killed_server_is_found_again"]).on(Backend::Postgres, own_postgres()))
+    .and(
+        suite(&[
+            "a_killed_server_is_found_again",
+            "the_default_isolation_is_only_that_of_users",
+            "an_unconfirmed_commit_is_ambiguous",
+            "a_read_only_server_is_left",
+        ])
+        .on(Backend::Postgres, own_postgres()),
+    )
     .and(suite(&["tls_proves_the_server"]).on(Backend::Postgres, secure_postgres()))
     .main()
 }

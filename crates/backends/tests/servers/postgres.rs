@@ -9,6 +9,8 @@ use backends::{
 use testkit::{Direction, Failed, FaultProxy, PostgresServer, Scratch, unique};
 use tokio::task::JoinSet;
 
+mod pool;
+
 pub(crate) async fn run(case: &str, target: &str) -> Result<(), Failed> {
     match case {
         "health_answers" => health_answers(target).await,
@@ -17,6 +19,13 @@ pub(crate) async fn run(case: &str, target: &str) -> Result<(), Failed> {
         "a_statement_that_waits_too_long_has_no_effect" => a_statement_that_waits(target).await,
         "a_lost_answer_is_ambiguous" => a_lost_answer_is_ambiguous(target).await,
         "a_pool_has_its_size" => a_pool_has_its_size(target).await,
+        "a_borrowed_connection_returns_clean" => pool::a_borrowed_connection_returns_clean(target).await,
+        "dropped_calls_keep_to_the_limit" => pool::dropped_calls_keep_to_the_limit(target).await,
+        "the_default_isolation_is_only_that_of_users" => {
+            pool::the_default_isolation_is_only_that_of_users(target).await
+        }
+        "an_unconfirmed_commit_is_ambiguous" => pool::an_unconfirmed_commit_is_ambiguous(target).await,
+        "a_read_only_server_is_left" => pool::a_read_only_server_is_left(target).await,
         "a_killed_server_is_found_again" => a_killed_server_is_found_again(target).await,
         "tls_proves_the_server" => tls_proves_the_server(target).await,
         unknown => Err(format!("no case {unknown}").into()),
@@ -193,10 +202,18 @@ async fn a_pool_has_its_size(url: &str) -> Result<(), Failed> {
 
 async fn a_killed_server_is_found_again(program: &str) -> Result<(), Failed> {
     let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 scram-sha-256")?;
-    let wrong = connect(&server.url().replace("s3cret", "guess")).await;
+    // The second host is down, which must not hide the cause.
+    let wrong = connect(&format!("{},127.0.0.1:1", server.url().replace("s3cret", "guess"))).await;
     assert_eq!(kind_and_retry(wrong), (ErrorKind::Config, Retry::Never));
-    let postgres = connect(&server.url()).await?;
+
+    let home = Scratch::new()?;
+    let port = server.addr().port();
+    fs::write(home.path().join(".pgpass"), format!("db.example:{port}:*:postgres:s3cret\n"))?;
+    let env = |name: &str| (name == "HOME").then(|| home.path().display().to_string());
+    let config = Config::parse_with_env(&format!("host=db.example hostaddr=127.0.0.1 port={port}"), env)?;
+    let postgres = Postgres::connect(&config).await?;
     postgres.health().await?;
+
     server.kill()?;
     assert_eq!(kind_and_retry(postgres.health().await), (ErrorKind::Unavailable, Retry::Safe));
     server.restart()?;
@@ -220,10 +237,19 @@ async fn tls_proves_the_server(program: &str) -> Result<(), Failed> {
     let url = format!("{}?sslmode=verify-full", server.url());
     let secure = connect(&format!("{url}&sslrootcert={cert}&channel_binding=require")).await?;
     secure.health().await?;
-    // A server that cannot prove its name, and one that wants TLS.
-    for url in [url, server.url()] {
-        let error = connect(&url).await.unwrap_err();
+
+    // The server takes only encrypted connections.
+    for options in ["", "sslmode=allow", "channel_binding=require"] {
+        connect(&format!("{}?{options}", server.url())).await?;
+    }
+    for (options, remedy) in [
+        ("sslmode=require".to_owned(), "sslrootcert=FILE"),
+        (format!("sslmode=verify-full&sslrootcert={cert}&server_name=db.example"), "sslmode=verify-ca"),
+        ("sslmode=disable".to_owned(), "no encryption"),
+    ] {
+        let error = connect(&format!("{}?{options}", server.url())).await.unwrap_err();
         assert_eq!((error.kind(), error.retry()), (ErrorKind::Config, Retry::Never), "{error:?}");
+        assert!(error.to_string().contains(remedy), "{error}");
         assert!(!format!("{error:?}").contains("s3cret"));
     }
     Ok(())

@@ -1,0 +1,150 @@
+//! The two forms of libpq's connection strings: URLs, and `keyword=value` pairs.
+//!
+//! No message repeats a part of the text that may belong to a password.
+
+use super::keywords;
+use crate::config::decode;
+
+/// Keywords and their values, in the order of the text. Of two values of a keyword, the last one counts.
+pub(super) type Pairs = Vec<(&'static str, String)>;
+
+/// Whether `text` begins as `host=10.0.0.1 dbname=shop` does.
+pub(crate) fn is_keyword_string(text: &str) -> bool {
+    text.split_once('=').is_some_and(|(name, _)| keywords::find(name.trim()).is_some())
+}
+
+/// Parses `host=10.0.0.1 password='it\'s mine'`.
+pub(super) fn parse_keyword_string(text: &str) -> Result<Pairs, String> {
+    let mut pairs = Pairs::new();
+    let mut rest = skip_spaces(text);
+
+    while !rest.is_empty() {
+        let end = rest.find(|c: char| c == '=' || c.is_ascii_whitespace()).unwrap_or(rest.len());
+        let (name, after_name) = rest.split_at(end);
+        let Some(after_sign) = skip_spaces(after_name).strip_prefix('=') else {
+            return Err("a word is not keyword=value: put a value with spaces in single quotes".into());
+        };
+
+        let keyword = keyword(name, follows_password(&pairs))?;
+        let (value, after_value) = split_value(skip_spaces(after_sign))?;
+        pairs.push((keyword, value));
+        rest = skip_spaces(after_value);
+    }
+
+    Ok(pairs)
+}
+
+/// Parses what follows `postgres://`.
+pub(super) fn parse_url(text: &str) -> Result<Pairs, String> {
+    let (login, rest) = split_login(text);
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (hosts, ports) = split_hosts(hosts)?;
+    if database.contains('/') {
+        return Err("the path after the hosts is not a database name: write a slash in it as %2F".into());
+    }
+
+    let mut pairs = Pairs::new();
+    let parts =
+        [("user", user), ("password", password), ("host", &hosts), ("port", &ports), ("dbname", database)];
+    for (keyword, value) in parts {
+        if !value.is_empty() {
+            pairs.push((keyword, decode_value(keyword, value)?));
+        }
+    }
+
+    let mut options = Pairs::new();
+    for option in query.split('&').filter(|option| !option.is_empty()) {
+        // With a question mark in a password, the options begin within it.
+        let may_be_secret = query.contains('@') || follows_password(&options);
+        let (name, value) =
+            option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
+        let keyword = keyword(&decode(name).unwrap_or_default(), may_be_secret)?;
+        let value = value.ok_or_else(|| format!("the option {keyword} has no value"))?;
+        options.push((keyword, decode_value(keyword, value)?));
+    }
+
+    pairs.append(&mut options);
+    Ok(pairs)
+}
+
+/// Splits a URL at the `@` after user and password.
+fn split_login(text: &str) -> (&str, &str) {
+    let (before_query, query) = text.split_once('?').unwrap_or((text, ""));
+    let mut end = before_query.rfind('@');
+
+    // A question mark that no option follows belongs to a password.
+    if end.is_none() && !is_keyword_string(query) {
+        end = text.split('/').next().and_then(|authority| authority.find('@'));
+    }
+
+    end.map_or(("", text), |end| (&text[..end], &text[end + 1..]))
+}
+
+/// Splits `a:1,[::1],b:2` into the lists `a,::1,b` and `1,,2`.
+fn split_hosts(text: &str) -> Result<(String, String), String> {
+    let mut hosts = Vec::new();
+    let mut ports = Vec::new();
+
+    for node in text.split(',') {
+        let parts = match node.strip_prefix('[') {
+            Some(bracketed) => split_ipv6(bracketed),
+            None => node.split_once(':').or(Some((node, ""))),
+        };
+        let (host, port) = parts.ok_or("an IPv6 address is written as [::1] or [::1]:5432")?;
+        hosts.push(host);
+        ports.push(port);
+    }
+
+    Ok((hosts.join(","), ports.join(",")))
+}
+
+fn split_ipv6(text: &str) -> Option<(&str, &str)> {
+    let (host, rest) = text.split_once(']').filter(|(host, _)| !host.is_empty())?;
+    let port = if rest.is_empty() { rest } else { rest.strip_prefix(':')? };
+    Some((host, port))
+}
+
+/// The value at the start of `text` without its quotes and backslashes, and what follows it.
+fn split_value(text: &str) -> Result<(String, &str), String> {
+    let is_quoted = text.starts_with('\'');
+    let mut characters = text[usize::from(is_quoted)..].chars();
+    let mut value = String::new();
+
+    loop {
+        match characters.next() {
+            Some('\\') => value.extend(characters.next()),
+            Some('\'') if is_quoted => break,
+            Some(space) if !is_quoted && space.is_ascii_whitespace() => break,
+            Some(character) => value.push(character),
+            None if is_quoted => return Err("a value lacks its closing quote".into()),
+            None => break,
+        }
+    }
+
+    Ok((value, characters.as_str()))
+}
+
+fn keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
+    keywords::find(name).ok_or_else(|| {
+        let known = "the options are those of libpq, timeout, schema, max_connections and server_name";
+        if may_be_secret {
+            format!("an option is unknown, or a password is not percent-encoded or quoted: {known}")
+        } else {
+            format!("unknown option {name:?}: {known}")
+        }
+    })
+}
+
+fn follows_password(pairs: &Pairs) -> bool {
+    pairs.last().is_some_and(|(keyword, _)| keyword.ends_with("password"))
+}
+
+fn decode_value(keyword: &str, value: &str) -> Result<String, String> {
+    decode(value).ok_or_else(|| format!("the {keyword} is not percent-encoded utf-8"))
+}
+
+fn skip_spaces(text: &str) -> &str {
+    text.trim_ascii_start()
+}

@@ -1,0 +1,261 @@
+//! Finds a server among the hosts of a URL, and logs in.
+
+use std::{
+    fs,
+    hash::{BuildHasher, RandomState},
+    net::IpAddr,
+    time::Duration,
+};
+
+use tokio::{net::lookup_host, task::spawn_blocking, time::timeout};
+use tokio_postgres::{
+    Config as Driver,
+    config::{ChannelBinding, SslMode as DriverSslMode},
+};
+
+use super::{
+    BACKEND,
+    cancel::Peer,
+    error::{connect_error, depends_on_encryption},
+    passfile::find_password,
+    session::{Session, Status},
+    tls::{self, Tls},
+};
+use crate::{
+    Config, Error, ErrorKind, Result,
+    config::{
+        decode,
+        postgres::{SslMode, Target},
+    },
+};
+
+/// Opens the connections of a pool.
+pub(super) struct Connector {
+    config: Config,
+    /// The settings that all hosts share.
+    driver: Driver,
+    hosts: Vec<Host>,
+    tls: Option<Tls>,
+}
+
+struct Host {
+    /// A name, an address, or the directory of a socket.
+    name: String,
+    address: Option<IpAddr>,
+    port: u16,
+}
+
+impl Connector {
+    pub(super) fn new(config: &Config) -> Result<Self> {
+        let mut hosts = Vec::new();
+        for (index, (name, port)) in config.nodes().iter().enumerate() {
+            let name = decode(name.trim_matches(['[', ']'])).unwrap_or_default();
+            let address = config.postgres().addresses.get(index).copied().flatten();
+            hosts.push(Host { name, address, port: *port });
+        }
+
+        Ok(Self { config: config.clone(), driver: driver_config(config), hosts, tls: tls::of(config)? })
+    }
+
+    /// Connects to the first server that suits `target_session_attrs`.
+    pub(super) async fn connect(&self, op: &'static str) -> Result<Session> {
+        let mut hosts: Vec<&Host> = self.hosts.iter().collect();
+        if self.config.postgres().is_balanced {
+            let random = RandomState::new();
+            hosts.sort_by_cached_key(|host| random.hash_one((&host.name, host.address, host.port)));
+        }
+
+        let mut search = Search { target: self.config.postgres().target, fallback: None, error: None };
+        for host in hosts {
+            // The driver limits only the time until the host accepts the connection.
+            let found =
+                timeout(self.config.connect_deadline(), self.search_host(op, host, &mut search)).await;
+            if let Ok(Some(session)) = found {
+                return Ok(session);
+            }
+        }
+
+        let silent = || Error::new(ErrorKind::Unavailable, BACKEND, op, "no server answered in time");
+        search.fallback.ok_or_else(|| search.error.unwrap_or_else(silent).at(&self.config))
+    }
+
+    /// Tries each address of `host`.
+    async fn search_host(&self, op: &'static str, host: &Host, search: &mut Search) -> Option<Session> {
+        let peers = self.resolve(op, host).await.map_err(|error| search.fail(error)).ok()?;
+
+        let mut driver = self.driver.clone();
+        if let Some(password) = self.password_from_file(host).await {
+            driver.password(password);
+        }
+
+        for peer in peers {
+            match self.log_in(&driver, host.port, peer).await {
+                Ok(session) => {
+                    if let Some(session) = search.offer(op, session) {
+                        return Some(session);
+                    }
+                }
+                Err(error) => search.fail(connect_error(op, error)),
+            }
+        }
+        None
+    }
+
+    /// Resolves the name here, since a cancel request has to reach the same address later.
+    async fn resolve(&self, op: &'static str, host: &Host) -> Result<Vec<Peer>> {
+        #[cfg(unix)]
+        if host.address.is_none() && host.name.starts_with('/') {
+            return Ok(vec![Peer::Unix { directory: host.name.clone().into(), port: host.port }]);
+        }
+
+        let addresses: Vec<_> = match host.address {
+            Some(address) => vec![(address, host.port).into()],
+            None => {
+                let resolved = lookup_host((&*host.name, host.port)).await.map_err(|error| {
+                    let text = format!("no server can be used: {}", error.to_string().to_lowercase());
+                    Error::new(ErrorKind::Unavailable, BACKEND, op, text).with_source(error)
+                });
+                resolved?.collect()
+            }
+        };
+
+        let name = self.config.tls().and_then(|tls| tls.server_name.as_ref()).unwrap_or(&host.name);
+        Ok(addresses.into_iter().map(|address| Peer::Tcp { address, name: name.clone() }).collect())
+    }
+
+    /// The file is read for each connection, so a password may be replaced while the service runs.
+    async fn password_from_file(&self, host: &Host) -> Option<String> {
+        let path =
+            self.config.postgres().passfile.clone().filter(|_| self.driver.get_password().is_none())?;
+        let file = spawn_blocking(|| fs::read_to_string(path)).await.ok()?.ok()?;
+
+        let port = host.port.to_string();
+        let database = self.driver.get_dbname()?;
+        let user = self.driver.get_user()?;
+        let password = find_password(&file, [&host.name, &port, database, user]);
+        if password.is_none() && host.name.starts_with('/') {
+            return find_password(&file, ["localhost", &port, database, user]);
+        }
+        password
+    }
+
+    /// Logs in with TLS, without it, or in both ways, as `sslmode` says.
+    async fn log_in(&self, driver: &Driver, port: u16, peer: Peer) -> Result<Session, tokio_postgres::Error> {
+        let mut driver = driver.clone();
+        driver.port(port);
+
+        let tls = match &peer {
+            Peer::Tcp { address, name } => {
+                driver.host(name).hostaddr(address.ip());
+                self.tls.as_ref()
+            }
+            // No server encrypts a socket.
+            #[cfg(unix)]
+            Peer::Unix { directory, .. } => {
+                driver.host_path(directory);
+                None
+            }
+        };
+
+        let (first, second) = match tls.map(|_| self.config.postgres().ssl_mode) {
+            None | Some(SslMode::Disable) => (DriverSslMode::Disable, None),
+            Some(SslMode::Allow) => (DriverSslMode::Disable, Some(DriverSslMode::Require)),
+            Some(SslMode::Prefer) => (DriverSslMode::Prefer, Some(DriverSslMode::Disable)),
+            Some(SslMode::VerifyCa | SslMode::VerifyFull) => (DriverSslMode::Require, None),
+        };
+
+        let opened = Session::open(driver.ssl_mode(first), &peer, tls).await;
+        match (opened, second) {
+            (Err(error), Some(second)) if depends_on_encryption(&error) => {
+                match Session::open(driver.ssl_mode(second), &peer, tls).await {
+                    Err(other) if depends_on_encryption(&other) => Err(error),
+                    opened => opened,
+                }
+            }
+            (opened, _) => opened,
+        }
+    }
+}
+
+/// What the hosts have offered so far.
+struct Search {
+    target: Target,
+    /// A session that is used if no better one is found.
+    fallback: Option<Session>,
+    error: Option<Error>,
+}
+
+impl Search {
+    /// Returns `session` if it ends the search.
+    fn offer(&mut self, op: &'static str, session: Session) -> Option<Session> {
+        let status = session.status();
+        let is_usable = match self.target {
+            Target::PreferReadWrite => true,
+            Target::PreferStandby => status.is_standby,
+            target => mismatch(target, status).is_none(),
+        };
+        if is_usable {
+            return Some(session);
+        }
+
+        match mismatch(self.target, status) {
+            Some(text) => self.fail(Error::new(ErrorKind::Unavailable, BACKEND, op, text)),
+            None => self.fallback = self.fallback.take().or(Some(session)),
+        }
+        None
+    }
+
+    /// A refused login says more than that another host is down.
+    fn fail(&mut self, error: Error) {
+        if self.error.as_ref().is_none_or(|first| first.kind() != ErrorKind::Config) {
+            self.error = Some(error);
+        }
+    }
+}
+
+/// Why a server is not what `target` asks for.
+pub(super) fn mismatch(target: Target, status: Status) -> Option<&'static str> {
+    match target {
+        Target::PreferReadWrite | Target::ReadWrite if status.is_read_only => {
+            Some("the server is read-only; a service that only reads sets target_session_attrs=any")
+        }
+        Target::ReadOnly if !status.is_read_only => Some("the server is not read-only"),
+        Target::Primary if status.is_standby => Some("the server is a standby"),
+        Target::Standby if !status.is_standby => Some("the server is not a standby"),
+        _ => None,
+    }
+}
+
+fn driver_config(config: &Config) -> Driver {
+    let options = config.postgres();
+    let mut driver = Driver::new();
+
+    let (user, password) = config.login().unwrap_or(("postgres", ""));
+    let database = config.path().and_then(decode);
+    driver.user(user).dbname(database.unwrap_or_else(|| user.to_owned()));
+    if !password.is_empty() {
+        driver.password(password);
+    }
+    driver.channel_binding(match options.binds_channel {
+        Some(true) => ChannelBinding::Require,
+        Some(false) => ChannelBinding::Disable,
+        None => ChannelBinding::Prefer,
+    });
+
+    if let Some(name) = config.called() {
+        driver.application_name(name);
+    }
+    if let Some(session) = &options.session {
+        driver.options(session);
+    }
+
+    // Without these, a connection to a host that is gone hangs for 15 minutes.
+    let tcp = options.tcp;
+    driver.keepalives(tcp.keepalives.unwrap_or(true));
+    driver.keepalives_idle(tcp.idle.unwrap_or(Duration::from_secs(30)));
+    driver.keepalives_interval(tcp.interval.unwrap_or(Duration::from_secs(10)));
+    driver.keepalives_retries(tcp.count.unwrap_or(3));
+    driver.tcp_user_timeout(tcp.user_timeout.unwrap_or(Duration::from_secs(60)));
+
+    driver
+}

@@ -1,0 +1,210 @@
+//! One connection to a server, and what is known about its state.
+
+use std::{
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    runtime::Handle,
+    task::JoinHandle,
+    time::{Instant, timeout},
+};
+use tokio_postgres::{
+    AsyncMessage, Client, Config as Driver, Connection, Error, NoTls, Row, SimpleQueryMessage,
+    config::SslMode,
+};
+
+use super::{
+    Value,
+    cancel::{Peer, cancel},
+    tls::Tls,
+};
+
+/// How long to wait for the end of a cancelled statement, or for the check of a connection.
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+
+/// Our statements lock a row first and then read, which needs a new snapshot for each statement.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+
+/// The columns of [`Status`].
+const STATUS: &str = "current_setting('transaction_read_only'), pg_is_in_recovery(), \
+                      current_setting('default_transaction_isolation')";
+
+/// Whether the server itself has received our startup message. A pooler logs in with its own.
+const IS_DIRECT: &str =
+    "(SELECT source = 'client' FROM pg_catalog.pg_settings WHERE name = 'client_encoding')";
+
+/// `DISCARD ALL`, except that it keeps the prepared statements, which the driver and its user still refer to.
+const RESET: &str = "SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; CLOSE ALL; UNLISTEN *; \
+                     DISCARD TEMP; SELECT pg_advisory_unlock_all();";
+
+pub(super) struct Session {
+    pub(super) client: Client,
+    /// Reads and writes the socket.
+    task: JoinHandle<()>,
+    pub(super) runtime: Handle,
+    peer: Peer,
+    tls: Option<Tls>,
+    is_direct: bool,
+    status: Status,
+    /// When `status` was read.
+    pub(super) checked_at: Instant,
+    /// Set when the server has stopped waiting for its synchronous standbys, which it tells only by a warning.
+    skipped_replication: Arc<AtomicBool>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Status {
+    pub(super) is_read_only: bool,
+    pub(super) is_standby: bool,
+    /// Whether a statement outside of a transaction has this isolation level.
+    pub(super) is_read_committed: bool,
+}
+
+impl Session {
+    pub(super) async fn open(driver: &Driver, peer: &Peer, tls: Option<&Tls>) -> Result<Self, Error> {
+        let tls = tls.filter(|_| driver.get_ssl_mode() != SslMode::Disable).cloned();
+        let skipped_replication = Arc::default();
+        let (client, task) = match tls.clone() {
+            Some(tls) => spawn(driver.connect(tls).await?, &skipped_replication),
+            None => spawn(driver.connect(NoTls).await?, &skipped_replication),
+        };
+
+        let mut session = Self {
+            client,
+            task,
+            runtime: Handle::current(),
+            peer: peer.clone(),
+            tls,
+            is_direct: false,
+            status: Status::default(),
+            checked_at: Instant::now(),
+            skipped_replication,
+        };
+        session.read_status(&format!("{BEGIN}; SELECT {STATUS}, {IS_DIRECT}; COMMIT")).await?;
+        Ok(session)
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.status
+    }
+
+    /// Reads the status again.
+    pub(super) async fn check(&mut self) -> Result<(), Error> {
+        self.read_status(&format!("{BEGIN}; SELECT {STATUS}; COMMIT")).await
+    }
+
+    /// Undoes what a user has left, and reads the status again. Fails within a failed transaction.
+    pub(super) async fn reset(&mut self) -> Result<(), Error> {
+        // Behind a pooler, the settings are those of any of its connections.
+        let reset = if self.is_direct { RESET } else { "" };
+
+        // Without `BEGIN`, the server would log a warning for every connection that comes back clean.
+        self.read_status(&format!("BEGIN; ROLLBACK; {BEGIN}; {reset} SELECT {STATUS}; COMMIT")).await?;
+        self.skipped_replication.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn read_status(&mut self, script: &str) -> Result<(), Error> {
+        let messages = self.client.simple_query(script).await?;
+        let row = messages.iter().rev().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        });
+        let column = |index: usize| row.and_then(|row| row.try_get(index).ok().flatten());
+
+        self.status = Status {
+            is_read_only: column(0) == Some("on"),
+            is_standby: column(1) == Some("t"),
+            is_read_committed: column(2) == Some("read committed"),
+        };
+        self.is_direct |= column(3) == Some("t");
+        self.checked_at = Instant::now();
+        Ok(())
+    }
+
+    /// Runs a statement in a transaction of its own at READ COMMITTED, in one round trip.
+    pub(super) async fn query(&self, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>, Error> {
+        if self.status.is_read_committed || is_utility(sql) {
+            return self.client.query_typed(sql, values).await;
+        }
+
+        // A setting of the session would not pass a pooler, and would change the transactions of users. The driver sends each request
+        // when it is first polled. If `BEGIN` fails, the statement commits by itself, so its result is the one that counts.
+        let (_, rows, committed) = tokio::join!(
+            biased;
+            self.client.batch_execute(BEGIN),
+            self.client.query_typed(sql, values),
+            self.client.batch_execute("COMMIT"),
+        );
+        rows.and_then(|rows| committed.map(|()| rows))
+    }
+
+    /// Whether a commit has returned without the confirmation of the synchronous standbys.
+    pub(super) fn has_skipped_replication(&self) -> bool {
+        self.skipped_replication.load(Ordering::Relaxed)
+    }
+
+    /// Asks the server to end the running statement. The request may arrive at any later time, so the session must not be used again.
+    pub(super) fn cancel(&self) {
+        cancel(self.client.cancel_token(), self.peer.clone(), self.tls.clone());
+    }
+
+    /// Closes the connection when the server has ended its statements, or after `max_wait`. A server process that waits for a lock does
+    /// not notice a closed socket: it would stay, and execute its statement later.
+    pub(super) async fn close(mut self, max_wait: Duration) {
+        let started = Instant::now();
+        while timeout(GRACE, self.client.check_connection()).await.is_err() && started.elapsed() < max_wait {
+            self.cancel();
+        }
+
+        // Without a client, the task says goodbye to the server and ends.
+        drop(self.client);
+        if timeout(GRACE, &mut self.task).await.is_err() {
+            self.task.abort();
+        }
+    }
+
+    /// Closes the socket of a server that does not answer.
+    pub(super) fn abort(&self) {
+        self.task.abort();
+    }
+}
+
+/// Whether a statement neither reads nor writes rows. It may be refused in a transaction, as `VACUUM` is, or change the session, as `SET` does.
+pub(super) fn is_utility(sql: &str) -> bool {
+    const OTHERS: [&str; 9] =
+        ["SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "MERGE", "VALUES", "TABLE", "DO"];
+
+    let word = sql.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+    !word.is_empty() && !OTHERS.iter().any(|other| other.eq_ignore_ascii_case(word))
+}
+
+fn spawn<S, T>(
+    (client, mut connection): (Client, Connection<S, T>),
+    skipped_replication: &Arc<AtomicBool>,
+) -> (Client, JoinHandle<()>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let skipped_replication = Arc::clone(skipped_replication);
+    let task = tokio::spawn(async move {
+        while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
+            // The warning has no code of its own, and its text is translated.
+            if let AsyncMessage::Notice(notice) = message
+                && notice.file() == Some("syncrep.c")
+                && notice.code().code() != "00000"
+            {
+                skipped_replication.store(true, Ordering::Relaxed);
+            }
+        }
+    });
+    (client, task)
+}

@@ -1,0 +1,202 @@
+//! The fields of an X.509 certificate (RFC 5280, section 4.1). rustls reads neither version 1 nor a common name, and the commands in the
+//! manual of PostgreSQL make certificates with both.
+
+const SEQUENCE: u8 = 0x30;
+const BIT_STRING: u8 = 0x03;
+const OBJECT_IDENTIFIER: u8 = 0x06;
+const UTC_TIME: u8 = 0x17;
+const GENERALIZED_TIME: u8 = 0x18;
+const VERSION: u8 = 0xa0;
+const EXTENSIONS: u8 = 0xa3;
+
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
+
+/// Names and algorithms are the contents of their DER elements.
+pub(super) struct Certificate<'a> {
+    /// The bytes that the issuer has signed.
+    pub(super) signed: &'a [u8],
+    pub(super) signature_algorithm: &'a [u8],
+    pub(super) signature: &'a [u8],
+    pub(super) is_version_1: bool,
+    pub(super) issuer: &'a [u8],
+    validity: &'a [u8],
+    subject: &'a [u8],
+    /// The whole element `subjectPublicKeyInfo`.
+    pub(super) key_info: &'a [u8],
+    pub(super) key: PublicKey<'a>,
+    extensions: &'a [u8],
+}
+
+pub(super) struct PublicKey<'a> {
+    pub(super) algorithm: &'a [u8],
+    pub(super) bytes: &'a [u8],
+}
+
+impl<'a> Certificate<'a> {
+    pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
+        let mut parts = Elements(Elements(der).expect(SEQUENCE)?.content);
+        let signed = parts.expect(SEQUENCE)?;
+        let signature_algorithm = parts.expect(SEQUENCE)?.content;
+        let signature = parts.bits()?;
+
+        // The serial number comes first, or after the version.
+        let mut fields = Elements(signed.content);
+        let is_version_1 = fields.next()?.tag != VERSION;
+        if !is_version_1 {
+            fields.next()?;
+        }
+        if fields.expect(SEQUENCE)?.content != signature_algorithm {
+            return None;
+        }
+
+        let issuer = fields.expect(SEQUENCE)?.content;
+        let validity = fields.expect(SEQUENCE)?.content;
+        let subject = fields.expect(SEQUENCE)?.content;
+        let key_info = fields.expect(SEQUENCE)?;
+        let extensions = match fields.find(|field| field.tag == EXTENSIONS) {
+            Some(field) => Elements(field.content).expect(SEQUENCE)?.content,
+            None => &[],
+        };
+
+        Some(Self {
+            signed: signed.whole,
+            signature_algorithm,
+            signature,
+            is_version_1,
+            issuer,
+            validity,
+            subject,
+            key_info: key_info.whole,
+            key: PublicKey::parse(key_info.content)?,
+            extensions,
+        })
+    }
+
+    /// The first and the last second in which it is valid, as Unix times.
+    pub(super) fn validity(&self) -> Option<(i64, i64)> {
+        let mut times = Elements(self.validity);
+        Some((unix_time(&times.next()?)?, unix_time(&times.next()?)?))
+    }
+
+    pub(super) fn has_alternative_names(&self) -> bool {
+        Elements(self.extensions).any(|extension| value_of(SUBJECT_ALT_NAME, &extension).is_some())
+    }
+
+    pub(super) fn common_name(&self) -> Option<&'a str> {
+        let mut attributes = Elements(self.subject).flat_map(|set| Elements(set.content));
+        str::from_utf8(attributes.find_map(|attribute| value_of(COMMON_NAME, &attribute))?).ok()
+    }
+
+    /// The object identifier of the algorithm of the signature.
+    pub(super) fn signature_oid(&self) -> Option<&'a [u8]> {
+        Some(Elements(self.signature_algorithm).expect(OBJECT_IDENTIFIER)?.content)
+    }
+}
+
+impl<'a> PublicKey<'a> {
+    /// Parses the content of `subjectPublicKeyInfo`.
+    pub(super) fn parse(content: &'a [u8]) -> Option<Self> {
+        let mut fields = Elements(content);
+        Some(Self { algorithm: fields.expect(SEQUENCE)?.content, bytes: fields.bits()? })
+    }
+}
+
+/// Consecutive DER elements.
+pub(super) struct Elements<'a>(pub(super) &'a [u8]);
+
+pub(super) struct Element<'a> {
+    tag: u8,
+    pub(super) content: &'a [u8],
+    pub(super) whole: &'a [u8],
+}
+
+impl<'a> Elements<'a> {
+    fn expect(&mut self, tag: u8) -> Option<Element<'a>> {
+        self.next().filter(|element| element.tag == tag)
+    }
+
+    /// A bit string of whole bytes.
+    fn bits(&mut self) -> Option<&'a [u8]> {
+        self.expect(BIT_STRING)?.content.strip_prefix(&[0])
+    }
+}
+
+impl<'a> Iterator for Elements<'a> {
+    type Item = Element<'a>;
+
+    fn next(&mut self) -> Option<Element<'a>> {
+        let (&[tag, first], mut rest) = self.0.split_first_chunk()?;
+        let mut length = usize::from(first);
+        if first >= 0x80 {
+            let bytes;
+            (bytes, rest) = rest.split_at_checked(length & 0x7f)?;
+            length = bytes
+                .iter()
+                .try_fold(0_usize, |sum, byte| sum.checked_mul(256)?.checked_add((*byte).into()))?;
+        }
+
+        let (content, rest) = rest.split_at_checked(length)?;
+        let whole = &self.0[..self.0.len() - rest.len()];
+        self.0 = rest;
+        Some(Element { tag, content, whole })
+    }
+}
+
+/// What follows the object identifier in an attribute or an extension, if that is `oid`.
+fn value_of<'a>(oid: &[u8], element: &Element<'a>) -> Option<&'a [u8]> {
+    let mut fields = Elements(element.content);
+    fields.expect(OBJECT_IDENTIFIER).filter(|found| found.content == oid)?;
+    Some(fields.next()?.content)
+}
+
+/// Reads `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`.
+fn unix_time(element: &Element<'_>) -> Option<i64> {
+    let digits = element.content.strip_suffix(b"Z").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
+    let pairs: Vec<i64> =
+        digits.chunks_exact(2).map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0')).collect();
+
+    let (year, rest) = match (element.tag, &pairs[..]) {
+        (UTC_TIME, [year, rest @ ..]) => (if *year < 50 { 2000 + year } else { 1900 + year }, rest),
+        (GENERALIZED_TIME, [century, year, rest @ ..]) => (century * 100 + year, rest),
+        _ => return None,
+    };
+    let &[month, day, hour, minute, second] = rest else { return None };
+
+    // In a year that begins in March, the leap day is the last one.
+    let (year, month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
+    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
+    Some(((days * 24 + hour) * 60 + minute) * 60 + second)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn fields_are_read_and_no_damage_panics() {
+        let mut params = CertificateParams::new(["db.example".to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, "db");
+        params.not_before = date_time_ymd(2024, 2, 29);
+        params.not_after = date_time_ymd(2100, 3, 1);
+        let der = params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec();
+
+        let certificate = Certificate::parse(&der).unwrap();
+        assert_eq!(certificate.validity(), Some((1_709_164_800, 4_107_542_400)));
+        assert_eq!(certificate.common_name(), Some("db"));
+        assert!(certificate.has_alternative_names() && !certificate.is_version_1);
+
+        for index in 0..der.len() {
+            assert!(Certificate::parse(&der[..index]).is_none());
+            for byte in [0, b'9', 0x80, 0xff] {
+                let mut damaged = der.clone();
+                damaged[index] = byte;
+                if let Some(damaged) = Certificate::parse(&damaged) {
+                    let _ = (damaged.validity(), damaged.common_name(), damaged.has_alternative_names());
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Handshakes with the certificates that servers have in practice.
+
+use std::{fs, sync::Arc};
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SigningKey, date_time_ymd};
+use testkit::Scratch;
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{
+        ServerConfig, SupportedProtocolVersion,
+        crypto::ring,
+        pki_types::{PrivateKeyDer, ServerName},
+        sign::{CertifiedKey, SingleCertAndKey},
+        version::{TLS12, TLS13},
+    },
+};
+
+use super::certificate::{Certificate, Elements};
+use crate::Config;
+
+fn params(common_name: &str, alternative_names: &[&str]) -> CertificateParams {
+    let names: Vec<String> = alternative_names.iter().map(|name| (*name).to_owned()).collect();
+    let mut params = CertificateParams::new(names).unwrap();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params
+}
+
+fn authority(common_name: &str) -> CertificateParams {
+    let mut params = params(common_name, &[]);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+fn expired(mut params: CertificateParams) -> CertificateParams {
+    params.not_after = date_time_ymd(2020, 1, 1);
+    params
+}
+
+fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(content.len()).unwrap().to_be_bytes();
+    let header = match content.len() {
+        0..0x80 => vec![tag, length[1]],
+        0x80..0x100 => vec![tag, 0x81, length[1]],
+        _ => vec![tag, 0x82, length[0], length[1]],
+    };
+    [&header, content].concat()
+}
+
+/// The certificate without its version and extensions, as `openssl x509 -req` makes it.
+fn version_1(der: &[u8], issuer: &KeyPair) -> Vec<u8> {
+    let certificate = Certificate::parse(der).unwrap();
+    let fields = Elements(Elements(certificate.signed).next().unwrap().content);
+    let fields: Vec<&[u8]> = fields.skip(1).take(6).map(|field| field.whole).collect();
+
+    let signed = der_element(0x30, &fields.concat());
+    let algorithm = der_element(0x30, certificate.signature_algorithm);
+    let signature = der_element(0x03, &[vec![0], issuer.sign(&signed).unwrap()].concat());
+    der_element(0x30, &[signed, algorithm, signature].concat())
+}
+
+/// Whether a client of `db.example` with these options accepts a server that shows `certificate` and signs with `key`.
+async fn accepts(
+    options: &str,
+    certificate: &[u8],
+    key: &KeyPair,
+    version: &'static SupportedProtocolVersion,
+) -> bool {
+    let provider = Arc::new(ring::default_provider());
+    let key =
+        provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
+    let identity = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.to_vec().into()], key));
+    let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
+    let server =
+        TlsAcceptor::from(Arc::new(server.with_no_client_auth().with_cert_resolver(Arc::new(identity))));
+
+    let config = Config::parse(&format!("postgres://db.example?{options}")).unwrap();
+    let client = super::of(&config).unwrap().unwrap().0;
+
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let name = ServerName::try_from("db.example").unwrap();
+    tokio::join!(client.connect(name, near), server.accept(far)).0.is_ok()
+}
+
+#[tokio::test]
+async fn each_mode_accepts_the_certificates_that_libpq_does() {
+    let [key, root_key, other_key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+    let root = Issuer::new(authority("root"), &root_key);
+    let impostor = Issuer::new(authority("root"), &other_key);
+    let signed = |params: CertificateParams, issuer| params.signed_by(&key, issuer).unwrap().der().to_vec();
+
+    let pinned = [authority("db.example"), authority("other"), expired(authority("db.example"))];
+    let pinned = pinned.map(|params| params.self_signed(&key).unwrap());
+    let root_pem = authority("root").self_signed(&root_key).unwrap().pem();
+    let scratch = Scratch::new().unwrap();
+    let file = scratch.path().join("root.crt");
+    fs::write(&file, root_pem + &pinned.each_ref().map(rcgen::Certificate::pem).concat()).unwrap();
+
+    let named = signed(params("db.example", &[]), &root);
+    let old = version_1(&named, &root_key);
+    let old_and_expired = version_1(&signed(expired(params("db.example", &[])), &root), &root_key);
+
+    // The certificate, and whether its issuer and its name are right.
+    for (what, certificate, is_trusted, has_name) in [
+        ("alternative name", signed(params("x", &["db.example"]), &root), true, true),
+        ("other alternative name", signed(params("db.example", &["other.example"]), &root), true, false),
+        ("common name", named.clone(), true, true),
+        ("wildcard", signed(params("*.example", &[]), &root), true, true),
+        ("other common name", signed(params("*.db.example", &[]), &root), true, false),
+        ("expired", signed(expired(params("x", &["db.example"])), &root), false, true),
+        ("other issuer", signed(params("x", &["db.example"]), &impostor), false, true),
+        ("version 1", old.clone(), true, true),
+        ("version 1, other issuer", version_1(&named, &other_key), false, true),
+        ("version 1, expired", old_and_expired, false, true),
+        ("self-signed", pinned[0].der().to_vec(), true, true),
+        ("self-signed, other name", pinned[1].der().to_vec(), true, false),
+        ("self-signed, expired", pinned[2].der().to_vec(), false, true),
+        (
+            "self-signed, unknown",
+            authority("db.example").self_signed(&key).unwrap().der().to_vec(),
+            false,
+            true,
+        ),
+    ] {
+        assert!(accepts("sslmode=prefer", &certificate, &key, &TLS13).await, "{what}");
+
+        let is_proven = is_trusted && has_name;
+        for (mode, expected) in
+            [("verify-ca", is_trusted), ("verify-full", is_proven), ("require", is_proven)]
+        {
+            let options = format!("sslmode={mode}&sslrootcert={}", file.display());
+            assert_eq!(accepts(&options, &certificate, &key, &TLS13).await, expected, "{what}, {mode}");
+        }
+    }
+
+    // A copy of a certificate is of no use without its key.
+    let options = format!("sslmode=verify-full&sslrootcert={}", file.display());
+    for version in [&TLS12, &TLS13] {
+        for certificate in [&old[..], pinned[0].der()] {
+            assert!(accepts(&options, certificate, &key, version).await);
+            assert!(!accepts(&options, certificate, &other_key, version).await);
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Checks the certificate of a server as `sslmode` and `sslrootcert` ask.
+
+use std::{net::IpAddr, sync::Arc};
+
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
+    crypto::{self, WebPkiSupportedAlgorithms, ring},
+    pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime},
+    server::ParsedCertificate,
+};
+
+use super::certificate::{Certificate, PublicKey};
+use crate::{
+    Config, ErrorKind,
+    config::{TlsFiles, postgres::SslMode},
+    postgres::BACKEND,
+    tls,
+};
+
+/// Applies the rules of the web, and with a file of the user's own also the wider ones of libpq.
+#[derive(Debug)]
+pub(super) struct Verifier {
+    /// `None` if the connection is only encrypted, and any certificate will do.
+    web: Option<Arc<dyn ServerCertVerifier>>,
+    /// The content of `sslrootcert`.
+    own: Vec<CertificateDer<'static>>,
+    own_roots: RootCertStore,
+    checks_name: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    pub(super) fn new(config: &Config, files: &TlsFiles) -> crate::Result<Self> {
+        let mode = config.postgres().ssl_mode;
+        let checks_issuer = mode >= SslMode::VerifyCa || files.ca.is_some();
+
+        let own = files.ca.as_deref().map(tls::certificates).transpose();
+        let own = own.map_err(|text| crate::Error::new(ErrorKind::Config, BACKEND, "connect", text))?;
+        let own = own.unwrap_or_default();
+        let mut own_roots = RootCertStore::empty();
+        own_roots.add_parsable_certificates(own.iter().cloned());
+
+        Ok(Self {
+            web: checks_issuer.then(|| tls::verifier(config, files)).transpose()?,
+            own,
+            own_roots,
+            checks_name: mode == SslMode::VerifyFull,
+            algorithms: ring::default_provider().signature_verification_algorithms,
+        })
+    }
+
+    fn verify_issuer(
+        &self,
+        der: &CertificateDer<'_>,
+        certificate: &Certificate<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        // A self-signed certificate is marked as an authority, which the web does not allow for a server.
+        if self.own.iter().any(|own| own[..] == der[..]) {
+            return verify_validity(certificate, now);
+        }
+
+        if !certificate.is_version_1 {
+            let parsed = ParsedCertificate::try_from(der)?;
+            let algorithms = self.algorithms.all;
+            return verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.own_roots,
+                intermediates,
+                now,
+                algorithms,
+            );
+        }
+
+        let algorithms = self.algorithms.all.iter().copied();
+        let algorithms: Vec<_> = algorithms
+            .filter(|algorithm| *algorithm.signature_alg_id() == *certificate.signature_algorithm)
+            .collect();
+        let is_signed = (self.own_roots.roots.iter())
+            .filter(|root| *root.subject == *certificate.issuer && root.name_constraints.is_none())
+            .filter_map(|root| PublicKey::parse(&root.subject_public_key_info))
+            .any(|key| is_signed_by(&key, &algorithms, certificate.signed, certificate.signature));
+        if !is_signed {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
+        verify_validity(certificate, now)
+    }
+
+    fn verify_name(
+        &self,
+        der: &CertificateDer<'_>,
+        certificate: &Certificate<'_>,
+        name: &ServerName<'_>,
+    ) -> Result<(), Error> {
+        if certificate.has_alternative_names() {
+            return verify_server_name(&ParsedCertificate::try_from(der)?, name);
+        }
+
+        // rustls applies the constraints of an authority only to alternative names.
+        let is_constrained = self.own_roots.roots.iter().any(|root| root.name_constraints.is_some());
+        match certificate.common_name() {
+            Some(common_name) if !is_constrained && is_name_of(common_name, name) => Ok(()),
+            _ => Err(CertificateError::NotValidForName.into()),
+        }
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(web) = &self.web else { return Ok(ServerCertVerified::assertion()) };
+        let verified = web.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        if verified.is_ok() || self.own.is_empty() {
+            return verified;
+        }
+
+        let certificate = Certificate::parse(end_entity).ok_or(CertificateError::BadEncoding)?;
+        self.verify_issuer(end_entity, &certificate, intermediates, now)?;
+        if self.checks_name {
+            self.verify_name(end_entity, &certificate, server_name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let Some(certificate) = Certificate::parse(cert).filter(|certificate| certificate.is_version_1)
+        else {
+            return crypto::verify_tls12_signature(message, cert, dss, &self.algorithms);
+        };
+
+        let mut schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme);
+        if schemes.any(|(_, algorithms)| is_signed_by(&certificate.key, algorithms, message, dss.signature()))
+        {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        Err(CertificateError::BadSignature.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        match Certificate::parse(cert).filter(|certificate| certificate.is_version_1) {
+            Some(Certificate { key_info, .. }) => {
+                crypto::verify_tls13_signature_with_raw_key(message, &key_info.into(), dss, &self.algorithms)
+            }
+            None => crypto::verify_tls13_signature(message, cert, dss, &self.algorithms),
+        }
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+fn verify_validity(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+    let (first, last) = certificate.validity().ok_or(CertificateError::BadEncoding)?;
+    match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
+        now if now < first => Err(CertificateError::NotValidYet.into()),
+        now if now > last => Err(CertificateError::Expired.into()),
+        _ => Ok(()),
+    }
+}
+
+fn is_signed_by(
+    key: &PublicKey<'_>,
+    algorithms: &[&dyn SignatureVerificationAlgorithm],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    algorithms.iter().any(|algorithm| {
+        *algorithm.public_key_alg_id() == *key.algorithm
+            && algorithm.verify_signature(key.bytes, message, signature).is_ok()
+    })
+}
+
+/// Whether a common name stands for `name`. A leading `*` matches one label.
+fn is_name_of(common_name: &str, name: &ServerName<'_>) -> bool {
+    match (name, common_name.strip_prefix("*.")) {
+        (ServerName::IpAddress(address), _) => common_name.parse() == Ok(IpAddr::from(*address)),
+        (ServerName::DnsName(name), None) => name.as_ref().eq_ignore_ascii_case(common_name),
+        (ServerName::DnsName(name), Some(domain)) => {
+            name.as_ref().split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
+        }
+        _ => false,
+    }
+}
