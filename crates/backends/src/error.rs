@@ -109,6 +109,33 @@ impl Error {
         description == Self::REFUSAL
     }
 
+    /// Like [`is_refusal`](Self::is_refusal), for an error that may be wrapped, as `anyhow` and its contexts do. The outermost [`Error`] or
+    /// refusal among `error` and its sources decides.
+    pub fn wraps_refusal(error: &dyn error::Error) -> bool {
+        let mut next = Some(error);
+        while let Some(error) = next {
+            if Self::is_refusal(error) {
+                return true;
+            }
+
+            let description = format!("{error:-}");
+            if description != error.to_string() {
+                return description == Self::REFUSAL;
+            }
+
+            next = error.source();
+        }
+        false
+    }
+
+    /// Whether `f` asks an error for its `description`, by the flag `-`, which means nothing else. The box that `anyhow` converts to
+    /// hides the type and the description of its error, but passes the formatter on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wants_description(f: &fmt::Formatter<'_>) -> bool {
+        f.sign_minus()
+    }
+
     /// An error of `op` on `backend`, with the usual [`Retry`] of its kind: `Safe` for `Unavailable`, `Conflict` and `Overloaded`,
     /// `Ambiguous` for `Timeout`, and `Never` for all others.
     pub fn new(
@@ -207,6 +234,11 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if Self::wants_description(f) {
+            #[expect(deprecated, reason = "as in `is_refusal`")]
+            return f.write_str(error::Error::description(self));
+        }
+
         let Inner { kind, backend, op, message, .. } = &*self.0;
         if !backend.is_empty() {
             write!(f, "{backend} {op}: ")?;

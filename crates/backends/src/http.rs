@@ -1,6 +1,10 @@
-//! Errors as answers of an HTTP server.
+//! Errors as responses of an HTTP server. The items of this module are for the crates of this workspace, and may change with any release.
 
-use http::StatusCode;
+use std::{sync::Arc, time::Duration};
+
+pub use axum_core::response::{IntoResponse, Response};
+pub use http::StatusCode;
+use http::header::RETRY_AFTER;
 
 use crate::{Error, ErrorKind};
 
@@ -37,6 +41,38 @@ impl From<Error> for (StatusCode, String) {
     fn from(error: Error) -> Self {
         (error.http_status(), error.to_string())
     }
+}
+
+/// Makes an error a response of axum, with the status of [`Error::http_status`].
+///
+/// The body of a 4xx response is the text of the error. That of a 5xx response is only the name of the status, because the text may name
+/// servers and files. Both have an `Arc<Error>` among their extensions, for a layer that logs it.
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        error_response(self.http_status(), self)
+    }
+}
+
+/// The response for `error`, with a status of the caller's choice.
+#[must_use]
+pub fn error_response(status: StatusCode, error: Error) -> Response {
+    let body = if status.is_server_error() {
+        status.canonical_reason().unwrap_or_default().to_owned()
+    } else {
+        error.to_string()
+    };
+
+    let mut response = (status, body).into_response();
+    response.extensions_mut().insert(Arc::new(error));
+    response
+}
+
+/// Adds the header `Retry-After`, in whole seconds, rounded up.
+#[must_use]
+pub fn with_retry_after(mut response: Response, delay: Duration) -> Response {
+    let seconds = delay.as_secs().saturating_add(u64::from(delay.subsec_nanos() > 0));
+    response.headers_mut().insert(RETRY_AFTER, seconds.max(1).into());
+    response
 }
 
 #[test]

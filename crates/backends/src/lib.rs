@@ -22,7 +22,8 @@ mod disk;
 mod drivers;
 mod error;
 #[cfg(feature = "http")]
-mod http;
+#[doc(hidden)]
+pub mod http;
 #[cfg(feature = "kafka")]
 #[cfg_attr(not(feature = "rdkafka-0_39"), expect(unreachable_pub, dead_code, reason = "public with it"))]
 mod kafka;

@@ -71,3 +71,29 @@ impl std::error::Error for WriteError {
         }
     }
 }
+
+/// As a response of axum, a write that the database did not confirm has the status of its [`Error`]. One that is in the database is 500,
+/// which does not invite the client to repeat it.
+#[cfg(feature = "http")]
+impl backends::http::IntoResponse for WriteError {
+    fn into_response(self) -> backends::http::Response {
+        use backends::http::{StatusCode, error_response};
+
+        match self {
+            Self::Source(error) | Self::Closed(error) | Self::NotAnnounced(error) => error.into_response(),
+            Self::Under { .. } | Self::NotInvalidated { .. } => {
+                error_response(StatusCode::INTERNAL_SERVER_ERROR, Error::later(self))
+            }
+        }
+    }
+}
+
+#[cfg(feature = "http")]
+#[test]
+fn a_client_is_not_invited_to_repeat_a_write_that_is_in_the_database() {
+    use backends::http::IntoResponse;
+
+    let down = || Error::later("down");
+    assert_eq!(WriteError::Source(down()).into_response().status(), 503);
+    assert_eq!(WriteError::NotInvalidated { error: down(), queued: true }.into_response().status(), 500);
+}

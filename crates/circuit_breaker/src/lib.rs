@@ -20,7 +20,10 @@ mod outcome;
 mod permit;
 #[cfg(feature = "redis")]
 mod redis;
+mod reexports;
 mod registry;
+#[cfg(feature = "http")]
+mod response;
 mod rule;
 mod settings;
 mod store;
@@ -32,10 +35,6 @@ pub mod tower;
 
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisStore;
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
-#[cfg(feature = "metrics")]
-pub use backends::telemetry::metrics;
-pub use backends::{Error, ErrorKind, Result, Retry};
 pub use breaker::CircuitBreaker;
 pub use builder::Builder;
 pub use event::{Cause, Event, Mode, Stats};
@@ -46,6 +45,7 @@ pub use memory::Memory;
 pub use open::open;
 pub use outcome::{CallError, Dropped, Outcome, Rejection};
 pub use permit::{OwnedPermit, Permit};
+pub use reexports::*;
 pub use registry::Registry;
 pub use rule::{State, window::Counts};
 pub use store::{BoxFuture, Capability, DynStore, Store};

@@ -6,6 +6,9 @@ use backends::Error;
 
 use crate::{Appended, Event, EventError, Position};
 
+#[cfg(feature = "http")]
+mod response;
+
 /// The rules of an entity such as an account or an order. A command leads to events, or is refused.
 ///
 /// Both functions must depend only on their arguments. They run again after a conflict, and whenever the state is loaded.
@@ -108,6 +111,7 @@ impl<E> From<Error> for CommandError<E> {
 impl<E: fmt::Display> fmt::Display for CommandError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Refused(_) if Error::wants_description(f) => f.write_str(Error::REFUSAL),
             Self::Refused(error) => error.fmt(f),
             Self::Failed(error) => error.fmt(f),
         }

@@ -6,8 +6,8 @@ use backends::{Error, ErrorKind, Result, Retry};
 use tokio::{task::coop::consume_budget, time::sleep};
 
 use crate::{
-    Aggregate, CommandError, CommandId, Current, Done, EventStore, Memory, Registers, Snapshot, StreamId,
-    telemetry,
+    Aggregate, CommandError, CommandId, Current, Done, EventStore, Memory, Metadata, Registers, Snapshot,
+    StreamId, telemetry,
 };
 
 mod loaded;
@@ -24,7 +24,11 @@ use state_cache::StateCache;
 ///
 /// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on the length of the
 /// stream. If another writer has appended meanwhile, the append fails, and the command is decided again on the new state.
-pub struct Aggregates<A: Aggregate, S = Memory>(Arc<Inner<A, S>>);
+pub struct Aggregates<A: Aggregate, S = Memory> {
+    inner: Arc<Inner<A, S>>,
+    /// The stored form of the metadata for new events.
+    metadata: Option<Arc<[u8]>>,
+}
 
 struct Inner<A: Aggregate, S> {
     store: S,
@@ -59,6 +63,26 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     #[must_use]
     pub fn builder(store: &S) -> AggregatesBuilder<A, S> {
         AggregatesBuilder { store: store.clone(), capacity: 1 << 20, retries: 32, snapshots: None }
+    }
+
+    /// Returns a handle on the same aggregates that stores `metadata` with each event of its commands, instead of any that this handle
+    /// stores. It is cheap enough to be made for each request.
+    ///
+    /// A repeated command keeps the metadata of its first execution. Commands fail with `Invalid` if the metadata has more than
+    /// [`Metadata::MAX_BYTES`], and with `Unsupported` if the store cannot keep metadata.
+    ///
+    /// ```
+    /// use cqrs::{Aggregate, Aggregates, Metadata};
+    ///
+    /// async fn handle<A: Aggregate>(accounts: &Aggregates<A>, user: &str, command: A::Command) -> bool {
+    ///     let metadata = Metadata::new().with("user", user);
+    ///     accounts.with_metadata(&metadata).execute("alice", command).await.is_ok()
+    /// }
+    /// ```
+    #[must_use]
+    pub fn with_metadata(&self, metadata: &Metadata) -> Self {
+        let metadata = (!metadata.is_empty()).then(|| metadata.encode().into());
+        Self { inner: Arc::clone(&self.inner), metadata }
     }
 
     /// Executes a command on the aggregate with this key. An aggregate begins with its first event.
@@ -100,11 +124,16 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     async fn send(&self, key: &str, command: A::Command, id: Option<CommandId>) -> Answer<A> {
         // A future that is always ready would starve the other tasks of its thread.
         consume_budget().await;
-        let inner = &self.0;
+        let inner = &self.inner;
+        if self.metadata.is_some() && !inner.store.capability().metadata {
+            let text = "this store cannot keep the metadata of events";
+            return Err(Error::new(ErrorKind::Unsupported, inner.backend, "execute", text).into());
+        }
+
         let mut answer = if inner.is_immediate {
-            inner.execute_now(key, &command, id)
+            inner.execute_now(key, &command, id, self.metadata.as_deref().unwrap_or_default())
         } else {
-            match inner.ask(key, command, id)?.await {
+            match inner.ask(key, command, id, self.metadata.clone())?.await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(panic)) => resume_unwind(panic),
                 Err(_) => {
@@ -140,7 +169,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// The errors of the store; `Corrupt` if an event cannot be read.
     pub async fn current(&self, key: &str) -> Result<Current<A>> {
-        let inner = &*self.0;
+        let inner = &*self.inner;
         let stream = StreamId::new(A::CATEGORY, key)?;
         let mut loaded = inner.states.copy(&stream).unwrap_or_default();
         inner.load(&stream, &mut loaded).await?;
@@ -237,26 +266,27 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
     pub fn build(self) -> Aggregates<A, S> {
         let Self { store, capacity, retries, snapshots } = self;
         let capability = store.capability();
-        Aggregates(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             backend: capability.backend,
             is_immediate: capability.immediate,
             store,
             retries,
             snapshots,
             states: StateCache::new(capacity),
-        }))
+        });
+        Aggregates { inner, metadata: None }
     }
 }
 
 impl<A: Aggregate, S> Clone for Aggregates<A, S> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self { inner: Arc::clone(&self.inner), metadata: self.metadata.clone() }
     }
 }
 
 impl<A: Aggregate, S> fmt::Debug for Aggregates<A, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (category, backend) = (A::CATEGORY, self.0.backend);
+        let (category, backend) = (A::CATEGORY, self.inner.backend);
         f.debug_struct("Aggregates")
             .field("category", &category)
             .field("backend", &backend)

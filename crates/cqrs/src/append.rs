@@ -3,6 +3,7 @@
 use std::{
     error, fmt,
     hash::{BuildHasher, RandomState},
+    ops::Range,
     sync::{
         LazyLock,
         atomic::{AtomicU64, Ordering},
@@ -12,7 +13,7 @@ use std::{
 use backends::{Error, ErrorKind, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Event, Kind, Position};
+use crate::{Event, Kind, Metadata, Position};
 
 /// Identifies a command, so that it takes effect only once, however often it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -55,6 +56,8 @@ impl CommandId {
 pub struct NewEvents {
     events: Vec<EventBounds>,
     payload: Vec<u8>,
+    /// The stored metadata, once for each command.
+    metadata: Vec<u8>,
     /// Commands with an id, each with the number of events up to its last one.
     commands: Vec<(CommandId, usize)>,
 }
@@ -64,6 +67,7 @@ struct EventBounds {
     kind: Kind,
     /// The end of the payload of this event.
     end: usize,
+    metadata: Range<usize>,
 }
 
 impl NewEvents {
@@ -83,7 +87,37 @@ impl NewEvents {
     /// `Invalid` if an event cannot be encoded, if it has more than [`MOST_BYTES`](Self::MOST_BYTES), or if the list already
     /// contains the command. Nothing is added then.
     pub fn add<E: Event>(&mut self, events: &[E], command: Option<CommandId>) -> Result<()> {
+        self.add_encoded(events, command, &[])
+    }
+
+    /// Adds the events of a command, each with `metadata`. A store keeps it if its [`Capability`](crate::Capability) says so, as all
+    /// stores of this crate do.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`add`](Self::add); `Invalid` if the metadata has more than [`Metadata::MAX_BYTES`].
+    pub fn add_with_metadata<E: Event>(
+        &mut self,
+        events: &[E],
+        command: Option<CommandId>,
+        metadata: &Metadata,
+    ) -> Result<()> {
+        self.add_encoded(events, command, &metadata.encode())
+    }
+
+    fn add_encoded<E: Event>(
+        &mut self,
+        events: &[E],
+        command: Option<CommandId>,
+        metadata: &[u8],
+    ) -> Result<()> {
+        if metadata.len() > Metadata::MAX_BYTES {
+            let text = format!("the metadata has {} bytes: at most {}", metadata.len(), Metadata::MAX_BYTES);
+            return Err(Error::new(ErrorKind::Invalid, "event", "append", text));
+        }
+
         let (count, bytes) = (self.events.len(), self.payload.len());
+        let metadata_range = self.metadata.len()..self.metadata.len() + metadata.len();
         let mut add = || {
             if command.is_some_and(|command| self.has(command)) {
                 return Err("the command was appended already".to_owned());
@@ -104,7 +138,7 @@ impl NewEvents {
                 if kind.name().len() > usize::from(u8::MAX) {
                     return Err("the name of an event has more than 255 bytes".to_owned());
                 }
-                self.events.push(EventBounds { kind, end });
+                self.events.push(EventBounds { kind, end, metadata: metadata_range.clone() });
             }
             Ok(())
         };
@@ -113,6 +147,8 @@ impl NewEvents {
             self.payload.truncate(bytes);
             return Err(Error::new(ErrorKind::Invalid, "event", "append", why));
         }
+
+        self.metadata.extend_from_slice(metadata);
         if let Some(command) = command
             && !events.is_empty()
         {
@@ -122,8 +158,13 @@ impl NewEvents {
     }
 
     /// The same as [`add`](Self::add), for a command whose events are to be found later.
-    pub(crate) fn add_command<E: Event>(&mut self, events: &[E], command: Option<CommandId>) -> Result<()> {
-        self.add(events, command)?;
+    pub(crate) fn add_command<E: Event>(
+        &mut self,
+        events: &[E],
+        command: Option<CommandId>,
+        metadata: &[u8],
+    ) -> Result<()> {
+        self.add_encoded(events, command, metadata)?;
         if let Some(command) = command
             && events.len() > 1
         {
@@ -154,11 +195,23 @@ impl NewEvents {
     /// The kinds and payloads, in order.
     pub fn iter(&self) -> impl Iterator<Item = (&Kind, &[u8])> {
         let mut start = 0;
-        self.events.iter().map(move |EventBounds { kind, end }| {
+        self.events.iter().map(move |EventBounds { kind, end, .. }| {
             let payload = &self.payload[start..*end];
             start = *end;
             (kind, payload)
         })
+    }
+
+    /// The stored metadata of each event, in order; empty for an event without any. A backend passes it unchanged to
+    /// [`BatchBuilder::push_with_metadata`](crate::BatchBuilder::push_with_metadata).
+    pub fn raw_metadata(&self) -> impl Iterator<Item = &[u8]> {
+        self.events.iter().map(|event| &self.metadata[event.metadata.clone()])
+    }
+
+    /// Returns whether any event has metadata.
+    #[must_use]
+    pub fn has_metadata(&self) -> bool {
+        self.raw_metadata().any(|metadata| !metadata.is_empty())
     }
 
     /// The commands with an id, each with the number of events up to its last one.
@@ -170,12 +223,15 @@ impl NewEvents {
     #[cfg(feature = "scylla")]
     pub(crate) fn stored_bytes(&self) -> usize {
         let kinds: usize = self.events.iter().map(|event| 9 + event.kind.name().len()).sum();
-        self.payload.len() + kinds + 20 * self.commands.len()
+        let lengths = if self.has_metadata() { 9 + 4 * self.events.len() } else { 0 };
+        let metadata: usize = self.raw_metadata().map(<[u8]>::len).sum();
+        self.payload.len() + kinds + lengths + metadata + 20 * self.commands.len()
     }
 
     pub(crate) fn clear(&mut self) {
         self.events.clear();
         self.payload.clear();
+        self.metadata.clear();
         self.commands.clear();
     }
 

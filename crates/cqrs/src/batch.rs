@@ -2,7 +2,7 @@
 
 use std::{fmt, ops::Range, sync::Arc};
 
-use crate::{Event, EventError, Kind, Position, read_event};
+use crate::{Event, EventError, Kind, Metadata, Position, read_event};
 
 /// Events that were read together. Clones are cheap.
 #[derive(Clone, Default)]
@@ -22,6 +22,7 @@ pub struct Recorded<'a> {
     stream: &'a [u8],
     kind: &'a Kind,
     payload: &'a [u8],
+    metadata: &'a [u8],
 }
 
 /// Many events: their records, and the names and payloads in one buffer.
@@ -33,6 +34,9 @@ pub(crate) struct Chunk {
     text: Vec<u8>,
     /// A short list, since a service has few kinds of events.
     kinds: Vec<Kind>,
+    /// The length of the metadata of each event, up to the last event that has some. Apart from the records, so that events without
+    /// metadata take no more memory.
+    metadata_lengths: Vec<u32>,
 }
 
 #[derive(Clone, Copy)]
@@ -40,7 +44,7 @@ pub(crate) struct Record {
     pub(crate) version: u64,
     /// The number of the event, relative to the base.
     number: u32,
-    /// The end of the text of this event, which is the name of its stream and its payload.
+    /// The end of the text of this event, which is the name of its stream, its payload and its metadata.
     end: u32,
     /// For the in-memory log: the distance to the previous event of the stream; 0 for the first.
     pub(crate) back: u32,
@@ -137,6 +141,20 @@ impl BatchBuilder {
         kind: (&str, u32),
         payload: &[u8],
     ) -> bool {
+        self.push_with_metadata(number, stream, version, kind, payload, &[])
+    }
+
+    /// Like [`push`](Self::push), with what [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata) returned for the event.
+    #[must_use]
+    pub fn push_with_metadata(
+        &mut self,
+        number: u64,
+        stream: &str,
+        version: u64,
+        kind: (&str, u32),
+        payload: &[u8],
+        metadata: &[u8],
+    ) -> bool {
         let chunk = &mut self.chunk;
         if chunk.records.is_empty() {
             chunk.base = number;
@@ -145,7 +163,7 @@ impl BatchBuilder {
         match u32::try_from(number - chunk.base) {
             Ok(from_base) if fits => {
                 let at = EventPosition { from_base, version, back: 0 };
-                chunk.push(at, stream.as_bytes(), kind, || Kind::stored(kind.0, kind.1), payload);
+                chunk.push(at, stream.as_bytes(), kind, || Kind::stored(kind.0, kind.1), payload, metadata);
                 true
             }
             _ => false,
@@ -155,13 +173,14 @@ impl BatchBuilder {
     /// Adds at most `most` events of another batch, and returns how many fitted.
     #[cfg(feature = "kafka")]
     pub(crate) fn extend(&mut self, batch: &Batch, most: usize) -> usize {
-        let events = batch.iter().take(most);
-        let add = |event: &Recorded<'_>| {
-            let (number, kind) = (event.position.number, event.kind);
-            let kind = (kind.name(), kind.version());
-            self.push(number, event.stream(), event.version, kind, event.payload)
-        };
-        events.take_while(add).count()
+        batch.iter().take(most).take_while(|event| self.push_copy(event)).count()
+    }
+
+    /// Like [`push`](Self::push), for an event of another batch.
+    pub(crate) fn push_copy(&mut self, event: &Recorded<'_>) -> bool {
+        let Recorded { position, version, kind, payload, metadata, .. } = *event;
+        let kind = (kind.name(), kind.version());
+        self.push_with_metadata(position.number, event.stream(), version, kind, payload, metadata)
     }
 
     /// Builds the batch. `is_end` says whether it reached the end of what could be read.
@@ -184,7 +203,7 @@ impl Chunk {
     /// An empty chunk with room for this many records and bytes.
     pub(crate) fn with_capacity(base: u64, records: usize, bytes: usize) -> Self {
         let (records, text) = (Vec::with_capacity(records), Vec::with_capacity(bytes));
-        Self { base, records, text, kinds: Vec::new() }
+        Self { base, records, text, ..Self::default() }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -207,6 +226,7 @@ impl Chunk {
         kind: (&str, u32),
         new: impl FnOnce() -> Kind,
         payload: &[u8],
+        metadata: &[u8],
     ) {
         let known = self.kinds.iter().position(|known| known.version() == kind.1 && known.name() == kind.0);
         let kind = known.unwrap_or_else(|| {
@@ -215,6 +235,11 @@ impl Chunk {
         });
         self.text.extend_from_slice(stream);
         self.text.extend_from_slice(payload);
+        if !metadata.is_empty() {
+            self.text.extend_from_slice(metadata);
+            self.metadata_lengths.resize(self.records.len(), 0);
+            self.metadata_lengths.push(metadata.len() as u32);
+        }
         self.records.push(Record {
             version: place.version,
             number: place.from_base,
@@ -228,14 +253,24 @@ impl Chunk {
     /// Copies some of the events.
     pub(crate) fn part(&self, range: Range<usize>) -> Self {
         let (from, to) = (self.start(range.start), self.start(range.end));
+        let metadata_lengths =
+            self.metadata_lengths.iter().take(range.end).skip(range.start).copied().collect();
         let mut records = self.records[range].to_vec();
         records.iter_mut().for_each(|record| record.end -= from as u32);
-        Self { base: self.base, records, text: self.text[from..to].to_vec(), kinds: self.kinds.clone() }
+        Self {
+            base: self.base,
+            records,
+            text: self.text[from..to].to_vec(),
+            kinds: self.kinds.clone(),
+            metadata_lengths,
+        }
     }
 
     pub(crate) fn recorded(&self, shard: u32, index: usize) -> Recorded<'_> {
         let record = &self.records[index];
         let text = &self.text[self.start(index)..record.end as usize];
+        let metadata_length = self.metadata_lengths.get(index).map_or(0, |length| *length as usize);
+        let (text, metadata) = text.split_at(text.len() - metadata_length);
         let (stream, payload) = text.split_at(usize::from(record.name));
         Recorded {
             position: Position { shard, number: self.base + u64::from(record.number) },
@@ -243,6 +278,7 @@ impl Chunk {
             stream,
             kind: &self.kinds[usize::from(record.kind)],
             payload,
+            metadata,
         }
     }
 
@@ -293,6 +329,21 @@ impl<'a> Recorded<'a> {
     #[must_use]
     pub const fn payload(&self) -> &'a [u8] {
         self.payload
+    }
+
+    /// Decodes the metadata that the event was appended with. It has no entries if there was none.
+    ///
+    /// # Errors
+    ///
+    /// If the metadata is damaged, or in the format of a later release.
+    pub fn metadata(&self) -> Result<Metadata, EventError> {
+        Metadata::decode(self.metadata)
+    }
+
+    /// The stored form of the metadata, for a feed that copies events; empty if there is none.
+    #[must_use]
+    pub const fn raw_metadata(&self) -> &'a [u8] {
+        self.metadata
     }
 
     /// Decodes the event, after the upcasts of its type.

@@ -16,6 +16,7 @@ mod appends;
 mod commands;
 mod lifecycle;
 mod logs;
+mod metadata;
 mod readers;
 mod registers;
 mod writers;
@@ -49,6 +50,7 @@ pub fn cases() -> Vec<Case> {
         commands::cases,
         writers::cases,
         logs::cases,
+        metadata::cases,
         readers::cases,
         registers::cases,
         lifecycle::cases,

@@ -59,6 +59,7 @@ impl DiskStore {
     /// The errors of [`Disk::migrate`], such as for a folder that a later release has written.
     pub async fn open(disk: &Disk, name: &str) -> Result<Self> {
         disk.migrate("cqrs", sql::STEPS).await?;
+        disk.migrate("cqrs-metadata", sql::METADATA_STEPS).await?;
         let owned = name.to_owned();
         let log = disk.write("open", move |connection| sql::log(connection, &owned)).await?;
         let head = disk.read("open", move |connection| sql::head(connection, log)).await?;
@@ -126,7 +127,7 @@ backends::impl_debug!(DiskStore { disk: 0.disk, name: 0.name });
 
 impl Feed for DiskStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, 1).durable().shared()
+        Capability::new(BACKEND, 1).durable().shared().metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {

@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, error, fmt};
 
+use backends::{Error, ErrorKind};
+
 /// An event of an aggregate. Events are stored for ever, so the stored form has a name and a version.
 ///
 /// With the feature `json`, the macro `json_event!` implements this for an enum that supports serde.
@@ -113,3 +115,10 @@ impl fmt::Display for EventError {
 }
 
 impl error::Error for EventError {}
+
+/// `Corrupt`, which is not retried: in a [`Reaction`](crate::Reaction), `?` parks the stream of an event that cannot be read.
+impl From<EventError> for Error {
+    fn from(error: EventError) -> Self {
+        Self::new(ErrorKind::Corrupt, "event", "read", error.0)
+    }
+}

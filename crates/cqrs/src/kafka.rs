@@ -117,7 +117,7 @@ impl Inner {
 
 impl Feed for KafkaFeed {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.tail.shards()).durable().shared()
+        Capability::new(BACKEND, self.0.tail.shards()).durable().shared().metadata()
     }
 
     /// Returns `Corrupt` if the brokers have deleted events after `after`, or if the topic contains anything but events.

@@ -22,6 +22,7 @@ pub mod json;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod memory;
+mod metadata;
 mod notifier;
 mod open;
 mod parts;
@@ -32,6 +33,7 @@ mod progress;
 mod reactor;
 #[cfg(feature = "redis")]
 mod redis;
+mod reexports;
 mod scenario;
 #[cfg(feature = "scylla")]
 mod scylla;
@@ -59,18 +61,16 @@ pub use crate::scylla::CqlStore;
 pub use aggregate::{Aggregate, CommandError, Current, Done, Snapshot};
 pub use aggregates::{Aggregates, AggregatesBuilder};
 pub use append::{AppendError, Appended, CommandId, NewEvents};
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
-#[cfg(feature = "metrics")]
-pub use backends::telemetry::metrics;
-pub use backends::{Error, ErrorKind, Result, Retry};
 pub use batch::{Batch, BatchBuilder, Recorded};
 pub use event::{Event, EventError, Kind, Upcast, read_event};
 pub use follower::{Follower, Status};
 pub use memory::Memory;
+pub use metadata::Metadata;
 pub use open::open;
 pub use position::{Position, Token};
 pub use progress::Parked;
 pub use reactor::{CommandIds, Reaction, Reactor};
+pub use reexports::*;
 pub use scenario::{Outcome, Scenario};
 pub use store::{
     BoxFuture, Capability, DynFeed, DynRegisters, DynStore, EventStore, Feed, Register, Registers,

@@ -150,7 +150,7 @@ backends::impl_debug!(Memory { shards: 0.shards.len() });
 
 impl Feed for Memory {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.shards.len() as u32).immediate()
+        Capability::new(BACKEND, self.0.shards.len() as u32).immediate().metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {

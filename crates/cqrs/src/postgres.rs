@@ -36,6 +36,8 @@ const MOST_READ: usize = 10_000;
 
 /// The tables and functions. Released entries never change.
 const STEPS: &[&str] = &[include_str!("postgres/events1.sql")];
+/// The column and the function for metadata.
+const METADATA_STEPS: &[&str] = &[include_str!("postgres/metadata1.sql")];
 
 /// A store in PostgreSQL, shared by all processes that open the same name in a database. Clones share what they know of the logs.
 ///
@@ -88,6 +90,7 @@ impl PostgresStore {
     pub async fn sized(postgres: Postgres, name: &str, shards: u32) -> Result<Self> {
         check_store(BACKEND, name, shards)?;
         postgres.migrate("cqrs", STEPS).await?;
+        postgres.migrate("cqrs-metadata", METADATA_STEPS).await?;
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&shards.cast_signed(), Type::INT4)];
         let sql = "SELECT store, shards FROM patterns.event_store1($1, $2)";
         let rows = postgres.query("open", sql, &values).await.map_err(Error::of_read)?;
@@ -113,7 +116,7 @@ impl PostgresStore {
     /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "cqrs", STEPS)
+        migration(schema, "cqrs", STEPS) + &migration(schema, "cqrs-metadata", METADATA_STEPS)
     }
 
     /// Deletes the store with all its events and registers, for all its users. No process may use it meanwhile.
@@ -234,9 +237,10 @@ impl Inner {
     ) -> Result<Batch> {
         // The server adds up the sizes without reading the payloads. One more row shows whether there are more events.
         let sql = format!(
-            "SELECT number, stream, version, kind, kind_version, payload FROM (
-                SELECT *, sum(octet_length(payload)) OVER (ORDER BY {order}) - octet_length(payload) AS before
-                FROM patterns.events1 WHERE store = $1 AND {condition} AND {order} > $3 ORDER BY {order} LIMIT $4
+            "SELECT number, stream, version, kind, kind_version, payload, metadata FROM (
+                SELECT *, sum(size) OVER (ORDER BY {order}) - size AS before
+                FROM patterns.events1, LATERAL (SELECT octet_length(payload) + coalesce(octet_length(metadata), 0) AS size) sizes
+                WHERE store = $1 AND {condition} AND {order} > $3 ORDER BY {order} LIMIT $4
              ) events WHERE before < $5 ORDER BY {order}"
         );
         let limit = limit.min(MOST_READ);
@@ -253,8 +257,18 @@ impl Inner {
             let number = |place| column::<i64>("read", row, place).map(i64::cast_unsigned);
             let kind = (column::<&str>("read", row, 3)?, number(4)? as u32);
             let payload: &[u8] = column("read", row, 5)?;
-            bytes += payload.len();
-            if place == limit || !batch.push(number(0)?, column("read", row, 1)?, number(2)?, kind, payload) {
+            let metadata = column::<Option<&[u8]>>("read", row, 6)?.unwrap_or_default();
+            bytes += payload.len() + metadata.len();
+            if place == limit
+                || !batch.push_with_metadata(
+                    number(0)?,
+                    column("read", row, 1)?,
+                    number(2)?,
+                    kind,
+                    payload,
+                    metadata,
+                )
+            {
                 return Ok(batch.build(false));
             }
         }
@@ -264,7 +278,7 @@ impl Inner {
 
 impl Feed for PostgresStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.queues.len() as u32).durable().shared()
+        Capability::new(BACKEND, self.0.queues.len() as u32).durable().shared().metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {

@@ -206,7 +206,7 @@ impl Inner {
 
 impl Feed for RedisStore {
     fn capability(&self) -> Capability {
-        Capability::new(self.0.backend(), self.0.keys.shards()).durable().shared()
+        Capability::new(self.0.backend(), self.0.keys.shards()).durable().shared().metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
@@ -348,10 +348,11 @@ impl ToRedisArgs for Arguments<'_> {
             out.write_arg_fmt(digits(command));
             out.write_arg_fmt(count);
         }
-        for (kind, payload) in events.iter() {
+        for ((kind, payload), metadata) in events.iter().zip(events.raw_metadata()) {
             out.write_arg(kind.name().as_bytes());
             out.write_arg_fmt(kind.version());
             out.write_arg(payload);
+            out.write_arg(metadata);
         }
     }
 }

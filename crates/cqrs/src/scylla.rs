@@ -238,7 +238,7 @@ impl Inner {
 
 impl Feed for CqlStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.shards.len() as u32).durable().shared()
+        Capability::new(BACKEND, self.0.shards.len() as u32).durable().shared().metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {

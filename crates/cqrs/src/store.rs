@@ -193,5 +193,7 @@ backends::capability! {
         pub durable: bool = false,
         /// Whether other processes write to the same streams.
         pub shared: bool = false,
+        /// Whether the [`Metadata`](crate::Metadata) of events is stored, and returned with them.
+        pub metadata: bool = false,
     }
 }

@@ -3,7 +3,7 @@
 // returns the queued messages; if there was no room for some, it reports the loss at their place.
 
 // The examples in the README need these features.
-#![cfg_attr(any(not(doctest), all(feature = "kafka", feature = "redis")), doc = include_str!("../README.md"))]
+#![cfg_attr(any(not(doctest), all(feature = "json", feature = "kafka", feature = "redis")), doc = include_str!("../README.md"))]
 
 // Some tests run both inside and outside of this crate, and refer to it by name.
 #[cfg(test)]
@@ -15,6 +15,8 @@ mod event;
 pub mod frame;
 mod headers;
 pub mod hub;
+#[cfg(feature = "json")]
+mod json;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 mod memory;
@@ -25,6 +27,7 @@ mod pattern;
 mod position;
 #[cfg(feature = "redis")]
 pub mod redis;
+mod reexports;
 mod request;
 mod routes;
 mod store;
@@ -37,10 +40,6 @@ mod trie;
 pub use crate::kafka::{Compression, KafkaBuilder, KafkaBus, KafkaStats};
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisBus;
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
-#[cfg(feature = "metrics")]
-pub use backends::telemetry::metrics;
-pub use backends::{Error, ErrorKind, Result, Retry};
 pub use event::{Cause, Event};
 pub use headers::Headers;
 pub use memory::Memory;
@@ -49,6 +48,7 @@ pub use open::open;
 pub use options::{Acks, Options, Overflow, Start};
 pub use pattern::Pattern;
 pub use position::Position;
+pub use reexports::*;
 pub use request::{Requester, reply};
 pub use routes::Routes;
 pub use store::{BoxFuture, Bus, Capability, DynBus};

@@ -35,6 +35,8 @@ mod quota;
 #[cfg(feature = "redis")]
 pub mod redis;
 mod reservation;
+#[cfg(feature = "http")]
+mod response;
 mod rule;
 #[cfg(feature = "scylla")]
 pub mod scylla;

@@ -1,4 +1,4 @@
-use std::{error::Error, fmt::Write};
+use std::{any::type_name, error::Error, fmt::Write};
 
 use crate::{BoxFuture, Call};
 
@@ -9,6 +9,22 @@ pub type StepResult = Result<(), Fail>;
 ///
 /// `?` converts an error that says that a request was [refused](backends::Error::is_refusal) to `Refused`: one of the kind `Invalid`, or a
 /// command that an aggregate refused. It converts any other error to `Unknown`, after which the step itself is undone, too.
+///
+/// `?` also takes an `anyhow::Error` and a `Box<dyn Error>`. The outermost [`Error`](crate::Error) or refused command in it decides, behind
+/// any context. A `Box<dyn Error + Send + Sync>` needs `.map_err(Fail::from_boxed)?`.
+///
+/// ```
+/// use anyhow::Context;
+/// use saga::{Error, Fail, StepResult};
+///
+/// fn charge(answer: saga::Result<()>) -> StepResult {
+///     answer.context("charging the card")?;
+///     Ok(())
+/// }
+///
+/// assert!(matches!(charge(Err(Error::never("declined"))), Err(Fail::Refused(_))));
+/// assert!(matches!(charge(Err(Error::later("no answer"))), Err(Fail::Unknown(_))));
+/// ```
 ///
 /// If a step makes several calls, a refusal of a later one does not take back the earlier ones. Return `Unknown` for it:
 /// `.map_err(Fail::unknown)?`.
@@ -32,20 +48,43 @@ impl Fail {
 
     /// A failure that may have had an effect, whatever the error says.
     #[must_use]
-    pub fn unknown(error: impl Error) -> Self {
-        Self::Unknown(text(&error))
+    pub fn unknown<'a>(error: impl Into<Box<dyn Error + 'a>>) -> Self {
+        Self::Unknown(text(&*error.into()))
+    }
+
+    /// Converts this kind of box as `?` converts a `Box<dyn Error>`. Rust allows no type to convert from both it and every error.
+    #[must_use]
+    pub fn from_boxed(error: Box<dyn Error + Send + Sync + '_>) -> Self {
+        let error: Box<dyn Error + '_> = error;
+        error.into()
     }
 }
 
-impl<E: Error> From<E> for Fail {
+impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Fail {
     fn from(error: E) -> Self {
-        let why = text(&error);
-        if backends::Error::is_refusal(&error) { Self::Refused(why) } else { Self::Unknown(why) }
+        let error: Box<dyn Error + 'a> = error.into();
+        let why = text(&*error);
+
+        // An error type of the service speaks for itself: it may report an effect, with a later refusal as its source.
+        let is_refusal = if is_wrapper::<E>() {
+            backends::Error::wraps_refusal(&*error)
+        } else {
+            backends::Error::is_refusal(&*error)
+        };
+
+        if is_refusal { Self::Refused(why) } else { Self::Unknown(why) }
     }
+}
+
+/// Whether `E` only carries errors of other types. A type that borrows has no `TypeId`, so its name has to tell. A wrapper that is not
+/// recognised becomes `Unknown`, which is safe.
+fn is_wrapper<E>() -> bool {
+    let name = type_name::<E>();
+    name == "anyhow::Error" || name == type_name::<Box<dyn Error>>()
 }
 
 /// The text of an error, with those of its causes.
-fn text(error: &impl Error) -> String {
+fn text(error: &dyn Error) -> String {
     let mut why = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

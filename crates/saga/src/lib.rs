@@ -28,6 +28,7 @@ mod postgres;
 mod record;
 #[cfg(feature = "redis")]
 mod redis;
+mod reexports;
 mod replay;
 mod rule;
 mod saga;
@@ -42,10 +43,6 @@ pub use crate::redis::RedisLog;
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlLog;
 pub use action::{Action, Fail, StepResult};
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
-#[cfg(feature = "metrics")]
-pub use backends::telemetry::metrics;
-pub use backends::{Error, ErrorKind, Result, Retry};
 pub use backoff::Backoff;
 pub use barrier::{Admission, Barrier, Mark, admit};
 pub use call::{Call, Key};
@@ -63,6 +60,7 @@ pub use open::open;
 pub use operator::Operator;
 #[cfg(feature = "postgres")]
 pub use postgres::PostgresLog;
+pub use reexports::*;
 pub use saga::Saga;
 pub use step::{Forward, Step, forward, no_undo, step};
 pub use store::{Append, BoxFuture, Capability, DynSagaLog, Head, Lease, Phase, SagaLog, Stored, Which};

@@ -7,6 +7,8 @@ mod fleet;
 mod model;
 mod modes;
 mod registry;
+#[cfg(feature = "http")]
+mod responses;
 mod rules;
 mod simple;
 mod stale;
@@ -19,8 +21,7 @@ mod unfinished;
 
 use std::time::Duration;
 
-use circuit_breaker::{Builder, CircuitBreaker, Outcome};
-use clock::ManualClock;
+use circuit_breaker::{Builder, CircuitBreaker, ManualClock, Outcome};
 
 const SECOND: Duration = Duration::from_secs(1);
 

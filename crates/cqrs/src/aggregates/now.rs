@@ -11,7 +11,13 @@ use super::{Answer, Inner, state_cache::key_hash};
 use crate::{Aggregate, AppendError, CommandError, CommandId, Done, EventStore};
 
 impl<A: Aggregate, S: EventStore> Inner<A, S> {
-    pub(super) fn execute_now(&self, key: &str, command: &A::Command, id: Option<CommandId>) -> Answer<A> {
+    pub(super) fn execute_now(
+        &self,
+        key: &str,
+        command: &A::Command,
+        id: Option<CommandId>,
+        metadata: &[u8],
+    ) -> Answer<A> {
         let hash = key_hash::<A>(key);
         let mut shard = self.states.lock(hash);
         let (entry, new) = self.states.entry(&mut shard, hash, key)?;
@@ -22,7 +28,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                 && !events.is_empty()
             {
                 new.clear();
-                new.add_command(events, id)?;
+                new.add_command(events, id, metadata)?;
                 // Applied before the append: an event that the state cannot apply would break every later command.
                 let mut state = loaded.state.clone();
                 events.iter().for_each(|event| state.apply(event));

@@ -31,6 +31,7 @@ pub(super) const LOOKS: u32 = 22;
 pub(super) struct QueuedCommand<A: Aggregate> {
     command: A::Command,
     id: Option<CommandId>,
+    metadata: Option<Arc<[u8]>>,
     answer: oneshot::Sender<thread::Result<Answer<A>>>,
 }
 
@@ -63,9 +64,10 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
         key: &str,
         command: A::Command,
         id: Option<CommandId>,
+        metadata: Option<Arc<[u8]>>,
     ) -> Result<oneshot::Receiver<thread::Result<Answer<A>>>> {
         let (answer, answered) = oneshot::channel();
-        let job = QueuedCommand { command, id, answer };
+        let job = QueuedCommand { command, id, metadata, answer };
         let hash = key_hash::<A>(key);
         let mut shard = self.states.lock(hash);
         let (entry, _) = self.states.entry(&mut shard, hash, key)?;
@@ -195,8 +197,9 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                     let applied = catch_unwind(AssertUnwindSafe(|| {
                         events.iter().for_each(|event| state.apply(event));
                     }));
+                    let metadata = job.metadata.as_deref().unwrap_or_default();
                     // Events that the state cannot apply are not stored.
-                    match applied.map(|()| round.events.add_command(&events, job.id)) {
+                    match applied.map(|()| round.events.add_command(&events, job.id, metadata)) {
                         Ok(Ok(())) => {
                             round.decided.push((job, Ok(events), round.events.len()));
                             continue;

@@ -41,6 +41,9 @@ pub(super) const STEPS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
 "];
 
+/// Counted apart from [`STEPS`]: 0.1.0 refuses a folder with more of those, and can work with the additional column.
+pub(super) const METADATA_STEPS: &[&str] = &["ALTER TABLE cqrs_events ADD COLUMN metadata BLOB;"];
+
 pub(super) struct Stream {
     pub(super) stream: i64,
     last: Appended,
@@ -117,12 +120,14 @@ pub(super) fn append(
     let last = Appended { version: expected + count, position };
     let id = keep_stream(connection, log, name, found.as_ref(), last)?;
     let mut insert = connection.prepare_cached(
-        "INSERT INTO cqrs_events (event, stream, version, kind, kind_version, payload) VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
+        "INSERT INTO cqrs_events (event, stream, version, kind, kind_version, payload, metadata)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
     )?;
-    for (place, (kind, payload)) in (0_i64..).zip(events.iter()) {
+    for (place, ((kind, payload), metadata)) in (0_i64..).zip(events.iter().zip(events.raw_metadata())) {
         let event = log * LOG + first as i64 + place;
         let version = expected as i64 + 1 + place;
-        insert.execute(params![event, id, version, kind.name(), kind.version(), payload])?;
+        let metadata = (!metadata.is_empty()).then_some(metadata);
+        insert.execute(params![event, id, version, kind.name(), kind.version(), payload, metadata])?;
     }
     for (command, count) in events.commands() {
         let Appended { version, position } = within(last, events.len(), count);
@@ -156,7 +161,7 @@ pub(super) fn read_log(
     after: u64,
     limit: usize,
 ) -> rusqlite::Result<Batch> {
-    let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload
+    let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload, metadata
         FROM cqrs_events JOIN cqrs_streams USING (stream)
         WHERE event > ?1 AND event < ?2 ORDER BY event LIMIT ?3";
     let first = log * LOG + i64::try_from(after).unwrap_or(LOG).min(LOG - 1);
@@ -171,7 +176,7 @@ pub(super) fn read(
     limit: usize,
 ) -> rusqlite::Result<Batch> {
     let Some(found) = stream(connection, log, name)? else { return Ok(Batch::empty(0)) };
-    let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload
+    let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload, metadata
         FROM cqrs_events JOIN cqrs_streams USING (stream)
         WHERE stream = ?1 AND cqrs_events.version > ?2 ORDER BY cqrs_events.version LIMIT ?3";
     batch(connection, sql, [found.stream, i64::try_from(after).unwrap_or(i64::MAX)], limit)
@@ -189,7 +194,17 @@ fn batch(connection: &Connection, sql: &str, which: [i64; 2], limit: usize) -> r
         let event: i64 = row.get(0)?;
         let kind = (row.get_ref(3)?.as_str()?, row.get(4)?);
         let (stream, payload) = (row.get_ref(1)?.as_str()?, row.get_ref(5)?.as_blob()?);
-        if count == limit || !batch.push((event % LOG) as u64, stream, number(row, 2)?, kind, payload) {
+        let metadata = row.get_ref(6)?.as_blob_or_null()?.unwrap_or_default();
+        if count == limit
+            || !batch.push_with_metadata(
+                (event % LOG) as u64,
+                stream,
+                number(row, 2)?,
+                kind,
+                payload,
+                metadata,
+            )
+        {
             return Ok(batch.build(false));
         }
         count += 1;

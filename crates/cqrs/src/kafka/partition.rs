@@ -92,9 +92,9 @@ impl Partition {
             if message.offset() < self.next {
                 continue;
             }
-            let (offset, payload) = (message.offset(), message.payload().unwrap_or_default());
+            let offset = message.offset();
             self.next = offset + 1;
-            let batch = record::read(self.shard, payload).ok_or_else(damaged)?;
+            let batch = record::read(self.shard, &message).ok_or_else(damaged)?;
             return Ok(Some((offset, batch)));
         }
         Ok(None)

@@ -3,28 +3,48 @@
 //! A record consists of the version of the format, 1 byte; the number of the first event, 8; and the events. An event consists
 //! of its version, 8; the version of its kind, 4; the lengths of its payload, its stream and its kind, 4, 2 and 1; and these
 //! three. Numbers are little-endian.
+//!
+//! If any event has metadata, the header [`METADATA`] has the [`list`] of their metadata. 0.1.0 ignores headers.
 
-use crate::{Batch, Recorded, parts::take};
+use backends::rdkafka_0_39::Record;
+use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
+
+use crate::{Batch, Recorded, metadata::list, parts::take};
 
 const FORMAT: u8 = 1;
+const METADATA: &str = "metadata1";
 /// The size at which a record is full, in bytes. A single event may exceed it.
 const FULL: usize = 512 << 10;
 /// The largest record in bytes: a full one with another event of the largest size.
 pub(super) const MOST_BYTES: usize = FULL + (1 << 20) + (64 << 10);
 
-/// Returns a record of the events of a batch from the index `from` on, and the number of events that fitted.
+/// Returns a record of the events of a batch from the index `from` on, and the number of events that fit together with their metadata.
 pub(super) fn write(batch: &Batch, from: usize) -> (Vec<u8>, usize) {
     let (mut record, mut count) = (vec![FORMAT], 0);
+    let mut metadata_bytes = 0;
     for event in batch.iter().skip(from) {
         if count == 0 {
             record.extend(event.position().number.to_le_bytes());
-        } else if record.len() >= FULL {
+        } else if record.len() + metadata_bytes >= FULL {
             break;
         }
         add(&mut record, &event);
+        metadata_bytes += size_of::<u32>() + event.raw_metadata().len();
         count += 1;
     }
     (record, count)
+}
+
+/// Returns the headers for a record of `count` events from the index `from` on, or `None` if these have no metadata.
+pub(super) fn headers(batch: &Batch, from: usize, count: usize) -> Option<OwnedHeaders> {
+    let metadata = || batch.iter().skip(from).take(count).map(|event| event.raw_metadata());
+    if metadata().all(<[u8]>::is_empty) {
+        return None;
+    }
+
+    let mut value = Vec::new();
+    metadata().for_each(|metadata| list::push(&mut value, metadata));
+    Some(OwnedHeaders::new().insert(Header { key: METADATA, value: Some(&value) }))
 }
 
 fn add(record: &mut Vec<u8>, event: &Recorded<'_>) {
@@ -38,7 +58,13 @@ fn add(record: &mut Vec<u8>, event: &Recorded<'_>) {
 }
 
 /// Returns the events of a record, or `None` if the format is another one.
-pub(super) fn read(shard: u32, mut record: &[u8]) -> Option<Batch> {
+pub(super) fn read(shard: u32, message: &BorrowedMessage<'_>) -> Option<Batch> {
+    let record = Record::of(message);
+    let metadata = record.fields().find(|(name, _)| *name == METADATA.as_bytes());
+    parse(shard, record.payload(), metadata.map(|(_, value)| value))
+}
+
+fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<Batch> {
     let rest = &mut record;
     if take(rest)? != [FORMAT] {
         return None;
@@ -54,7 +80,8 @@ pub(super) fn read(shard: u32, mut record: &[u8]) -> Option<Batch> {
         let (payload, stream, name) =
             (rest.split_off(..payload)?, rest.split_off(..stream)?, rest.split_off(..name)?);
         let (stream, name) = (str::from_utf8(stream).ok()?, str::from_utf8(name).ok()?);
-        batch.push(number, stream, version, (name, kind), payload).then_some(())?;
+        let metadata = list::next(&mut metadata)?;
+        batch.push_with_metadata(number, stream, version, (name, kind), payload, metadata).then_some(())?;
         number = number.checked_add(1)?;
     }
     Some(batch.build(false)).filter(|batch| !batch.is_empty())
@@ -76,16 +103,28 @@ mod tests {
         let head = [1, 7, 0, 0, 0, 0, 0, 0, 0];
         let event = [2, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 3, 0, 0, 0, 9, 0, 9];
         assert_eq!((&record, count), (&[&head[..], &event, b"xyzaccount-bdeposited"].concat(), 1));
-        let shown = read(3, &record).map(|batch| format!("{batch:?}"));
+        let shown = parse(3, &record, None).map(|batch| format!("{batch:?}"));
         assert_eq!(shown.as_deref(), Some("[account-b@2 at 3:7: deposited of 3 bytes]"));
-        assert!((0..record.len()).all(|end| read(3, &record[..end]).is_none()));
+        assert!((0..record.len()).all(|end| parse(3, &record[..end], None).is_none()));
+    }
+
+    #[test]
+    fn metadata_does_not_change_what_earlier_releases_read() {
+        let batch = |metadata| {
+            let mut batch = Batch::builder(3);
+            assert!(batch.push_with_metadata(6, "account-a", 1, ("opened", 1), b"xyz", metadata));
+            batch.build(false)
+        };
+
+        assert_eq!(write(&batch(b"metadata"), 0), write(&batch(b""), 0));
+        assert!(headers(&batch(b""), 0, 1).is_none());
     }
 
     proptest! {
         #[test]
         fn no_record_of_others_is_a_panic(number: u64, rest: Vec<u8>, lengths in any::<[u8; 3]>()) {
             let head = [&[FORMAT][..], &number.to_le_bytes(), &[0; 12], &[lengths[0], 0, 0, 0, lengths[1], 0, lengths[2]]];
-            let _ = (read(0, &rest), read(0, &[&head.concat()[..], &rest].concat()));
+            let _ = (parse(0, &rest, None), parse(0, &[&head.concat()[..], &rest].concat(), Some(&rest)));
         }
     }
 }

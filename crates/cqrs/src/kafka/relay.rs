@@ -164,8 +164,9 @@ impl KafkaRelay {
         let mut from = 0;
         while from < batch.len() {
             let (record, count) = record::write(&batch, from);
-            let record =
+            let mut record =
                 FutureRecord::<(), _>::to(&self.topic).partition(shard.cast_signed()).payload(&record);
+            record.headers = record::headers(&batch, from, count);
             let offset = sender.send(record).await?;
             from += count;
             place.number += count as u64;

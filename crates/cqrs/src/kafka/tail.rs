@@ -67,8 +67,7 @@ impl Tail {
     fn take(&self, message: &BorrowedMessage<'_>) {
         let shard = message.partition().cast_unsigned();
         let Some(recent) = self.shards.get(shard as usize) else { return };
-        let payload = message.payload().unwrap_or_default();
-        let batch = record::read(shard, payload);
+        let batch = record::read(shard, message);
         let mut recent = recent.lock();
         recent.next = recent.next.max(message.offset() + 1);
         let Some(batch) = batch.filter(|_| !recent.is_damaged) else {
@@ -84,8 +83,10 @@ impl Tail {
             recent.bytes = 0;
         }
         let (end, last) = (recent.end, last_of(&batch));
-        recent.batches.push_back((batch.after(end), payload.len()));
-        recent.bytes += payload.len();
+        let bytes =
+            message.payload_len() + batch.iter().map(|event| event.raw_metadata().len()).sum::<usize>();
+        recent.batches.push_back((batch.after(end), bytes));
+        recent.bytes += bytes;
         recent.end = last;
         while recent.bytes > KEPT && recent.batches.len() > 1 {
             let bytes = recent.batches.pop_front().map_or(0, |(_, bytes)| bytes);

@@ -22,12 +22,20 @@ impl Log {
         (self.full.len() * PIECE + self.tail.len()) as u64
     }
 
-    pub(super) fn push(&mut self, version: u64, back: u32, stream: &[u8], kind: &Kind, payload: &[u8]) {
+    pub(super) fn push(
+        &mut self,
+        version: u64,
+        back: u32,
+        stream: &[u8],
+        kind: &Kind,
+        payload: &[u8],
+        metadata: &[u8],
+    ) {
         if self.tail.len() == PIECE || self.full.is_empty() && self.tail.len() == 0 {
             self.begin_piece();
         }
         let place = EventPosition { from_base: self.tail.len() as u32, version, back };
-        self.tail.push(place, stream, (kind.name(), kind.version()), || kind.clone(), payload);
+        self.tail.push(place, stream, (kind.name(), kind.version()), || kind.clone(), payload, metadata);
     }
 
     fn begin_piece(&mut self) {

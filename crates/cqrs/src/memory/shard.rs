@@ -90,11 +90,11 @@ impl Shard {
             None => self.begin(tag, id),
         };
         let Stream { id, version, last } = &mut self.streams[stream as usize];
-        for (kind, payload) in events.iter() {
+        for ((kind, payload), metadata) in events.iter().zip(events.raw_metadata()) {
             let number = self.log.head() + 1;
             let back = if *last == 0 { 0 } else { (number - *last) as u32 };
             *version += 1;
-            self.log.push(*version, back, id.as_bytes(), kind, payload);
+            self.log.push(*version, back, id.as_bytes(), kind, payload, metadata);
             *last = number;
             if version.is_multiple_of(MARK) {
                 self.marks.entry(stream).or_default().push(number);
@@ -141,9 +141,7 @@ impl Shard {
         let (mut read, wanted) = (after, to);
         for number in numbers.into_iter().rev() {
             let (piece, index) = self.log.find(number);
-            let event = piece.recorded(self.number, index);
-            let kind = (event.kind().name(), event.kind().version());
-            if !batch.push(number, event.stream(), event.version(), kind, event.payload()) {
+            if !batch.push_copy(&piece.recorded(self.number, index)) {
                 break;
             }
             read += 1;

@@ -34,6 +34,8 @@ pub(super) struct AppendBatch<'a> {
     command_sizes: Vec<i32>,
     commands: Vec<Vec<u8>>,
     ends: Vec<i32>,
+    /// The further argument of `events_append_with_metadata1`.
+    metadata: Vec<&'a [u8]>,
 }
 
 impl<'a> AppendBatch<'a> {
@@ -60,6 +62,7 @@ impl<'a> AppendBatch<'a> {
             self.kind_versions.push(kind.version().into());
             self.payloads.push(payload);
         }
+        self.metadata.extend(events.raw_metadata());
         let before = self.commands.len();
         for (command, end) in events.commands() {
             self.commands.push(command.0.to_be_bytes().to_vec());
@@ -69,8 +72,9 @@ impl<'a> AppendBatch<'a> {
         Ok(())
     }
 
-    fn values(&self, store: &'a i32) -> [Value<'_>; 11] {
-        [
+    /// The statement and its arguments.
+    fn call(&self, store: &'a i32) -> (&'static str, Vec<Value<'_>>) {
+        let mut values: Vec<Value<'_>> = vec![
             (store, Type::INT4),
             (&self.shard, Type::INT4),
             (&self.streams, Type::TEXT_ARRAY),
@@ -82,11 +86,18 @@ impl<'a> AppendBatch<'a> {
             (&self.command_sizes, Type::INT4_ARRAY),
             (&self.commands, Type::BYTEA_ARRAY),
             (&self.ends, Type::INT4_ARRAY),
-        ]
+        ];
+        if self.metadata.iter().all(|metadata| metadata.is_empty()) {
+            return (APPEND, values);
+        }
+
+        values.push((&self.metadata, Type::BYTEA_ARRAY));
+        (APPEND_WITH_METADATA, values)
     }
 
     async fn append(&self, inner: &Inner) -> Result<Vec<Answer>> {
-        let rows = inner.postgres.query("append", APPEND, &self.values(&inner.store)).await;
+        let (sql, values) = self.call(&inner.store);
+        let rows = inner.postgres.query("append", sql, &values).await;
         self.answers(&rows.map_err(early)?)
     }
 
@@ -96,7 +107,8 @@ impl<'a> AppendBatch<'a> {
         inner: &Inner,
         tx: &(impl GenericClient + Sync),
     ) -> Result<Vec<Answer>> {
-        let rows = inner.postgres.query_in(tx, "append", APPEND, &self.values(&inner.store)).await;
+        let (sql, values) = self.call(&inner.store);
+        let rows = inner.postgres.query_in(tx, "append", sql, &values).await;
         self.answers(&rows.map_err(early)?)
     }
 
@@ -129,6 +141,8 @@ impl<'a> AppendBatch<'a> {
 
 const APPEND: &str = "SELECT outcome, command, version, number
     FROM patterns.events_append1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+const APPEND_WITH_METADATA: &str = "SELECT outcome, command, version, number
+    FROM patterns.events_append_with_metadata1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)";
 
 /// A transaction that sees the tables as of its start, as with `REPEATABLE READ`, finds the numbers taken if another one has appended since.
 fn early(error: Error) -> Error {
@@ -148,6 +162,7 @@ fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
     let fits = |job: &&PendingAppend| {
         let before = bytes;
         bytes += job.events.iter().map(|(_, payload)| payload.len()).sum::<usize>();
+        bytes += job.events.raw_metadata().map(<[u8]>::len).sum::<usize>();
         before < FULL
     };
     waiting.iter().take(MOST).take_while(fits).count()

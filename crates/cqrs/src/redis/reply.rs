@@ -20,6 +20,7 @@ struct Event<'a> {
     version: u64,
     kind: (&'a str, u32),
     payload: &'a [u8],
+    metadata: &'a [u8],
 }
 
 pub(super) fn append(reply: &Value, shard: u32) -> Option<Append> {
@@ -72,7 +73,14 @@ fn events(
         if place(&event) != read + 1 || event.number <= last {
             return None;
         }
-        if !batch.push(event.number, event.stream, event.version, event.kind, event.payload) {
+        if !batch.push_with_metadata(
+            event.number,
+            event.stream,
+            event.version,
+            event.kind,
+            event.payload,
+            event.metadata,
+        ) {
             break;
         }
         (read, last) = (read + 1, event.number);
@@ -85,9 +93,14 @@ fn events(
 fn event(entry: &Value) -> Option<Event<'_>> {
     let Value::Array(parts) = entry else { return None };
     let [id, Value::Array(fields)] = &parts[..] else { return None };
-    let [_, stream, _, version, _, kind, _, kind_version, _, Value::BulkString(payload), ..] = &fields[..]
+    let [_, stream, _, version, _, kind, _, kind_version, _, Value::BulkString(payload), rest @ ..] =
+        &fields[..]
     else {
         return None;
+    };
+    let metadata = match rest {
+        [name, Value::BulkString(metadata), ..] if text(name) == Some("m") => &metadata[..],
+        _ => &[],
     };
     Some(Event {
         number: text(id)?.strip_suffix("-0")?.parse().ok()?,
@@ -95,6 +108,7 @@ fn event(entry: &Value) -> Option<Event<'_>> {
         version: text(version)?.parse().ok()?,
         kind: (text(kind)?, text(kind_version)?.parse().ok()?),
         payload,
+        metadata,
     })
 }
 

@@ -80,7 +80,7 @@ impl Tables {
                 if of != version + 1 || of > last {
                     return ControlFlow::Continue(());
                 }
-                if version == most || !batch.push(number + of - last, stream, of, event.kind, event.payload) {
+                if version == most || !event.push_to(&mut batch, number + of - last, stream, of) {
                     return ControlFlow::Break(());
                 }
                 version = of;
@@ -174,7 +174,7 @@ impl Tables {
                     if at <= after {
                         continue;
                     }
-                    if number == most || !batch.push(at, append.stream, version, event.kind, event.payload) {
+                    if number == most || !event.push_to(&mut batch, at, append.stream, version) {
                         return Ok(Some(batch.build(false)));
                     }
                     number = at;

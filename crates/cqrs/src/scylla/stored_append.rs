@@ -5,10 +5,14 @@
 //! the numbers of commands and events, 4 and 4; the name; for each command its id, 16, and the number of events up to its last
 //! one, 4; and the events. An event consists of the lengths of its kind and its payload, 1 and 4; the version of the kind, 4;
 //! the kind; and the payload. Numbers are little-endian.
+//!
+//! If any event has metadata, the events are followed by [`METADATA`] and the [`list`] of their metadata, within the length of the events.
 
-use crate::{CommandId, NewEvents, StreamId, parts::take};
+use crate::{BatchBuilder, CommandId, NewEvents, StreamId, metadata::list, parts::take};
 
 const FORMAT: u8 = 1;
+/// The head of an event that is longer than any append. 0.1.0 stops reading events there.
+const METADATA: [u8; 9] = [0, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 /// A stored append.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +33,7 @@ pub(super) struct StoredAppend<'a> {
 pub(super) struct StoredEvent<'a> {
     pub(super) kind: (&'a str, u32),
     pub(super) payload: &'a [u8],
+    pub(super) metadata: &'a [u8],
 }
 
 /// Returns an empty batch.
@@ -60,6 +65,10 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
         batch.extend(kind.name().as_bytes());
         batch.extend(payload);
     }
+    if events.has_metadata() {
+        batch.extend(METADATA);
+        events.raw_metadata().for_each(|metadata| list::push(batch, metadata));
+    }
     let bytes = (batch.len() - start) as u32;
     batch[length..length + 4].copy_from_slice(&bytes.to_le_bytes());
 }
@@ -84,6 +93,13 @@ pub(super) fn read(batch: &[u8]) -> Option<Vec<StoredAppend<'_>>> {
     Some(appends)
 }
 
+impl StoredEvent<'_> {
+    /// Adds the event to `batch`. Returns `false` if that is full.
+    pub(super) fn push_to(&self, batch: &mut BatchBuilder, number: u64, stream: &str, version: u64) -> bool {
+        batch.push_with_metadata(number, stream, version, self.kind, self.payload, self.metadata)
+    }
+}
+
 impl<'a> StoredAppend<'a> {
     /// The commands, each with the number of events up to its last one.
     pub(super) fn commands(&self) -> impl Iterator<Item = (CommandId, u64)> + use<'a> {
@@ -97,13 +113,20 @@ impl<'a> StoredAppend<'a> {
     /// The events, up to the first that cannot be read.
     pub(super) fn events(&self) -> impl Iterator<Item = StoredEvent<'a>> + use<'a> {
         let mut rest = self.events;
+        let mut metadata = self.metadata();
         std::iter::from_fn(move || {
-            let name = usize::from(take::<1>(&mut rest)?[0]);
-            let payload = number(&mut rest)?;
-            let version = u32::from_le_bytes(take(&mut rest)?);
-            let kind = str::from_utf8(rest.split_off(..name)?).ok()?;
-            Some(StoredEvent { kind: (kind, version), payload: rest.split_off(..payload)? })
+            let event = next_event(&mut rest)?;
+            Some(StoredEvent { metadata: list::next(&mut metadata)?, ..event })
         })
+    }
+
+    /// The list of the metadata, if the events have any.
+    fn metadata(&self) -> Option<&'a [u8]> {
+        let mut rest = self.events;
+        for _ in 0..self.count {
+            next_event(&mut rest)?;
+        }
+        rest.strip_prefix(&METADATA)
     }
 
     /// Returns a batch of this append alone.
@@ -114,6 +137,47 @@ impl<'a> StoredAppend<'a> {
     }
 }
 
+/// Takes an event, without its metadata.
+fn next_event<'a>(rest: &mut &'a [u8]) -> Option<StoredEvent<'a>> {
+    let name = usize::from(take::<1>(rest)?[0]);
+    let payload = number(rest)?;
+    let version = u32::from_le_bytes(take(rest)?);
+    let kind = str::from_utf8(rest.split_off(..name)?).ok()?;
+    Some(StoredEvent { kind: (kind, version), payload: rest.split_off(..payload)?, metadata: &[] })
+}
+
 fn number(bytes: &mut &[u8]) -> Option<usize> {
     take(bytes).map(|number| u32::from_le_bytes(number) as usize)
+}
+
+#[test]
+fn a_reader_that_knows_no_metadata_finds_the_same_events() {
+    use crate::{Event, EventError, Kind, Metadata};
+
+    struct Opened;
+
+    impl Event for Opened {
+        fn kind(&self) -> Kind {
+            Kind::new("opened", 1)
+        }
+
+        fn encode(&self, payload: &mut Vec<u8>) -> Result<(), EventError> {
+            payload.extend(b"xyz");
+            Ok(())
+        }
+
+        fn decode(_: &str, _: u32, _: &[u8]) -> Result<Self, EventError> {
+            Ok(Self)
+        }
+    }
+
+    let mut events = NewEvents::new();
+    events.add_with_metadata(&[Opened, Opened], None, &Metadata::new().with("user", "ann")).unwrap();
+    let mut batch = begin(7);
+    add(&mut batch, &StreamId::new("account", "a").unwrap(), 0, &events);
+
+    // 0.1.0 takes events until one cannot be read.
+    let mut rest = read(&batch).unwrap()[0].events;
+    let found: Vec<_> = std::iter::from_fn(|| next_event(&mut rest)).collect();
+    assert_eq!(found, [StoredEvent { kind: ("opened", 1), payload: b"xyz", metadata: b"" }; 2]);
 }

@@ -8,6 +8,7 @@ mod doubt;
 mod kills;
 #[cfg(feature = "tracing")]
 mod logs;
+mod metadata;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod reactors;

@@ -4,6 +4,8 @@
 mod acks;
 mod batches;
 mod gaps;
+#[cfg(feature = "json")]
+mod json;
 mod matches;
 #[cfg(feature = "metrics")]
 mod metrics;

@@ -7,6 +7,7 @@ mod crashes;
 #[cfg(feature = "rusqlite-0_39")]
 mod damage;
 mod doubts;
+mod errors;
 mod groups;
 #[cfg(feature = "rusqlite-0_39")]
 mod kills;

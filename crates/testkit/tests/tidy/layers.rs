@@ -128,7 +128,7 @@ fn library_features_are_off_by_default_and_drivers_optional() {
                 let name = &dependency.name;
                 findings.push(format!("{folder}/Cargo.toml:1: {name}: a driver is `optional = true`, behind the feature of its name"));
             }
-            if dependency.name == "anyhow" && !is_binary {
+            if is_normal && dependency.name == "anyhow" && !is_binary {
                 findings.push(format!("{folder}/Cargo.toml:1: anyhow: a library has typed errors"));
             }
         }

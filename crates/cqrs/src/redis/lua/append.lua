@@ -1,7 +1,7 @@
 -- Appends events to one stream atomically. Mirrors `Shard::append` in src/memory/shard.rs.
 -- KEYS: the log, the list of the numbers of the stream's events, the hash of its commands, the number of the last large event.
 -- ARGV: the name of the stream; its expected version; the number of commands with an id; for each command its id and the number
--- of events up to its last one; for each event its kind, the version of the kind, and its payload.
+-- of events up to its last one; for each event its kind, the version of the kind, its payload, and its metadata, which may be empty.
 -- Returns one of:
 --   {0, version, number}         the events were appended; version and number of the last one
 --   {1, version}                 the stream has another version
@@ -30,15 +30,15 @@ if redis.acl_check_cmd and not (redis.acl_check_cmd('XADD', KEYS[1], '1-0', '', 
 end
 local number = redis.call('XLEN', KEYS[1])
 local before, is_large = number, false
-for i = first, #ARGV, 3 do
+for i = first, #ARGV, 4 do
     number, version = number + 1, version + 1
     local digits = string.format('%.0f', number)
-    -- If the append fails, then at this command, before anything is changed.
-    redis.call('XADD', KEYS[1], digits .. '-0',
-        's', ARGV[1], 'v', string.format('%.0f', version), 'k', ARGV[i], 'kv', ARGV[i + 1], 'p', ARGV[i + 2])
+    local fields = {'s', ARGV[1], 'v', string.format('%.0f', version), 'k', ARGV[i], 'kv', ARGV[i + 1], 'p', ARGV[i + 2], 'm', ARGV[i + 3]}
+    -- An event without metadata has no field for it. If the append fails, then at this command, before anything is changed.
+    redis.call('XADD', KEYS[1], digits .. '-0', unpack(fields, 1, ARGV[i + 3] == '' and 10 or 12))
     redis.call('RPUSH', KEYS[2], digits)
     -- Readers fetch fewer events at a time if there are large ones: see src/shard_ends.rs.
-    is_large = is_large or #ARGV[i + 2] > 8192
+    is_large = is_large or #ARGV[i + 2] + #ARGV[i + 3] > 8192
 end
 if is_large then
     redis.call('SET', KEYS[4], string.format('%.0f', number))

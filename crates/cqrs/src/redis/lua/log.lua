@@ -12,7 +12,7 @@ while after < last and #entries < limit and bytes < max_bytes do
     end
     for _, entry in ipairs(chunk) do
         entries[#entries + 1] = entry
-        bytes = bytes + #entry[2][2] + #entry[2][10]
+        bytes = bytes + #entry[2][2] + #entry[2][10] + #(entry[2][12] or '')
     end
     after = after + #chunk
 end

@@ -18,7 +18,7 @@ while first <= #numbers and bytes < max_bytes do
     end
     for _, entry in ipairs(redis.call('XRANGE', KEYS[1], numbers[first] .. '-0', numbers[last] .. '-0')) do
         entries[#entries + 1] = entry
-        bytes = bytes + #entry[2][2] + #entry[2][10]
+        bytes = bytes + #entry[2][2] + #entry[2][10] + #(entry[2][12] or '')
     end
     first = last + 1
 end

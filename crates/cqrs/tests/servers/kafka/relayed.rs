@@ -12,7 +12,7 @@ use testkit::Failed;
 use crate::kafka::topic::Topic;
 
 /// The cases that read logs. The others would only test the store in memory.
-const OF_LOGS: [&str; 14] = [
+const OF_LOGS: [&str; 16] = [
     "a_shard_has_its_events_in_order_and_without_gaps",
     "a_log_is_read_in_parts",
     "nothing_appears_behind_a_reader",
@@ -24,6 +24,8 @@ const OF_LOGS: [&str; 14] = [
     "a_token_of_several_writes_is_waited_for",
     "an_event_stands_where_the_append_said",
     "large_events_are_kept",
+    "metadata_comes_back_with_its_event",
+    "the_largest_metadata_fits_beside_the_largest_event",
     "a_store_is_well",
     "after_the_end_nothing_is_taken",
     "closing_reaches_waiting_callers",

@@ -1,0 +1,37 @@
+//! The errors of commands and appends as responses of axum.
+
+use std::fmt::Display;
+
+use backends::http::{IntoResponse, Response, StatusCode};
+
+use crate::{AppendError, CommandError};
+
+/// A refusal is 400, with its reason as the body. A failure is the response of its [`Error`](crate::Error).
+impl<E: Display> IntoResponse for CommandError<E> {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Refused(why) => (StatusCode::BAD_REQUEST, why.to_string()).into_response(),
+            Self::Failed(error) => error.into_response(),
+        }
+    }
+}
+
+/// A conflict and a repeated command are 409. A failure is the response of its [`Error`](crate::Error).
+impl IntoResponse for AppendError {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Conflict { .. } | Self::Repeated { .. } => {
+                (StatusCode::CONFLICT, self.to_string()).into_response()
+            }
+            Self::Failed(error) => error.into_response(),
+        }
+    }
+}
+
+#[test]
+fn a_client_learns_whose_fault_it_was() {
+    let failed = CommandError::<&str>::Failed(crate::Error::later("the store is down"));
+    assert_eq!(failed.into_response().status(), 503);
+    assert_eq!(CommandError::Refused("sold out").into_response().status(), 400);
+    assert_eq!(AppendError::Conflict { version: 3 }.into_response().status(), 409);
+}

@@ -1,0 +1,151 @@
+//! Metadata of events, and its stored form.
+//!
+//! The stored form is empty if there are no entries. Otherwise it is the version of the format, 1 byte, and then each name and each value,
+//! followed by the byte 255, which UTF-8 never contains. Backends store it apart from the payload, where releases without metadata do not look.
+
+use std::collections::BTreeMap;
+
+use crate::EventError;
+
+const FORMAT: u8 = 1;
+const TERMINATOR: u8 = 0xff;
+
+/// Named strings beside an event: who caused it, why, and in which request. They are not part of the event, so
+/// [`Aggregate::apply`](crate::Aggregate::apply) does not see them.
+///
+/// [`Aggregates::with_metadata`](crate::Aggregates::with_metadata) stores them, and [`Recorded::metadata`](crate::Recorded::metadata)
+/// returns them.
+///
+/// ```
+/// let metadata = cqrs::Metadata::new().with("user", "ann").with("correlation_id", "request-17");
+/// assert_eq!(metadata.get("user"), Some("ann"));
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Metadata(BTreeMap<String, String>);
+
+impl Metadata {
+    /// The largest metadata of an event, in bytes: the names and values, 2 bytes for each entry, and 1 more.
+    pub const MAX_BYTES: usize = 8 << 10;
+
+    /// Creates metadata without entries.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Sets an entry, and replaces an earlier one of this name.
+    #[must_use]
+    pub fn with(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.0.insert(name.into(), value.into());
+        self
+    }
+
+    /// Returns the value of an entry.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// The names and values, ordered by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// Returns whether there are no entries.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+
+        let mut bytes = vec![FORMAT];
+        for text in self.iter().flat_map(<[&str; 2]>::from) {
+            bytes.extend(text.as_bytes());
+            bytes.push(TERMINATOR);
+        }
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, EventError> {
+        match bytes {
+            [] => Ok(Self::new()),
+            [FORMAT, entries @ ..] => {
+                Self::decode_entries(entries).ok_or_else(|| EventError::new("the metadata is damaged"))
+            }
+            [format, ..] => {
+                Err(EventError::new(format_args!("the metadata has the unknown format {format}")))
+            }
+        }
+    }
+
+    fn decode_entries(entries: &[u8]) -> Option<Self> {
+        let mut texts = entries.strip_suffix(&[TERMINATOR])?.split(|byte| *byte == TERMINATOR);
+
+        let mut metadata = Self::new();
+        while let Some(name) = texts.next() {
+            let value = texts.next()?;
+            metadata = metadata.with(str::from_utf8(name).ok()?, str::from_utf8(value).ok()?);
+        }
+        Some(metadata)
+    }
+}
+
+impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Metadata {
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(entries: I) -> Self {
+        Self(entries.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
+    }
+}
+
+/// The stored metadata of consecutive events, each after its length: 4 bytes, little-endian. Events without any have no list.
+#[cfg(any(feature = "scylla", feature = "kafka"))]
+pub(crate) mod list {
+    use crate::parts::take;
+
+    pub(crate) fn push(list: &mut Vec<u8>, metadata: &[u8]) {
+        list.extend((metadata.len() as u32).to_le_bytes());
+        list.extend(metadata);
+    }
+
+    /// Takes the metadata of the next event. Returns `None` if the list ends too early.
+    pub(crate) fn next<'a>(list: &mut Option<&'a [u8]>) -> Option<&'a [u8]> {
+        let Some(rest) = list else { return Some(&[]) };
+        let length = u32::from_le_bytes(take(rest)?);
+        rest.split_off(..length as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Stored metadata must be readable in every later release.
+    #[test]
+    fn metadata_always_has_the_same_bytes() {
+        assert_eq!(Metadata::new().encode(), b"");
+        assert_eq!(
+            Metadata::new().with("user", "ann").with("a", "").encode(),
+            b"\x01a\xff\xffuser\xffann\xff"
+        );
+    }
+
+    #[test]
+    fn other_bytes_are_an_error() {
+        for bytes in [&b"\x02a\xffb\xff"[..], b"\x01", b"\x01a\xff", b"\x01a\xffb", b"\x01a\xff\xc3\xff"] {
+            assert!(Metadata::decode(bytes).is_err(), "{bytes:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_entries_are_read_back(entries in prop::collection::vec(any::<(String, String)>(), 0..4)) {
+            let metadata: Metadata = entries.into_iter().collect();
+            prop_assert_eq!(Metadata::decode(&metadata.encode()), Ok(metadata));
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Payloads as JSON.
+
+use std::any::type_name;
+
+use backends::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::{Message, Topic};
+
+impl Message {
+    /// Creates a message whose payload is `value` as JSON. Feature `json`.
+    ///
+    /// ```
+    /// use pubsub::Message;
+    ///
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     id: u64,
+    /// }
+    ///
+    /// let message = Message::from_json(&"orders.created".parse()?, &Order { id: 7 })?;
+    /// assert_eq!(message.json::<Order>()?.id, 7);
+    /// # Ok::<(), pubsub::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if the value has no JSON form, such as a map whose keys are tuples.
+    pub fn from_json<T: Serialize + ?Sized>(topic: &Topic, value: &T) -> Result<Self> {
+        let payload = serde_json::to_vec(value).map_err(|error| {
+            let text = format!("{} has no JSON form: {error}", type_name::<T>());
+            Error::new(ErrorKind::Invalid, "json", "encode", text)
+        })?;
+
+        Ok(Self::new(topic, payload))
+    }
+
+    /// Parses the payload as JSON. The value may borrow from the message. Feature `json`.
+    ///
+    /// # Errors
+    ///
+    /// `Corrupt` if the payload is not the JSON of a `T`. The subscription is not affected.
+    pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
+        serde_json::from_slice(self.payload()).map_err(|error| {
+            let text = format!("a message of {} is no {}: {error}", self.topic(), type_name::<T>());
+            Error::new(ErrorKind::Corrupt, "json", "decode", text)
+        })
+    }
+}
