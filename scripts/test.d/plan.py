@@ -21,9 +21,14 @@ FAMILIES = {
     "chromium": [],
 }
 
-# The second tier: the twins of a server, the browser, and series of kills.
+# The second tier. Its patterns are searched in the name of the program, followed by the name of the test.
 EXTENDED_LABELS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster", "chromium"]
-EXTENDED_NAMES = re.compile(r"\bkills\b|\bclusters?::")
+EXTENDED_NAMES = [
+    r"\[redis\] .*(cluster|failover)",  # private clusters
+    r"\b(repeatable_read|serializable)::",  # twins of the default isolation level
+    r"\bkills\b|(after|survive)_kills|survive_killed",  # series of kills
+    r"whatever_a_dead_process|whichever_process_dies|may_die_between|dies_anywhere",  # a death at every step
+]
 
 # These tests assert a tight bound on the real clock.
 ALONE = re.compile(r"_in_time$")
@@ -48,7 +53,7 @@ def family_of(test: str) -> str:
 
 
 def is_extended(program: Program, test: str) -> bool:
-    return family_of(test) in EXTENDED_LABELS or bool(EXTENDED_NAMES.search(f"{program.name} {test}"))
+    return family_of(test) in EXTENDED_LABELS or any(re.search(pattern, f"{program.name} {test}") for pattern in EXTENDED_NAMES)
 
 
 def jobs(programs: list[Program], basic: bool, extended: bool) -> list[Job]:
