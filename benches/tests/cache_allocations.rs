@@ -1,9 +1,15 @@
 //! Checks that a read of the in-memory cache allocates no memory, whether it is a hit or a miss.
 
-use std::{hint::black_box, time::Duration};
+use std::{
+    future::ready,
+    hint::black_box,
+    pin::pin,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
 
 use allocation_counter::measure;
-use cache::{Fill, Memory, Policy, Version};
+use cache::{Fill, Memory, Policy, SimpleCache, Version};
 
 const KEYS: u64 = 1_000;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -27,4 +33,18 @@ fn nothing_is_allocated_by_a_read() {
         let info = measure(|| store.remove_now(&keys[0]));
         assert!(info.count_current < 0, "what is given back is seen: {info:?}");
     }
+}
+
+#[test]
+fn nothing_is_allocated_by_a_hit_of_get_with() {
+    let cache = SimpleCache::<String, u64>::builder().time_to_live(MINUTE).time_to_idle(MINUTE).build();
+    let read = |value| {
+        let read = pin!(cache.get_with("ann", ready(Ok::<_, ()>(value))));
+        read.poll(&mut Context::from_waker(Waker::noop()))
+    };
+    assert_eq!(read(37), Poll::Ready(Ok(37)));
+
+    let info = measure(|| assert_eq!(read(0), Poll::Ready(Ok(37))));
+
+    assert_eq!(info.count_total, 0, "{info:?}");
 }

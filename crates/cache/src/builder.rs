@@ -26,6 +26,7 @@ use crate::{
 #[must_use]
 pub struct Builder<S, T> {
     name: Option<Arc<str>>,
+    table: Option<String>,
     source: S,
     store: T,
     settings: Settings,
@@ -42,6 +43,7 @@ pub(crate) struct Settings {
     pub(crate) jitter: f64,
     pub(crate) early_refresh: f64,
     pub(crate) lease: Duration,
+    load_timeout: Option<Duration>,
     pub(crate) floor: Duration,
     pub(crate) ack: Ack,
     pub(crate) refreshes: usize,
@@ -59,18 +61,25 @@ impl<S, T> Builder<S, T> {
             jitter: 0.1,
             early_refresh: 1.0,
             lease: Duration::from_secs(3),
+            load_timeout: None,
             floor: Duration::from_secs(3),
             ack: Ack::None,
             refreshes: 64,
             batch: 64,
             pending: 1024,
         };
-        Self { name: None, source, store, settings, seed: None, front: OptionalFilter::NONE }
+        Self { name: None, table: None, source, store, settings, seed: None, front: OptionalFilter::NONE }
     }
 
     /// Names the cache in metrics, as the label `name`, and in logs.
     pub fn name(self, name: &str) -> Self {
         Self { name: Some(name.into()), ..self }
+    }
+
+    /// Declares which rows the source provides. Caches of this process that declare the same `table` may share their
+    /// entries, whatever their sources are; see [`build`](Self::build).
+    pub fn table(self, table: &str) -> Self {
+        Self { table: Some(table.to_owned()), ..self }
     }
 
     /// Sets how reads and writes are coordinated; [`Protocol::Lease`] by default.
@@ -116,10 +125,19 @@ impl<S, T> Builder<S, T> {
     }
 
     /// Sets how long a lease lasts, and how long other processes wait for its holder before they load the row
-    /// themselves; three seconds by default. During a load the lease is renewed, for up to a hundred times as long. The
-    /// lease of a dead process expires.
+    /// themselves; three seconds by default. During a load the lease is renewed, until the
+    /// [`load_timeout`](Self::load_timeout). The lease of a dead process expires.
     pub const fn lease(mut self, lease: Duration) -> Self {
         self.settings.lease = lease;
+        self
+    }
+
+    /// Sets how long a load may take. It is then dropped, all reads that wait for it fail with `Timeout`, and the next
+    /// read loads again. The default is a hundred times the [`lease`](Self::lease), which is five minutes.
+    ///
+    /// A load is dropped at an `await`. One that blocks its thread cannot be interrupted.
+    pub const fn load_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.load_timeout = Some(timeout);
         self
     }
 
@@ -179,6 +197,16 @@ impl<S, T> Builder<S, T> {
 
     /// Builds the cache.
     ///
+    /// Two caches of this process may share their entries only if they have the same rows:
+    ///
+    /// | the entries are | the second cache needs |
+    /// |---|---|
+    /// | under a name, from [`open`](crate::open) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
+    /// | on Redis without a prefix | also a table that is not `None`, a clone of the same `Arc`, or a source without fields |
+    ///
+    /// It is also enough that both declare the same [`table`](Self::table). On Redis, a name must not begin with that of
+    /// a cache of text keys and a colon.
+    ///
     /// # Errors
     ///
     /// `Config` for invalid times or fractions, for a filter with another hasher, and if another cache of this process
@@ -203,20 +231,10 @@ impl<S, T> Builder<S, T> {
             return fail(ErrorKind::Unsupported, &message);
         }
         self.front.check()?;
-        let name = match self.store.unnamed() {
-            Some(place) => {
-                let rows = SourceId { source: self.source.source_type(), table: self.source.table() };
-                let name = names::take(place, rows);
-                if name.is_none() {
-                    return fail(ErrorKind::Config, SHARED);
-                }
-                name
-            }
-            None => None,
-        };
+
         let label = self.name.unwrap_or_default();
         let rng = self.seed.map_or_else(SeededRng::new, SeededRng::seeded);
-        Ok(Cache(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             source: self.source,
             store: self.store,
             refreshes: Arc::new(Semaphore::new(self.settings.refreshes.min(Semaphore::MAX_PERMITS))),
@@ -225,22 +243,37 @@ impl<S, T> Builder<S, T> {
             flights: Flights::new(),
             cooldowns: Cooldowns::new(),
             not_kept: Mutex::new(None),
-            _name: name,
+            registration: Arc::new(()),
             filter: self.front,
             counters: Counters::new(capability.backend, &label),
             name: label,
             rng,
             closed: AtomicBool::new(false),
-        })))
+        });
+
+        // The source has its final address only now.
+        let rows = SourceId::of(&inner.source, self.table);
+        if !names::register(&inner.registration, inner.store.place(), inner.store.unnamed(), rows) {
+            return fail(ErrorKind::Config, SHARED);
+        }
+
+        Ok(Cache(inner))
     }
 }
 
-const SHARED: &str = "another cache with other rows keeps its entries under the same names on this server, so each would read the entries of the other: give each its own RedisBuilder::prefix";
+const SHARED: &str = "another cache would read the rows of this one: it has another source and the same name, or one name \
+                      is the other with a colon and more. Give each its own name in cache::open or RedisBuilder::prefix, \
+                      or, if they have the same rows, the same Builder::table";
 
-/// The longest time for a lease or a floor.
-const LONGEST: Duration = Duration::from_secs(365 * 86_400);
+/// The longest time for a lease, a floor or a load.
+pub(crate) const LONGEST: Duration = Duration::from_secs(365 * 86_400);
 
 impl Settings {
+    /// Returns how long a load may take.
+    pub(crate) fn load_timeout(&self) -> Duration {
+        self.load_timeout.unwrap_or(self.lease * 100).min(LONGEST)
+    }
+
     /// Returns a description of the first invalid setting.
     fn wrong(&self) -> Option<&'static str> {
         let least = Duration::from_millis(1);
@@ -255,6 +288,8 @@ impl Settings {
             Some("leases and floors must last at least a millisecond")
         } else if self.lease > LONGEST || self.floor > LONGEST {
             Some("leases and floors must last at most a year")
+        } else if self.load_timeout() < least {
+            Some("the timeout of loads must be at least a millisecond")
         } else if self.batch == 0 {
             Some("a batch must load at least one row at once")
         } else {

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use backends::{BoxFuture, Error, ErrorKind, Result};
+use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -16,6 +16,7 @@ use crate::{
     Ack, Acks, Entry, Gap, Key, Protocol, Reads, Source, Stats, Store, WriteError,
     builder::{Builder, Settings},
     cooldown::Cooldowns,
+    deadlock,
     filter::OptionalFilter,
     flights::Flights,
     freshness,
@@ -66,7 +67,7 @@ pub(crate) struct Inner<K: Key, V, S, T> {
     /// Why the store refused the last value that it did not keep.
     pub(crate) not_kept: Mutex<Option<String>>,
     /// Reserves the names of the entries for these rows.
-    pub(crate) _name: Option<Arc<()>>,
+    pub(crate) registration: Arc<()>,
     pub(crate) filter: OptionalFilter,
     pub(crate) pending: InvalidationQueue<K>,
     pub(crate) refreshes: Arc<Semaphore>,
@@ -95,12 +96,16 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// process and in other processes on the same store. A failed load is not cached. If the store fails, every read is
     /// a miss.
     ///
+    /// A load starts in the task of its caller, and moves to a task of its own when it first waits. It therefore must
+    /// not use task-local values, and must not block: until it first waits, a timeout around this call cannot fire. Use
+    /// [`spawn_blocking`](tokio::task::spawn_blocking) for a driver that blocks.
+    ///
     /// # Errors
     ///
     /// Returns the errors of the database. A read that waited for the load of another caller gets an error with the
-    /// original one as its source, or `Unavailable` if that load panicked. `Invalid` if the load itself reads the cache
-    /// and in the end depends on its own result; the error names the keys of the cycle. `Closed` after
-    /// [`close`](Self::close).
+    /// original one as its source, or `Unavailable` if that load panicked. `Timeout` if the load exceeds
+    /// [`Builder::load_timeout`]. `Invalid` if the load itself reads the cache and in the end depends on its own result;
+    /// the error names the keys of the cycle. `Closed` after [`close`](Self::close).
     ///
     /// # Cancel safety
     ///
@@ -189,8 +194,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             for index in missing.by_ref().take(self.0.settings.batch - loads.len()) {
                 let (inner, key) = (Arc::clone(&self.0), keys[index].clone());
                 inner.counters.misses.one();
-                loads
-                    .spawn(Box::pin(async move { (index, inner.load(&key).await) }) as BoxFuture<'static, _>);
+                loads.spawn(deadlock::inherit(Box::pin(async move { (index, inner.load(&key).await) })));
             }
             match loads.join_next().await {
                 None => return values,

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, fmt};
 
+use backends::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::futures::TaskLocalFuture;
 
@@ -19,6 +20,14 @@ type Graph = HashMap<u64, Vec<(u64, String)>>;
 /// Runs the load of a flight, and records its own reads.
 pub(crate) fn loading<F: Future>(flight: u64, load: F) -> TaskLocalFuture<u64, F> {
     LOAD.scope(flight, load)
+}
+
+/// Makes `work`, which will run in another task, a part of the caller's load, if the caller is one.
+pub(crate) fn inherit<T: 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
+    match LOAD.try_with(|load| *load) {
+        Ok(load) => Box::pin(loading(load, work)),
+        Err(_) => work,
+    }
 }
 
 /// Whether the caller is itself a load.

@@ -3,7 +3,8 @@
 use std::{
     cell::Cell,
     fmt,
-    hash::BuildHasher,
+    hash::{BuildHasher, Hash},
+    ops::Range,
     sync::{
         Arc,
         atomic::{
@@ -17,9 +18,7 @@ use std::{
 use backends::Error;
 use hashbrown::{DefaultHashBuilder, HashMap};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-
-use crate::Key;
+use tokio::{sync::Notify, time::Instant};
 
 /// The loads in progress, by key.
 pub(crate) struct Flights<K, V> {
@@ -34,6 +33,8 @@ type Shard<K, V> = Mutex<HashMap<K, Arc<Flight<V>>>>;
 struct Flight<V> {
     /// Unique in this process.
     number: u64,
+    /// The time from which callers no longer wait for this flight. `None` if the load has a timeout of its own.
+    deadline: Option<Instant>,
     /// The number of steps that have begun.
     steps: AtomicU64,
     progress: Mutex<Progress<V>>,
@@ -68,13 +69,13 @@ pub(crate) enum FlightResult<V> {
 }
 
 /// The role of a caller in a flight.
-pub(crate) enum Role<K: Key, V> {
+pub(crate) enum Role<K: Eq + Hash, V> {
     Leader(Leader<K, V>),
     Follower(Follower<V>),
 }
 
 /// The caller that loads. If this is dropped before it [lands](Leader::land), its followers are released.
-pub(crate) struct Leader<K: Key, V> {
+pub(crate) struct Leader<K: Eq + Hash, V> {
     shard: Arc<Shard<K, V>>,
     key: K,
     flight: Arc<Flight<V>>,
@@ -88,7 +89,7 @@ pub(crate) struct Follower<V> {
     came_after: u64,
 }
 
-impl<K: Key, V: Clone> Flights<K, V> {
+impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
     pub(crate) fn new() -> Self {
         let shards = thread::available_parallelism().map_or(4, usize::from) * 8;
         let shards = (0..shards.next_power_of_two()).map(|_| Arc::default()).collect();
@@ -97,9 +98,17 @@ impl<K: Key, V: Clone> Flights<K, V> {
 
     /// Joins the flight for `key`, or begins one.
     pub(crate) fn join(&self, key: &K) -> Role<K, V> {
+        self.join_during(key, None)
+    }
+
+    /// Like [`join`](Self::join), but replaces a flight whose deadline is not after the start of `period`. A new flight
+    /// has the end of `period` as its deadline.
+    pub(crate) fn join_during(&self, key: &K, period: Option<&Range<Instant>>) -> Role<K, V> {
         let shard = self.shard(key);
         let mut flights = shard.lock();
-        if let Some(flight) = flights.get(key) {
+        if let Some(flight) = flights.get(key)
+            && flight.deadline.zip(period).is_none_or(|(deadline, period)| period.start < deadline)
+        {
             flight.progress.lock().has_followers = true;
             return Role::Follower(Follower {
                 flight: Arc::clone(flight),
@@ -108,6 +117,7 @@ impl<K: Key, V: Clone> Flights<K, V> {
         }
         let flight = Arc::new(Flight {
             number: next_number(),
+            deadline: period.map(|period| period.end),
             steps: AtomicU64::new(0),
             progress: Mutex::new(Progress { has_followers: false, result: None }),
             landed: Notify::new(),
@@ -126,6 +136,13 @@ impl<K: Key, V: Clone> Flights<K, V> {
         self.shard(key).lock().remove(key);
     }
 
+    /// Prevents further callers from joining any of the current flights.
+    pub(crate) fn detach_all(&self) {
+        for shard in &self.shards {
+            shard.lock().clear();
+        }
+    }
+
     fn shard(&self, key: &K) -> &Arc<Shard<K, V>> {
         // The low bits select the bucket within the shard.
         let index = (self.hasher.hash_one(key) >> 32) as usize & (self.shards.len() - 1);
@@ -133,7 +150,7 @@ impl<K: Key, V: Clone> Flights<K, V> {
     }
 }
 
-impl<K: Key, V> Leader<K, V> {
+impl<K: Eq + Hash, V> Leader<K, V> {
     /// Returns the key that is loaded.
     pub(crate) const fn key(&self) -> &K {
         &self.key
@@ -149,13 +166,18 @@ impl<K: Key, V> Leader<K, V> {
         Step(self.flight.steps.fetch_add(1, SeqCst) + 1)
     }
 
+    /// Returns whether a caller has joined the flight so far.
+    pub(crate) fn has_followers(&self) -> bool {
+        self.flight.progress.lock().has_followers
+    }
+
     /// Ends the flight, and passes the result to its followers.
     pub(crate) fn land(mut self, result: FlightResult<V>) {
         self.result = Some(result);
     }
 }
 
-impl<K: Key, V> Drop for Leader<K, V> {
+impl<K: Eq + Hash, V> Drop for Leader<K, V> {
     fn drop(&mut self) {
         // If the flight was detached, another one may have replaced it.
         let mut flights = self.shard.lock();
@@ -194,6 +216,11 @@ impl<V: Clone> Follower<V> {
     /// Returns the number of the flight, for [`deadlock`](crate::deadlock).
     pub(crate) fn number(&self) -> u64 {
         self.flight.number
+    }
+
+    /// Returns the time from which callers no longer wait for the flight.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.flight.deadline
     }
 
     /// Waits for the end of the flight. Returns its result, or `Nothing` if that is too old for this follower.

@@ -1,6 +1,6 @@
 // How a read travels: `Cache::get` queries the `Store`. After a miss it joins a flight, which takes the lease of the key,
 // loads the row from the `Source` and fills the entry. A write goes to the `Source` first, and then invalidates the entry,
-// which revokes the lease.
+// which revokes the lease. `SimpleCache` has the same flights, leases and stores, but its callers bring their loads.
 
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "redis", feature = "scylla")), doc = include_str!("../README.md"))]
@@ -32,6 +32,7 @@ pub mod redis;
 mod rng;
 #[cfg(feature = "scylla")]
 pub mod scylla;
+mod simple;
 pub mod slot;
 mod source;
 mod stats;
@@ -50,8 +51,9 @@ pub use crate::scylla::CqlSource;
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
-pub use backends::{Ack, Error, ErrorKind, Result, Retry};
+pub use backends::{self, Ack, Backend, Error, ErrorKind, Result, Retry};
 pub use builder::Builder;
+pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time};
 #[cfg(feature = "json")]
 pub use codec::Json;
 pub use codec::{Codec, Raw};
@@ -60,6 +62,7 @@ pub use key::Key;
 pub use memory::{Memory, MemoryBuilder, Policy, Stats as MemoryStats};
 pub use open::{open, open_with};
 pub use protocol::{Gap, Protocol, UnknownProtocol};
+pub use simple::{SimpleBuilder, SimpleCache};
 pub use slot::{Filled, Leased, Refusal, Token};
 pub use source::{DynSource, ReadOnly, Reads, Row, Source, SourceError};
 pub use stats::Stats;

@@ -17,9 +17,6 @@ use crate::{
 /// The pauses between attempts to get a lease that another process holds.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
-/// The maximum number of renewals. Each extends the lease by half of its duration.
-const RENEWALS: u32 = 200;
-
 /// The result of a load, and the step in which it was read.
 struct Loaded<V> {
     value: Option<V>,
@@ -27,7 +24,7 @@ struct Loaded<V> {
 }
 
 /// The result of a request for a lease.
-enum LeaseAnswer<L, V> {
+pub(crate) enum LeaseAnswer<L, V> {
     /// The lease was granted. Load the row and fill the entry.
     Lease(L),
     /// There is no lease. Load the row, but do not fill the entry.
@@ -104,7 +101,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     /// Requests the lease until it is granted, another process has filled the entry, or the wait was too long.
-    async fn right_to_fill<'a>(
+    pub(crate) async fn right_to_fill<'a>(
         self: &'a Arc<Self>,
         leader: &'a Leader<K, V>,
     ) -> LeaseAnswer<Lease<'a, K, V, S, T>, V> {
@@ -154,9 +151,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             use tracing::Instrument as _;
             load.instrument(tracing::debug_span!("patterns.cache.load", backend = self.backend()))
         };
-        let loaded = match &lease {
-            Some(lease) => lease.held_during(load).await,
-            None => load.await,
+        let mut load = std::pin::pin!(load);
+        let loaded = match at_once(load.as_mut()).await {
+            Poll::Ready(loaded) => loaded,
+            Poll::Pending => self.finish_load(load, lease.as_ref(), began).await,
         };
         let row = match loaded {
             Ok(row) => row,
@@ -172,16 +170,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         match (lease, self.fill_of(row, began.elapsed(), random)) {
             (Some(mut lease), Some(fill)) => {
                 let step = leader.step();
-                let filled = self.store.fill(key, lease.token, fill).await;
-                lease.ends = filled.is_err();
-                let held = matches!(&filled, Ok(filled) if *filled != Filled::Refused(Refusal::Revoked));
-                match filled {
-                    Ok(Filled::Stored) => {}
-                    Ok(Filled::Refused(refusal)) => self.counters.refused(refusal),
-                    Err(error) => self.not_filled(&error),
-                }
                 // The lease was still valid, so there was no invalidation since the load began.
-                if held {
+                if lease.fill(fill).await {
                     loaded.step = step;
                 }
             }
@@ -195,8 +185,29 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         Ok(loaded)
     }
 
+    /// Waits for a load until its timeout, and keeps its lease valid in the meantime.
+    async fn finish_load(
+        &self,
+        load: Pin<&mut impl Future<Output = Result<Row<V>>>>,
+        lease: Option<&Lease<'_, K, V, S, T>>,
+        began: Instant,
+    ) -> Result<Row<V>> {
+        let timeout = self.settings.load_timeout();
+        let deadline = began + timeout;
+
+        let loaded = match lease {
+            Some(lease) => tokio::time::timeout_at(deadline, lease.held_during(load, deadline)).await,
+            None => tokio::time::timeout_at(deadline, load).await,
+        };
+
+        loaded.unwrap_or_else(|_| {
+            let message = format!("the source did not answer within {timeout:?}; see Builder::load_timeout");
+            Err(Error::new(ErrorKind::Timeout, self.backend(), "load", message).of_read())
+        })
+    }
+
     /// Records why a value was not cached.
-    fn not_filled(&self, error: &Error) {
+    pub(crate) fn not_filled(&self, error: &Error) {
         if error.kind() != ErrorKind::Invalid {
             self.counters.store_errors.one();
             return;
@@ -314,7 +325,7 @@ async fn at_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
 }
 
 /// A lease that is released unless its load completes.
-struct Lease<'a, K: Key, V, S, T>
+pub(crate) struct Lease<'a, K: Key, V, S, T>
 where
     V: Clone + Send + Sync + 'static,
     S: Source<K, V>,
@@ -327,14 +338,24 @@ where
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Lease<'_, K, V, S, T> {
-    /// Renews the lease during `load`, up to a limit, because other processes wait for its holder.
-    async fn held_during<L: Future>(&self, load: L) -> L::Output {
-        let ttl = self.inner.settings.lease;
-        let mut load = std::pin::pin!(load);
-        if let Poll::Ready(loaded) = at_once(load.as_mut()).await {
-            return loaded;
+    /// Fills the entry. Returns whether the lease was still valid.
+    pub(crate) async fn fill(&mut self, fill: Fill<V>) -> bool {
+        let filled = self.inner.store.fill(self.key, self.token, fill).await;
+        self.ends = filled.is_err();
+
+        match &filled {
+            Ok(Filled::Stored) => {}
+            Ok(Filled::Refused(refusal)) => self.inner.counters.refused(*refusal),
+            Err(error) => self.inner.not_filled(error),
         }
-        for _ in 0..RENEWALS {
+
+        filled.is_ok_and(|filled| filled != Filled::Refused(Refusal::Revoked))
+    }
+
+    /// Renews the lease during `load`, but only until `deadline`, because other processes wait for its holder.
+    pub(crate) async fn held_during<L: Future + Unpin>(&self, mut load: L, deadline: Instant) -> L::Output {
+        let ttl = self.inner.settings.lease;
+        while Instant::now() + ttl / 2 < deadline {
             if let Ok(loaded) = tokio::time::timeout(ttl / 2, &mut load).await {
                 return loaded;
             }

@@ -15,10 +15,8 @@ use clock::{Clock, CoarseClock};
 use parking_lot::Mutex;
 
 pub use self::builder::MemoryBuilder;
-use self::{
-    shard::{Lookup, Shard},
-    weight::WeightLimit,
-};
+use self::shard::{Lookup, Shard};
+pub(crate) use self::{builder::DEFAULT_CAPACITY, weight::WeightLimit};
 use crate::{
     Ack, Acks, Capability, Entry, Fill, Floor, Store, Wish,
     slot::{Content, Filled, Leased, Refusal, Token},
@@ -60,6 +58,8 @@ pub struct Memory<K, V, C = CoarseClock> {
     policy: Policy,
     weight_limit: Option<Arc<WeightLimit<K, V>>>,
     closed: AtomicBool,
+    /// Whether [`open`](crate::open) gives this store to everyone who asks for its name.
+    is_named: bool,
 }
 
 type LockedShard<K, V> = CachePadded<Mutex<Shard<K, V>>>;
@@ -150,9 +150,19 @@ where
         K: Borrow<Q>,
         Q: Hash + Eq + ?Sized,
     {
+        self.get_and_touch(key, 0)
+    }
+
+    /// Like [`get_now`](Self::get_now), but also keeps the entry for another `idle_ms`, as long as it is fresh.
+    #[inline]
+    pub(crate) fn get_and_touch<Q>(&self, key: &Q, idle_ms: u64) -> Option<Entry<V>>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ?Sized,
+    {
         let at = self.at(key);
         let mut shard = self.shard(at).lock();
-        match shard.get(at, key) {
+        match shard.get(at, key, idle_ms) {
             Ok(entry) => Some(entry),
             Err(index) => {
                 let dropped = shard.missed(at, index);
@@ -169,6 +179,22 @@ where
         let (leased, dropped) = self.shard(at).lock().lease(at, key, wish.token, ms, wish.seen);
         drop(dropped);
         leased
+    }
+
+    /// Takes a lease that does not expire, even if another caller holds one. Returns the entry instead if there is one.
+    pub(crate) fn take_over_lease(&self, key: &K, token: Token) -> Option<Entry<V>> {
+        let at = self.at(key);
+
+        let mut shard = self.shard(at).lock();
+        shard.revoke(at, key);
+        let (leased, dropped) = shard.lease(at, key, token, MOST_MS, None);
+        drop(shard);
+        drop(dropped);
+
+        match leased {
+            Leased::Filled(entry) => Some(entry),
+            Leased::Granted | Leased::Held { .. } => None,
+        }
     }
 
     /// Stores a loaded row if the lease of `token` is still valid. See [`Store::fill`].
@@ -315,6 +341,11 @@ where
 }
 
 impl<K, V, C> Memory<K, V, C> {
+    /// Marks the store as one that caches share by its name.
+    pub(crate) fn named(self) -> Self {
+        Self { is_named: true, ..self }
+    }
+
     /// Returns the maximum number of entries.
     #[must_use]
     pub const fn capacity(&self) -> usize {
@@ -343,7 +374,7 @@ fn content<V>(fill: Fill<V>, now: u64) -> Content<V> {
 const MOST_MS: u64 = 1 << 51;
 
 #[inline]
-fn ms_down(duration: Duration) -> u64 {
+pub(crate) fn ms_down(duration: Duration) -> u64 {
     (duration.as_secs().min(MOST_MS) * 1_000 + u64::from(duration.subsec_millis())).min(MOST_MS)
 }
 
@@ -385,6 +416,10 @@ where
     async fn renew(&self, key: &K, token: Token, ttl: Duration) -> Result<bool> {
         self.check_open("renew")?;
         Ok(self.renew_now(key, token, ttl))
+    }
+
+    fn place(&self) -> Option<String> {
+        self.is_named.then(|| format!("{BACKEND} {:p}\n", self.shards.as_ptr()))
     }
 
     async fn release(&self, key: &K, token: Token) -> Result<()> {

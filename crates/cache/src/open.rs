@@ -1,12 +1,15 @@
 use std::sync::Arc;
 
-use backends::{Backend, Result, Storage};
+use backends::{Backend, Error, ErrorKind, Result, Storage, text::check_name};
 
 #[cfg(feature = "redis")]
 use crate::RedisStore;
 use crate::{Codec, DynStore, Key, Memory, Raw};
 
 /// Opens the store `name` where `backend` says: in memory or on Redis. Caches of different names do not share entries.
+///
+/// Each cache needs a name of its own. [`Builder::build`](crate::Builder::build) fails for a second cache of this process
+/// that has the same name and another source.
 ///
 /// A folder holds no entries. If `backend` names nothing else, they are in the memory of this process, in which up to
 /// 100,000 have room.
@@ -21,7 +24,7 @@ use crate::{Codec, DynStore, Key, Memory, Raw};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> cache::Result<()> {
 /// // Or "redis://10.0.0.1", ..
-/// let backend = backends::Backend::open("memory:").await?;
+/// let backend = cache::Backend::open("memory:").await?;
 /// let store = cache::open::<u64, String>(&backend, "names").await?;
 /// let load = async |user: u64| Ok(Row::new(format!("user {user}"), Version::MAX));
 /// let cache = Cache::builder(ReadOnly::new(Reads::Latest, load), store).build()?;
@@ -63,12 +66,12 @@ pub async fn open_with<K: Key, V>(
 where
     V: Clone + Send + Sync + 'static,
 {
-    Ok(match backend.choose_volatile("the entries of a cache", &["memory", "redis"])? {
+    Ok(match choose_storage(backend, name)? {
         Storage::Memory => {
             // Values in memory are not encoded.
             drop(codec);
             let health = async |store: Arc<dyn DynStore<K, V>>| store.as_ref().health().await;
-            let make = || Ok(Arc::new(Memory::builder().build::<K, V>()?) as Arc<dyn DynStore<K, V>>);
+            let make = || Ok(Arc::new(Memory::builder().build::<K, V>()?.named()) as Arc<dyn DynStore<K, V>>);
             backend.in_memory(name, health, make).await?
         }
         #[cfg(feature = "redis")]
@@ -77,4 +80,12 @@ where
         }
         other => return Err(other.not_compiled("cache")),
     })
+}
+
+/// Returns the storage for the entries of the cache `name`.
+pub(crate) fn choose_storage<'a>(backend: &'a Backend, name: &str) -> Result<&'a Storage> {
+    let storage = backend.choose_volatile("the entries of a cache", &["memory", "redis"])?;
+    check_name("a cache", name)
+        .map_err(|text| Error::new(ErrorKind::Invalid, storage.name(), "open", text))?;
+    Ok(storage)
 }

@@ -75,6 +75,8 @@ pub struct RedisStore<K, V, C = Raw> {
     is_named: bool,
     channel: Box<[u8]>,
     announces: bool,
+    /// Whether `put` is published like an invalidation.
+    announces_puts: bool,
     max_value: usize,
     ack_timeout: Duration,
     /// Whether the servers wait for their disks, as verified by a probe or stated by the user.
@@ -129,6 +131,19 @@ impl<K, V, C> RedisStore<K, V, C> {
 }
 
 impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
+    /// Publishes each `put`, so that other processes drop their copies of the replaced value.
+    pub(crate) fn announcing_puts(self) -> Self {
+        Self { announces_puts: true, ..self }
+    }
+
+    /// Keeps the content of `key` for another `idle`, but not beyond the time at which it becomes stale.
+    pub(crate) async fn touch(&self, key: &K, idle: Duration) -> Result<()> {
+        let arguments = |command: &mut Cmd| {
+            command.arg(at_most(idle));
+        };
+        self.run(Script::Touch, &self.name(key), arguments).await.map(|_| ())
+    }
+
     /// Returns the name of the key on the server.
     fn name(&self, key: &K) -> Vec<u8> {
         let mut name = Vec::with_capacity(self.prefix.len() + 32);
@@ -290,6 +305,12 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         (!self.is_named).then(|| self.redis.url())
     }
 
+    fn place(&self) -> Option<String> {
+        // Entries of another codec are misses. Keys with colons also reach every longer prefix; numbers do not.
+        let end = if K::decode(b"a:0").is_some() { "" } else { "\n" };
+        Some(format!("{} {} {}{end}", self.redis.url(), self.codec.fingerprint(), self.prefix.escape_ascii()))
+    }
+
     async fn release(&self, key: &K, token: Token) -> Result<()> {
         let arguments = |command: &mut Cmd| {
             command.arg(&token.0.get().to_be_bytes()[..]);
@@ -314,7 +335,12 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 
     async fn put(&self, key: &K, fill: Fill<V>) -> Result<()> {
         let payload = self.payload("put", &fill)?;
-        let arguments = |command: &mut Cmd| self.content(&fill, &payload, command);
+        let arguments = |command: &mut Cmd| {
+            self.content(&fill, &payload, command);
+            if self.announces_puts {
+                command.arg(&*self.channel).arg(self.prefix.len());
+            }
+        };
         self.run(Script::Put, &self.name(key), arguments).await.map(|_| ())
     }
 

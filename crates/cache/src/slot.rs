@@ -141,6 +141,19 @@ impl<V> Slot<V> {
         holds
     }
 
+    /// Keeps the content for at least `ms` from now, but not beyond the time at which it becomes stale.
+    #[inline]
+    pub(crate) fn touch(&mut self, now: u64, ms: u64) {
+        if let Some(content) = &mut self.content {
+            content.expires_at = content.expires_at.max(content.fresh_until.min(now.saturating_add(ms)));
+        }
+    }
+
+    /// Revokes the lease, whoever holds it.
+    pub(crate) fn revoke(&mut self) {
+        self.lease = None;
+    }
+
     /// Releases the lease if it is still valid.
     pub fn release(&mut self, token: Token) {
         if self.lease == Some(token) {

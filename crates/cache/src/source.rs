@@ -51,12 +51,18 @@ backends::contract! {
         fn source_type(&self) -> TypeId {
             TypeId::of::<Self>()
         }
+
+        /// Returns the address of the source, without smart pointers, or 0 if all sources of its type are the same.
+        #[doc(hidden)]
+        fn source_address(&self) -> usize {
+            if size_of_val(self) == 0 { 0 } else { std::ptr::from_ref(self).addr() }
+        }
     }
 }
 
 /// An object-safe version of [`Source`]. Every `Source` implements it, and an `Arc<dyn DynSource>` implements `Source`.
 pub trait DynSource<K, V>: fmt::Debug + Send + Sync + 'static {
-    Source!(required);
+    Source!(declared);
 }
 
 impl<K: Sync + 'static, V: Sync + 'static, S: Source<K, V>> DynSource<K, V> for S {

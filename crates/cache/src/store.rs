@@ -97,6 +97,13 @@ backends::contract! {
             None
         }
 
+        /// Identifies the place and the format of entries that other stores of this process can read as well. A place
+        /// contains all places that begin with it.
+        #[doc(hidden)]
+        fn place(&self) -> Option<String> {
+            None
+        }
+
         /// Releases a lease. It is not an error if the lease is no longer valid.
         ///
         /// # Errors
@@ -169,7 +176,7 @@ backends::contract! {
 /// An object-safe version of [`Store`], for a backend that is chosen at run time. Every `Store` implements it, and an
 /// `Arc<dyn DynStore>` implements `Store`.
 pub trait DynStore<K, V>: fmt::Debug + Send + Sync + 'static {
-    Store!(required [where K: 'a, V: 'a]);
+    Store!(declared [where K: 'a, V: 'a]);
 }
 
 impl<K: Sync, V: Send, S: Store<K, V>> DynStore<K, V> for S {

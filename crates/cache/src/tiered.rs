@@ -6,7 +6,9 @@
 //! copies are dropped and none is used.
 
 use std::{
+    borrow::Borrow,
     fmt,
+    hash::Hash,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -33,7 +35,7 @@ pub struct Tiered<K: Key, V: Clone + Send + Sync + 'static, T, C: Clock = Coarse
     follower: JoinHandle<()>,
 }
 
-struct LocalCopies<K: Key, V: Clone + Send + Sync + 'static, C: Clock> {
+pub(crate) struct LocalCopies<K, V, C = CoarseClock> {
     memory: Memory<K, LocalCopy<V>, C>,
     linked: AtomicBool,
     lost: AtomicU64,
@@ -97,6 +99,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
         &self.shared
     }
 
+    /// Returns the copies, for reads that need no future.
+    #[cfg(feature = "redis")]
+    pub(crate) fn copies(&self) -> Arc<LocalCopies<K, V, C>> {
+        Arc::clone(&self.copies)
+    }
+
     /// Requests the lease of a copy.
     fn lease_copy(&self, key: &K) -> Option<Token> {
         let wish = Wish { token: self.rng.token(), ttl: LEASE, seen: None };
@@ -142,7 +150,7 @@ async fn follow<K: Key, V: Clone + Send + Sync + 'static, C: Clock>(
             Announcement::Invalidated { key, floor } => copies.memory.invalidate_now(&key, floor, FLOOR),
             Announcement::Linked => {
                 // A running read may have begun before the link was established.
-                copies.memory.clear();
+                copies.clear();
                 copies.linked.store(true, Ordering::Release);
             }
             Announcement::Lost => copies.lose(),
@@ -159,7 +167,22 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Clock> Drop for FollowGuard<K,
     }
 }
 
-impl<K: Key, V: Clone + Send + Sync + 'static, C: Clock> LocalCopies<K, V, C> {
+impl<K: Clone + Eq + Hash, V: Clone, C: Clock> LocalCopies<K, V, C> {
+    /// Returns the value of the copy of `key`, if it may be used.
+    #[cfg(feature = "redis")]
+    #[inline]
+    pub(crate) fn value<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        self.get(key)?.value?.value
+    }
+
+    /// Drops all copies.
+    pub(crate) fn clear(&self) {
+        self.memory.clear();
+    }
+
     fn lose(&self) {
         if self.linked.swap(false, Ordering::AcqRel) {
             self.lost.fetch_add(1, Ordering::Relaxed);
@@ -171,7 +194,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Clock> LocalCopies<K, V, C> {
         self.linked.load(Ordering::Acquire) && matches!(self.memory.lease_now(key, wish), Leased::Granted)
     }
 
-    fn get(&self, key: &K) -> Option<Entry<LocalCopy<V>>> {
+    fn get<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<Entry<LocalCopy<V>>>
+    where
+        K: Borrow<Q>,
+    {
         if self.linked.load(Ordering::Acquire) { self.memory.get_now(key) } else { None }
     }
 }
@@ -233,6 +259,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
 
     fn unnamed(&self) -> Option<String> {
         self.shared.unnamed()
+    }
+
+    fn place(&self) -> Option<String> {
+        self.shared.place()
     }
 
     async fn release(&self, key: &K, token: Token) -> Result<()> {

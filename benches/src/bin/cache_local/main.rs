@@ -10,6 +10,7 @@ use serde::Serialize;
 mod hits;
 mod rates;
 mod reads;
+mod simple;
 
 use rates::Rates;
 
@@ -55,6 +56,7 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
     let mut times = Report::begin(&PEERS, effort);
     hits::cases(effort, &wanted, &mut times.cases)?;
     reads::cases(effort, &wanted, &mut times.cases)?;
+    simple::cases(effort, &wanted, &mut times.cases)?;
     times.end();
     let rates = rates::measure(requests * 1_000_000, &wanted)?;
     let measured = Measured { times, rates };

@@ -60,7 +60,7 @@ fn subjects(choose: impl Fn(u64) -> u64 + Copy + Sync + 'static) -> Result<Vec<S
 }
 
 /// Returns a key that no thread has used before.
-fn new_key() -> u64 {
+pub(crate) fn new_key() -> u64 {
     static THREADS: AtomicU64 = AtomicU64::new(1);
     thread_local! {
         static LAST: Cell<u64> = Cell::new(THREADS.fetch_add(1, Ordering::Relaxed) << 40);

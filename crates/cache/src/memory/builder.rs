@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::{BACKEND, CachePadded, HashBuilder, Memory, Policy, shard::Shard, weight::WeightLimit};
 
-const DEFAULT_CAPACITY: usize = 100_000;
+pub(crate) const DEFAULT_CAPACITY: usize = 100_000;
 const MAX_CAPACITY: usize = 1 << 31;
 /// The minimum number of entries that justifies another shard.
 const SHARD: usize = 512;
@@ -157,11 +157,36 @@ impl<C: Clock> MemoryBuilder<C> {
             ClockOf::Given(clock) => clock,
             ClockOf::Shared(start) => start()?,
         };
+        Ok(Memory::with_shards(count, capacity, policy, clock, weight_limit))
+    }
+}
+
+impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
+    /// Creates a store with the default settings, and the valid capacity that is nearest to `capacity`.
+    pub(crate) fn clamped(capacity: usize, clock: C, weight_limit: Option<WeightLimit<K, V>>) -> Self {
+        let capacity = capacity.clamp(1, MAX_CAPACITY);
+        Self::with_shards(
+            shards_for(capacity),
+            capacity,
+            Policy::default(),
+            clock,
+            weight_limit.map(Arc::new),
+        )
+    }
+
+    fn with_shards(
+        count: usize,
+        capacity: usize,
+        policy: Policy,
+        clock: C,
+        weight_limit: Option<Arc<WeightLimit<K, V>>>,
+    ) -> Self {
         let room = |shard| capacity / count + usize::from(shard < capacity % count);
         let shard = |shard| CachePadded(Mutex::new(Shard::new(room(shard), policy, weight_limit.clone())));
         let shards = (0..count).map(shard).collect();
         let closed = AtomicBool::new(false);
-        Ok(Memory { shards, hasher: HashBuilder::default(), clock, capacity, policy, weight_limit, closed })
+        let hasher = HashBuilder::default();
+        Self { shards, hasher, clock, capacity, policy, weight_limit, closed, is_named: false }
     }
 }
 

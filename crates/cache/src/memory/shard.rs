@@ -73,9 +73,10 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         Counts { entries: self.len(), bare: self.links.len(Queue::Bare), ..self.counts }
     }
 
-    /// Returns the entry, or the index of the node if it has nothing to serve.
+    /// Returns the entry, or the index of the node if it has nothing to serve. Unless `idle_ms` is 0, the entry is
+    /// kept for that long.
     #[inline]
-    pub(super) fn get<Q>(&mut self, at: Lookup<'_>, key: &Q) -> Result<Entry<V>, Option<u32>>
+    pub(super) fn get<Q>(&mut self, at: Lookup<'_>, key: &Q, idle_ms: u64) -> Result<Entry<V>, Option<u32>>
     where
         K: Borrow<Q>,
         Q: Eq + ?Sized,
@@ -83,6 +84,9 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         let index = self.find(at.hash, key).ok_or(None)?;
         let content = self.slot(index).and_then(|slot| slot.get(at.now)).ok_or(Some(index))?;
         let entry = entry(content, at.now);
+        if idle_ms > 0 {
+            self.slot_mut(index).touch(at.now, idle_ms);
+        }
         self.counts.hits += 1;
         self.touch(index);
         Ok(entry)
@@ -143,6 +147,12 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     pub(super) fn renew(&mut self, at: Lookup<'_>, key: &K, token: Token, ms: u64) -> bool {
         let index = self.find(at.hash, key);
         index.is_some_and(|index| self.slot_mut(index).renew(at.now, token, ms))
+    }
+
+    pub(super) fn revoke(&mut self, at: Lookup<'_>, key: &K) {
+        if let Some(index) = self.find(at.hash, key) {
+            self.slot_mut(index).revoke();
+        }
     }
 
     pub(super) fn release(&mut self, at: Lookup<'_>, key: &K, token: Token) -> Evicted<K, V> {

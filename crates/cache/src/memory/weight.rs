@@ -7,7 +7,7 @@ use crate::slot::Slot;
 type Weigh<K, V> = Box<dyn Fn(&K, &V) -> usize + Send + Sync>;
 
 /// The weight limit that all shards of a store share.
-pub(super) struct WeightLimit<K, V> {
+pub(crate) struct WeightLimit<K, V> {
     weigh: Weigh<K, V>,
     most: u64,
     held: AtomicU64,
@@ -15,7 +15,7 @@ pub(super) struct WeightLimit<K, V> {
 }
 
 impl<K, V> WeightLimit<K, V> {
-    pub(super) fn new(most: u64, weigh: Weigh<K, V>) -> Self {
+    pub(crate) fn new(most: u64, weigh: Weigh<K, V>) -> Self {
         Self { weigh, most, held: AtomicU64::new(0), turn: AtomicUsize::new(0) }
     }
 

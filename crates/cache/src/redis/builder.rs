@@ -145,6 +145,7 @@ impl<C> RedisBuilder<C> {
             prefix: [&*self.prefix, b":"].concat().into(),
             is_named: self.is_named,
             announces: self.announces,
+            announces_puts: false,
             max_value: self.max_value,
             ack_timeout: self.ack_timeout,
             gives_fsync: self.is_fsync_trusted,

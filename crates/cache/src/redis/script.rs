@@ -11,6 +11,7 @@ pub(super) enum Script {
     Release,
     Invalidate,
     Put,
+    Touch,
 }
 
 macro_rules! lua {
@@ -20,8 +21,8 @@ macro_rules! lua {
 }
 
 impl Script {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Lease, Self::Fill, Self::Renew, Self::Release, Self::Invalidate, Self::Put];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Lease, Self::Fill, Self::Renew, Self::Release, Self::Invalidate, Self::Put, Self::Touch];
 
     pub(super) const fn text(self) -> &'static str {
         match self {
@@ -31,6 +32,7 @@ impl Script {
             Self::Release => lua!("prelude" "head" "release"),
             Self::Invalidate => lua!("prelude" "head" "invalidate"),
             Self::Put => lua!("prelude" "put"),
+            Self::Touch => lua!("prelude" "head" "touch"),
         }
     }
 
@@ -43,6 +45,7 @@ impl Script {
             Self::Release => "release",
             Self::Invalidate => "invalidate",
             Self::Put => "put",
+            Self::Touch => "touch",
         }
     }
 

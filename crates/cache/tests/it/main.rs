@@ -9,5 +9,7 @@ mod nested;
 mod rows;
 mod schedules;
 mod services;
+mod simple;
 mod tiered;
+mod timeouts;
 mod unreliable;

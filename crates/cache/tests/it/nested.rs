@@ -13,6 +13,8 @@ type Chiefs = Cache<u64, String, &'static Staff, Memory<u64, String>>;
 /// Pairs of an employee and a manager. The row of each employee names all managers above.
 struct Staff {
     chiefs: &'static [(u64, u64)],
+    /// Whether loads read the cache by `get_many`.
+    reads_many: bool,
     cache: OnceLock<Chiefs>,
 }
 
@@ -31,6 +33,9 @@ impl Source<u64, String> for &'static Staff {
         let chief = self.chiefs.iter().find(|(who, _)| who == id).map(|(_, chief)| *chief);
         // Boxed, because the future would otherwise contain itself.
         let above: BoxFuture<'_, _> = match (chief, self.cache.get()) {
+            (Some(chief), Some(cache)) if self.reads_many => {
+                Box::pin(async move { cache.get_many(&[chief]).await.remove(0) })
+            }
             (Some(chief), Some(cache)) => Box::pin(async move { cache.get(&chief).await }),
             _ => Box::pin(async { Ok(None) }),
         };
@@ -44,7 +49,11 @@ impl Source<u64, String> for &'static Staff {
 }
 
 fn staff(chiefs: &'static [(u64, u64)]) -> Chiefs {
-    let staff: &'static Staff = Box::leak(Box::new(Staff { chiefs, cache: OnceLock::new() }));
+    staff_that_reads(chiefs, false)
+}
+
+fn staff_that_reads(chiefs: &'static [(u64, u64)], reads_many: bool) -> Chiefs {
+    let staff: &'static Staff = Box::leak(Box::new(Staff { chiefs, reads_many, cache: OnceLock::new() }));
     let cache = Cache::builder(staff, Memory::builder().build().unwrap()).build().unwrap();
     staff.cache.set(cache.clone()).unwrap();
     cache
@@ -75,7 +84,16 @@ async fn a_long_chain_of_loads_needs_no_deep_stack() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cycle_is_an_error_that_names_it() {
-    let cache = staff(&[(1, 1), (5, 6), (6, 7), (7, 5)]);
+    cycles_are_errors(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_through_get_many_is_an_error_that_names_it() {
+    cycles_are_errors(true).await;
+}
+
+async fn cycles_are_errors(reads_many: bool) {
+    let cache = staff_that_reads(&[(1, 1), (5, 6), (6, 7), (7, 5)], reads_many);
     let error = cache.get(&1).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(error.to_string().contains("the load of 1 reads 1"), "{error}");

@@ -10,6 +10,8 @@ mod open;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redis;
+#[cfg(feature = "json")]
+mod simple;
 
 fn main() -> ExitCode {
     #[cfg(feature = "redis")]
@@ -23,5 +25,7 @@ fn main() -> ExitCode {
     #[cfg(feature = "postgres")]
     trials.add("postgres", postgres::trials());
     trials.add("open", open::trials());
+    #[cfg(feature = "json")]
+    trials.add("simple", simple::trials());
     trials.main()
 }

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use backends::{Backend, Storage};
-use cache::{Cache, ReadOnly, Reads, Row, Version};
+use cache::{Cache, ErrorKind, ReadOnly, Reads, Row, Version};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -16,7 +16,39 @@ pub(crate) fn trials() -> Trials {
         (Server::Disk, Storage::COMPILED.contains(&"disk")),
         (Server::Redis, cfg!(feature = "redis")),
     ];
-    on_storages("entries_are_where_the_text_says", &storages, async |text: &str| caches(text).await).into()
+    on_storages("entries_are_where_the_text_says", &storages, async |text: &str| caches(text).await)
+        .and(on_storages("a_name_is_for_one_source", &storages, async |text: &str| one_source(text).await))
+        .into()
+}
+
+async fn one_source(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
+    let store = async || cache::open::<u64, String>(&backend, &name).await;
+    let users =
+        ReadOnly::new(Reads::Latest, async |id: u64| Ok(Row::new(format!("user {id}"), Version::MAX)));
+    let orders =
+        ReadOnly::new(Reads::Latest, async |id: u64| Ok(Row::new(format!("order {id}"), Version::MAX)));
+
+    let first = Cache::builder(users, store().await?).table("users").build()?;
+    Cache::builder(users, store().await?).build()?;
+
+    let refused = Cache::builder(orders, store().await?).build();
+    assert_eq!(refused.err().map(|error| error.kind()), Some(ErrorKind::Config));
+
+    // The user may know that another source has the same rows.
+    Cache::builder(orders, store().await?).table("users").build()?;
+
+    drop(first);
+    Cache::builder(orders, store().await?).build()?;
+
+    // On Redis, the key `eu:7` of one would be the key `7` of the other.
+    let echo = ReadOnly::new(Reads::Latest, async |key: String| Ok(Row::new(key, Version::MAX)));
+    let _outer = Cache::builder(echo, cache::open::<String, String>(&backend, &name).await?).build()?;
+    let inner =
+        Cache::builder(users, cache::open::<u64, String>(&backend, &format!("{name}:eu")).await?).build();
+    assert_eq!(inner.err().map(|error| error.kind()), text.starts_with("redis").then_some(ErrorKind::Config));
+    Ok(())
 }
 
 async fn caches(text: &str) -> Result<(), Failed> {

@@ -59,13 +59,24 @@ async fn mixed(url: &str) -> Result<(), Failed> {
         drop(first);
 
         let (users, orders): (Shared, Shared) = (Arc::new(users()), Arc::new(orders));
-        let _first = Cache::builder(Arc::clone(&users), store().await).build().unwrap();
+        let first = Cache::builder(Arc::clone(&users), store().await).build().unwrap();
         let error = Cache::builder(orders, store().await).build().unwrap_err();
         assert!(
             error.kind() == ErrorKind::Config && error.to_string().contains("RedisBuilder::prefix"),
             "{error}"
         );
         Cache::builder(users, store().await).build().unwrap();
+        drop(first);
+
+        // Sources of one type, whose fields differ.
+        let table = |what: &'static str| ReadOnly::new(Reads::Latest, move |id: u64| row(what, id));
+        let first = Cache::builder(table("user"), store().await).table("users").build().unwrap();
+        assert_eq!(
+            Cache::builder(table("order"), store().await).build().unwrap_err().kind(),
+            ErrorKind::Config
+        );
+        Cache::builder(table("user"), store().await).table("users").build().unwrap();
+        drop(first);
     }
 
     // The stores use the same server, although their connections have different settings.

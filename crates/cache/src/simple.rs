@@ -1,0 +1,236 @@
+//! A cache whose callers bring their own loads.
+
+use std::{borrow::Borrow, convert::Infallible, fmt, hash::Hash, sync::Arc, time::Duration};
+
+use backends::Result;
+
+pub use self::builder::SimpleBuilder;
+use self::{entries::Entries, memory::MemoryEntries};
+use crate::Stats;
+
+mod builder;
+mod entries;
+mod load;
+mod memory;
+#[cfg(feature = "redis")]
+mod redis;
+
+/// A cache of values by key: in memory, on Redis, or on Redis with copies in memory.
+///
+/// Concurrent misses of a key share one load. A load that began before an [`insert`](Self::insert) or an
+/// [`invalidate`](Self::invalidate) of its key, in any process, cannot store its value afterwards. Write to the database
+/// first, then call `invalidate`. Loads must see that write; for replicas that lag, use [`Cache`](crate::Cache).
+///
+/// Clones share all state. The futures need a Tokio runtime with time enabled.
+///
+/// ```
+/// use cache::SimpleCache;
+///
+/// async fn load_age(name: &str) -> std::io::Result<u32> {
+///     Ok(37)
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let ages: SimpleCache<String, u32> = SimpleCache::new(10_000);
+/// assert_eq!(ages.get_with("ann", load_age("ann")).await?, 37);
+/// assert_eq!(ages.get("ann").await, Some(37));
+///
+/// ages.invalidate("ann").await?;
+/// assert_eq!(ages.get("ann").await, None);
+/// # Ok(())
+/// # }
+/// ```
+pub struct SimpleCache<K, V>(Arc<Inner<K, V>>);
+
+struct Inner<K, V> {
+    place: Place<K, V>,
+    load_timeout: Duration,
+}
+
+/// Where the entries are.
+enum Place<K, V> {
+    Memory(MemoryEntries<K, V>),
+    #[cfg(feature = "redis")]
+    Redis(redis::RedisEntries<K, V>),
+}
+
+impl<K, V> SimpleCache<K, V>
+where
+    K: Clone + Eq + Hash + Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+{
+    /// Creates a cache in memory, with at most `max_capacity` entries that do not expire.
+    #[must_use]
+    pub fn new(max_capacity: u64) -> Self {
+        Self::builder().max_capacity(max_capacity).build()
+    }
+
+    /// Returns a builder, for entries that expire or are on a server.
+    pub fn builder() -> SimpleBuilder<K, V> {
+        SimpleBuilder::new()
+    }
+
+    /// Returns the value of `key`, if it is cached. If the server fails, this is a miss.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe.
+    pub async fn get<Q>(&self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        match self.in_memory(key) {
+            Some(value) => Some(value),
+            None => self.entries().get(&key.to_owned()).await,
+        }
+    }
+
+    /// Returns the value of `key`. After a miss, runs `load` and caches its value. To cache that something does not
+    /// exist, let `V` be an `Option`.
+    ///
+    /// Concurrent callers wait for one load, also in other processes on the same server, and drop their own. They wait
+    /// until its [`load_timeout`](SimpleBuilder::load_timeout) at most. If the server fails, every call is a miss.
+    ///
+    /// `load` runs in the task of the caller, like any other future: it may borrow, it sees task-local values, and a
+    /// timeout around this call ends it unless it blocks the thread. It may read the cache. If it would wait for its
+    /// own result, the inner call runs its load without the cache.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `load`, and no other. Errors are neither cached nor shared: after a failure, one of the
+    /// waiting callers loads for the others. If that fails too, each of them runs its own load, and does not cache it.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe: `load` is dropped, and one of the waiting callers runs its own.
+    pub async fn get_with<Q, E>(&self, key: &Q, load: impl Future<Output = Result<V, E>>) -> Result<V, E>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        if let Some(value) = self.in_memory(key) {
+            return Ok(value);
+        }
+
+        // The box keeps the future of a hit small.
+        Box::pin(load::get_or_load(self.entries(), key.to_owned(), load, self.0.load_timeout)).await
+    }
+
+    /// Like [`get_with`](Self::get_with), for a load that cannot fail.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe, like `get_with`.
+    pub async fn get_or_insert_with<Q>(&self, key: &Q, load: impl Future<Output = V>) -> V
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        let Ok(value) = self.get_with(key, async { Ok::<V, Infallible>(load.await) }).await;
+        value
+    }
+
+    /// Stores `value`, in place of the entry of `key` and of the result of a running load.
+    ///
+    /// Of two concurrent calls, the later one wins, which need not be the later write to a database. After such a
+    /// write, use [`invalidate`](Self::invalidate).
+    ///
+    /// # Errors
+    ///
+    /// None in memory. On Redis, the errors of the connection, and `Invalid` for a value that is larger than 8 MiB or
+    /// cannot be encoded. The old entry is then invalidated.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once it was polled, the call continues to its end even if the future is dropped.
+    pub async fn insert(&self, key: K, value: V) -> Result<()> {
+        self.entries().insert(key, value).await
+    }
+
+    /// Removes the entry of `key`, and keeps running loads from storing their values.
+    ///
+    /// # Errors
+    ///
+    /// None in memory. On Redis, the errors of the connection. Up to 1,024 failed invalidations are retried in the
+    /// background, and this process does not use their entries in the meantime. Other processes may still read them.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once it was polled, the call continues to its end even if the future is dropped.
+    pub async fn invalidate<Q>(&self, key: &Q) -> Result<()>
+    where
+        K: Borrow<Q>,
+        Q: ToOwned<Owned = K> + ?Sized,
+    {
+        self.entries().invalidate(key.to_owned()).await
+    }
+
+    /// Removes all entries, and keeps running loads from storing their values. On Redis, this scans the keys of the
+    /// servers.
+    ///
+    /// # Errors
+    ///
+    /// None in memory. On Redis, the errors of the connection. Some entries remain then; repeat the call.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may have removed a part of the entries.
+    pub async fn invalidate_all(&self) -> Result<()> {
+        self.entries().invalidate_all().await
+    }
+
+    /// Checks that the server responds. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the server cannot serve requests now.
+    pub async fn health(&self) -> Result<()> {
+        self.entries().health().await
+    }
+
+    /// Returns the counters of this cache and its clones.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        self.entries().counters().read()
+    }
+
+    /// Returns the value of `key` if it is in the memory of this process, without an allocation.
+    #[inline]
+    fn in_memory<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        match &self.0.place {
+            Place::Memory(memory) => memory.hit(key),
+            #[cfg(feature = "redis")]
+            Place::Redis(redis) => redis.hit(key),
+        }
+    }
+
+    fn entries(&self) -> &dyn Entries<K, V> {
+        match &self.0.place {
+            Place::Memory(memory) => memory,
+            #[cfg(feature = "redis")]
+            Place::Redis(redis) => redis.entries(),
+        }
+    }
+}
+
+impl<K, V> Clone for SimpleCache<K, V> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<K, V> fmt::Debug for SimpleCache<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = match self.0.place {
+            Place::Memory(_) => "memory",
+            #[cfg(feature = "redis")]
+            Place::Redis(_) => "redis",
+        };
+        f.debug_struct("SimpleCache").field("place", &place).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,248 @@
+//! Settings of a [`SimpleCache`].
+
+use std::{hash::Hash, sync::Arc, time::Duration};
+
+use backends::{Backend, Result, Storage};
+use clock::Clock;
+use tokio::time::Instant;
+
+use super::{
+    Inner, Place, SimpleCache,
+    entries::Expiry,
+    memory::{ExpiryClock, MemoryEntries, Shared},
+};
+use crate::{
+    Codec, Key, Memory,
+    builder::LONGEST,
+    flights::Flights,
+    memory::{DEFAULT_CAPACITY, WeightLimit},
+    open::choose_storage,
+};
+
+/// The default time to live on a server. It limits the harm of an invalidation that was lost with its process.
+#[cfg(feature = "redis")]
+const SERVER_TTL: Duration = Duration::from_secs(3_600);
+
+/// Configures a [`SimpleCache`]. [`build`](Self::build) creates it in memory, and [`open_with`](Self::open_with) or, with
+/// the feature `json`, `open` wherever a [`Backend`] says.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// let pages: cache::SimpleCache<String, String> = cache::SimpleCache::builder()
+///     .max_capacity(10_000)
+///     .time_to_live(Duration::from_secs(300))
+///     .time_to_idle(Duration::from_secs(60))
+///     .build();
+/// ```
+#[must_use]
+pub struct SimpleBuilder<K, V> {
+    name: String,
+    max_capacity: usize,
+    weight_limit: Option<WeightLimit<K, V>>,
+    time_to_live: Option<Duration>,
+    time_to_idle: Option<Duration>,
+    local_copies: Option<Duration>,
+    load_timeout: Duration,
+    clock: Option<Box<dyn Clock>>,
+}
+
+impl<K, V> SimpleBuilder<K, V>
+where
+    K: Clone + Eq + Hash + Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+{
+    pub(super) fn new() -> Self {
+        Self {
+            name: String::new(),
+            max_capacity: DEFAULT_CAPACITY,
+            weight_limit: None,
+            time_to_live: None,
+            time_to_idle: None,
+            local_copies: None,
+            load_timeout: Duration::from_secs(30),
+            clock: None,
+        }
+    }
+
+    /// Names a cache from [`build`](Self::build) in metrics, as the label `name`. An opened cache has its own name there.
+    pub fn name(self, name: &str) -> Self {
+        Self { name: name.to_owned(), ..self }
+    }
+
+    /// Sets the maximum number of entries or copies in memory; 100,000 by default, and at most 2^31. With 0, nothing is
+    /// kept in memory. Entries on Redis are limited by the `maxmemory` of the server.
+    pub fn max_capacity(self, entries: u64) -> Self {
+        Self { max_capacity: entries.min(1 << 31) as usize, ..self }
+    }
+
+    /// Also limits the total weight of the values of a cache in memory. `weigh` returns the weight of a value, such as
+    /// its length in bytes, and must always return the same for it. A value that is heavier than `max` is not cached.
+    pub fn max_weight(self, max: u64, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
+        Self { weight_limit: Some(WeightLimit::new(max, Box::new(weigh))), ..self }
+    }
+
+    /// Sets how long an entry is kept after it was stored, in whole milliseconds. By default, entries in memory do not
+    /// expire, and entries on Redis expire after an hour.
+    pub fn time_to_live(self, duration: Duration) -> Self {
+        Self { time_to_live: Some(duration), ..self }
+    }
+
+    /// Sets how long an entry is kept after it was last stored or read, within its time to live. On Redis, not every
+    /// read is recorded, so an entry may expire up to a fifth of this time earlier.
+    pub fn time_to_idle(self, duration: Duration) -> Self {
+        Self { time_to_idle: Some(duration), ..self }
+    }
+
+    /// Keeps copies of entries on Redis in the memory of this process, each for at most `max_age`. It has no effect on a
+    /// cache in memory.
+    ///
+    /// A change in this process drops the copy at once, and a change in another process when its message arrives. While
+    /// the connection for these messages is down, no copy is used.
+    pub fn local_copies(self, max_age: Duration) -> Self {
+        Self { local_copies: Some(max_age), ..self }
+    }
+
+    /// Sets how long other callers wait for a load, from its start; 30 seconds by default. One of them then runs its
+    /// own load. The overdue load continues for its caller, but its value may no longer be cached.
+    pub fn load_timeout(self, timeout: Duration) -> Self {
+        Self { load_timeout: timeout.min(LONGEST), ..self }
+    }
+
+    /// Sets the clock by which the entries of a cache in memory expire. The default is the clock of Tokio, which tests
+    /// can pause. A [`CoarseClock`](crate::CoarseClock) makes hits faster.
+    pub fn clock(self, clock: impl Clock) -> Self {
+        Self { clock: Some(Box::new(clock)), ..self }
+    }
+
+    /// Builds a cache in the memory of this process.
+    #[must_use]
+    pub fn build(mut self) -> SimpleCache<K, V> {
+        let expires = self.time_to_live.is_some() || self.time_to_idle.is_some();
+        let shared =
+            self.memory(if expires { ExpiryClock::Tokio(Instant::now()) } else { ExpiryClock::Stopped });
+
+        self.in_memory(shared, &self.name)
+    }
+
+    /// Opens the cache `name` where `backend` says: in memory, or on Redis with values as JSON. Feature `json`, which
+    /// `redis` includes.
+    ///
+    /// Caches of the same name and types have the same entries, so each kind of value needs a name of its own. In
+    /// memory, the limits and the clock are those of the first one. On Redis, keys are named `NAME/cache:KEY`.
+    ///
+    /// Entries of a type with another path are misses. If a type keeps its path but changes its meaning, use
+    /// [`open_with`](Self::open_with) and [`Json::named`](crate::Json::named).
+    ///
+    /// ```
+    /// use cache::{Backend, SimpleCache};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> cache::Result<()> {
+    /// let backend = Backend::open("memory:").await?; // or "redis://10.0.0.1"
+    /// let roles: SimpleCache<u64, Vec<String>> = SimpleCache::builder().open(&backend, "roles").await?;
+    /// roles.insert(7, vec!["admin".to_owned()]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`open`](crate::open). On Redis, `Config` for [`local_copies`](Self::local_copies) together with
+    /// [`max_weight`](Self::max_weight), and if this process has a cache of this name with another type of keys.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe.
+    #[cfg(feature = "json")]
+    pub async fn open(self, backend: &Backend, name: &str) -> Result<SimpleCache<K, V>>
+    where
+        K: Key,
+        V: serde::Serialize + serde::de::DeserializeOwned,
+    {
+        self.open_with(backend, name, crate::Json::new()).await
+    }
+
+    /// Like `open`, with a codec for the values on a server, such as [`Raw`](crate::Raw).
+    ///
+    /// # Errors
+    ///
+    /// Those of `open`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe.
+    pub async fn open_with(
+        mut self,
+        backend: &Backend,
+        name: &str,
+        codec: impl Codec<V>,
+    ) -> Result<SimpleCache<K, V>>
+    where
+        K: Key,
+    {
+        match choose_storage(backend, name)? {
+            Storage::Memory => {
+                // Values in memory are not encoded.
+                drop(codec);
+                let make = || Ok(self.memory(ExpiryClock::Tokio(Instant::now())));
+                let shared = backend.in_memory(name, |_| std::future::ready(Ok(())), make).await?;
+                Ok(self.in_memory(shared, name))
+            }
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => self.on_redis(redis, name, codec),
+            other => Err(other.not_compiled("cache")),
+        }
+    }
+
+    /// Creates the store of a cache in memory. It uses `clock` unless the user has set one.
+    fn memory(&mut self, clock: ExpiryClock) -> Arc<Shared<K, V>> {
+        let clock = self.clock.take().map_or(clock, ExpiryClock::Custom);
+        let memory = Memory::clamped(self.max_capacity, clock, self.weight_limit.take());
+
+        Arc::new(Shared { memory, flights: Flights::new() })
+    }
+
+    fn in_memory(&self, shared: Arc<Shared<K, V>>, name: &str) -> SimpleCache<K, V> {
+        // A store has room for at least one entry.
+        let time_to_live = match self.max_capacity {
+            0 => Duration::ZERO,
+            _ => self.time_to_live.unwrap_or(Duration::MAX),
+        };
+        let expiry = Expiry { time_to_live, time_to_idle: self.time_to_idle };
+
+        self.finish(Place::Memory(MemoryEntries::new(shared, expiry, name)))
+    }
+
+    #[cfg(feature = "redis")]
+    fn on_redis(&self, redis: &backends::Redis, name: &str, codec: impl Codec<V>) -> Result<SimpleCache<K, V>>
+    where
+        K: Key,
+    {
+        use backends::{Error, ErrorKind};
+
+        use super::redis::{RedisEntries, Settings};
+
+        if self.local_copies.is_some() && self.weight_limit.is_some() {
+            let message = "local copies are limited by max_capacity, and cannot have a max_weight";
+            return Err(Error::new(ErrorKind::Config, redis.backend(), "open", message));
+        }
+
+        let time_to_live = self.time_to_live.unwrap_or(SERVER_TTL);
+        let max_age = self.local_copies.filter(|_| self.max_capacity > 0);
+        let settings = Settings {
+            name,
+            expiry: Expiry { time_to_live, time_to_idle: self.time_to_idle },
+            load_timeout: self.load_timeout,
+            copies: max_age.map(|max_age| (self.max_capacity, max_age)),
+        };
+
+        Ok(self.finish(Place::Redis(RedisEntries::open(redis.clone(), codec, settings)?)))
+    }
+
+    fn finish(&self, place: Place<K, V>) -> SimpleCache<K, V> {
+        SimpleCache(Arc::new(Inner { place, load_timeout: self.load_timeout }))
+    }
+}
+
+backends::impl_debug!(<K, V> SimpleBuilder { max_capacity, time_to_live, time_to_idle, local_copies, load_timeout });

@@ -1,0 +1,69 @@
+//! What a [`SimpleCache`](super::SimpleCache) needs of the place of its entries.
+
+use std::{convert::Infallible, hash::Hash, time::Duration};
+
+use backends::Result;
+use tokio::time::Instant;
+
+use crate::{
+    BoxFuture, Fill, Version,
+    flights::{Flights, Leader},
+    load::LeaseAnswer,
+    stats::Counters,
+};
+
+/// All operations except hits in memory. It is object-safe, so that only a cache on a server needs keys and values that
+/// can be encoded.
+pub(super) trait Entries<K, V>: Send + Sync {
+    fn flights(&self) -> &Flights<K, V>;
+
+    fn counters(&self) -> &Counters;
+
+    /// Looks for a key that is not in the memory of this process, and counts the hit or the miss.
+    fn get<'a>(&'a self, key: &'a K) -> BoxFuture<'a, Option<V>>;
+
+    /// Requests the lease for the key of a flight.
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseAnswer<BoxLease<'a, V>, V>>
+    where
+        K: Eq + Hash;
+
+    fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>>;
+
+    fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>>;
+
+    fn invalidate_all(&self) -> BoxFuture<'_, Result<()>>;
+
+    fn health(&self) -> BoxFuture<'_, Result<()>>;
+}
+
+pub(super) type BoxLease<'a, V> = Box<dyn Lease<V> + 'a>;
+
+/// The right to fill an entry. Dropping it releases the lease.
+pub(super) trait Lease<V>: Send + Sync {
+    /// Keeps the lease valid until `deadline`, while the future is polled.
+    fn renew_until(&self, deadline: Instant) -> BoxFuture<'_, Infallible>;
+
+    /// Fills the entry. Returns whether the lease was still valid.
+    fn fill(&mut self, value: V) -> BoxFuture<'_, bool>;
+}
+
+/// How long entries are kept.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Expiry {
+    pub(super) time_to_live: Duration,
+    pub(super) time_to_idle: Option<Duration>,
+}
+
+impl Expiry {
+    /// Returns the entry for `value`. It expires when it has been idle, and reads postpone that for as long as it is fresh.
+    pub(super) fn fill<V>(self, value: V) -> Fill<V> {
+        Fill {
+            value: Some(value),
+            // Values have no versions. This one is above every floor, so the lease alone decides.
+            version: Version::MAX,
+            fresh: self.time_to_live,
+            keep: self.time_to_idle.map_or(self.time_to_live, |idle| idle.min(self.time_to_live)),
+            load_time: Duration::ZERO,
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Handles misses: waits for the load of another caller, or runs that of this one.
+
+use std::{future::poll_fn, hash::Hash, pin::pin, sync::Arc, task::Poll, time::Duration};
+
+use backends::Error;
+use tokio::time::{Instant, timeout_at};
+
+use super::entries::{Entries, Lease};
+use crate::{
+    deadlock::{self, WaitGuard},
+    flights::{FlightResult, Leader, Role, Step},
+    load::LeaseAnswer,
+    stats::Counters,
+};
+
+/// The number of failed or overdue loads that a caller waits for. Without a limit, all callers of a database that is down
+/// would fail one after the other.
+const MAX_FAILURES: u32 = 2;
+
+/// Returns the value of a key that is not in the memory of this process.
+pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
+    entries: &dyn Entries<K, V>,
+    key: K,
+    load: impl Future<Output = Result<V, E>>,
+    timeout: Duration,
+) -> Result<V, E> {
+    if let Some(value) = entries.get(&key).await {
+        return Ok(value);
+    }
+
+    let load = pin!(counted(entries.counters(), load));
+    let mut has_waited = false;
+    let mut failures = 0;
+
+    while failures < MAX_FAILURES {
+        let now = Instant::now();
+        let period = now..now + timeout;
+
+        let follower = match entries.flights().join_during(&key, Some(&period)) {
+            Role::Follower(follower) => follower,
+            Role::Leader(leader) => {
+                if has_waited {
+                    // Let the other callers that look again join before the load begins.
+                    tokio::task::yield_now().await;
+                }
+                return lead(entries, leader, load, period.end).await;
+            }
+        };
+
+        // In a cycle, the flight waits for this caller.
+        let Ok(_waits) = waits(follower.number()) else { break };
+        if !std::mem::replace(&mut has_waited, true) {
+            entries.counters().coalesced.one();
+        }
+
+        let deadline = follower.deadline().unwrap_or(period.end);
+        match timeout_at(deadline, follower.wait()).await {
+            Ok(FlightResult::Value(Some(value), _)) => return Ok(value),
+            Ok(FlightResult::Value(None, _) | FlightResult::Nothing) => {}
+            Ok(FlightResult::Failed(_) | FlightResult::Panicked) | Err(_) => failures += 1,
+        }
+    }
+
+    load.await
+}
+
+/// Takes the lease, runs `load`, fills the entry, and passes the value to the followers.
+async fn lead<K: Eq + Hash, V: Clone, E>(
+    entries: &dyn Entries<K, V>,
+    leader: Leader<K, V>,
+    load: impl Future<Output = Result<V, E>> + Unpin,
+    deadline: Instant,
+) -> Result<V, E> {
+    let _waits = waits(leader.number());
+
+    let loaded = load_and_fill(entries, &leader, load, deadline).await;
+
+    // Callers that join from now on are too late for the value, and look again.
+    if leader.has_followers() {
+        leader.land(match &loaded {
+            Ok((value, step)) => FlightResult::Value(Some(value.clone()), *step),
+            Err(_) => FlightResult::Failed(Arc::new(Error::later("the load failed"))),
+        });
+    }
+
+    loaded.map(|(value, _)| value)
+}
+
+/// Returns the value, and the last step at which it was known to be current.
+async fn load_and_fill<K: Eq + Hash, V: Clone, E>(
+    entries: &dyn Entries<K, V>,
+    leader: &Leader<K, V>,
+    load: impl Future<Output = Result<V, E>> + Unpin,
+    deadline: Instant,
+) -> Result<(V, Step), E> {
+    let lease = match entries.lease(leader).await {
+        LeaseAnswer::Filled(Some(value), step) => return Ok((value, step)),
+        LeaseAnswer::Lease(lease) => Some(lease),
+        LeaseAnswer::Filled(None, _) | LeaseAnswer::None => None,
+    };
+
+    let before_load = leader.step();
+    let load = deadlock::loading(leader.number(), load);
+    let Some(mut lease) = lease else { return Ok((load.await?, before_load)) };
+    let value = renewing(&*lease, deadline, load).await?;
+
+    // If the lease is still valid, there was no invalidation since the load began.
+    let before_fill = leader.step();
+    let was_valid = lease.fill(value.clone()).await;
+
+    Ok((value, if was_valid { before_fill } else { before_load }))
+}
+
+/// Runs `load`, and renews the lease while it waits.
+async fn renewing<V, L: Future>(lease: &(dyn Lease<V> + '_), deadline: Instant, load: L) -> L::Output {
+    let mut load = pin!(load);
+    let mut renewals = None;
+
+    poll_fn(|context| {
+        if let Poll::Ready(loaded) = load.as_mut().poll(context) {
+            return Poll::Ready(loaded);
+        }
+        let renewals = renewals.get_or_insert_with(|| lease.renew_until(deadline));
+        renewals.as_mut().poll(context).map(|never| match never {})
+    })
+    .await
+}
+
+async fn counted<V, E>(counters: &Counters, load: impl Future<Output = Result<V, E>>) -> Result<V, E> {
+    let loaded = load.await;
+    match loaded {
+        Ok(_) => counters.loads.one(),
+        Err(_) => counters.failed_loads.one(),
+    }
+    loaded
+}
+
+/// Records what a load waits for, if it reads the cache itself. Fails for a cycle.
+fn waits(flight: u64) -> Result<Option<WaitGuard>, String> {
+    deadlock::waits(flight, &format_args!("a key of a SimpleCache"))
+}

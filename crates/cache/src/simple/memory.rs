@@ -1,0 +1,170 @@
+//! Entries in the memory of this process.
+
+use std::{
+    borrow::Borrow,
+    convert::Infallible,
+    future::{pending, ready},
+    hash::Hash,
+    num::NonZeroU64,
+    sync::Arc,
+};
+
+use backends::Result;
+use clock::{Clock, Time};
+use tokio::time::Instant;
+
+use super::entries::{BoxLease, Entries, Expiry, Lease};
+use crate::{
+    BoxFuture, Filled, Memory, Token,
+    flights::{Flights, Leader},
+    load::LeaseAnswer,
+    memory::{BACKEND, ms_down},
+    stats::Counters,
+};
+
+pub(super) struct MemoryEntries<K, V> {
+    shared: Arc<Shared<K, V>>,
+    expiry: Expiry,
+    /// The time to idle, or 0 if there is none.
+    idle_ms: u64,
+    counters: Box<Counters>,
+}
+
+/// What the caches of one name share.
+pub(super) struct Shared<K, V> {
+    pub(super) memory: Memory<K, V, ExpiryClock>,
+    pub(super) flights: Flights<K, V>,
+}
+
+/// The clock by which entries expire.
+#[derive(Debug)]
+pub(super) enum ExpiryClock {
+    /// For entries that never expire. Reading it costs nothing.
+    Stopped,
+    /// The clock of Tokio, which tests can pause, since this instant.
+    Tokio(Instant),
+    Custom(Box<dyn Clock>),
+}
+
+impl Clock for ExpiryClock {
+    #[inline]
+    fn now(&self) -> Time {
+        match self {
+            Self::Stopped => Time::from_nanos(0),
+            Self::Tokio(start) => {
+                Time::from_nanos(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+            }
+            Self::Custom(clock) => clock.now(),
+        }
+    }
+}
+
+impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
+    pub(super) fn new(shared: Arc<Shared<K, V>>, expiry: Expiry, name: &str) -> Self {
+        let idle_ms = expiry.time_to_idle.map_or(0, ms_down);
+        Self { shared, expiry, idle_ms, counters: Box::new(Counters::new(BACKEND, name)) }
+    }
+
+    /// Returns the value of `key`, and counts the hit.
+    #[inline]
+    pub(super) fn hit<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let entry = self.shared.memory.get_and_touch(key, self.idle_ms)?;
+        self.counters.hits.one();
+        entry.value
+    }
+}
+
+impl<K, V> Entries<K, V> for MemoryEntries<K, V>
+where
+    K: Clone + Eq + Hash + Send + Sync,
+    V: Clone + Send + Sync,
+{
+    fn flights(&self) -> &Flights<K, V> {
+        &self.shared.flights
+    }
+
+    fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    fn get<'a>(&'a self, _: &'a K) -> BoxFuture<'a, Option<V>> {
+        self.counters.misses.one();
+        Box::pin(ready(None))
+    }
+
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseAnswer<BoxLease<'a, V>, V>> {
+        let key = leader.key();
+        let token = Token(NonZeroU64::MIN.saturating_add(leader.number()));
+        let step = leader.step();
+
+        // Each key has one flight, so only a flight that was given up can hold the lease.
+        let answer = match self.shared.memory.take_over_lease(key, token) {
+            Some(entry) => LeaseAnswer::Filled(entry.value, step),
+            None => {
+                let lease = MemoryLease { entries: self, key, token, has_ended: false };
+                LeaseAnswer::Lease(Box::new(lease) as BoxLease<'a, V>)
+            }
+        };
+        Box::pin(ready(answer))
+    }
+
+    fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
+        self.shared.flights.detach(&key);
+        self.shared.memory.put_now(&key, self.expiry.fill(value));
+        Box::pin(ready(Ok(())))
+    }
+
+    fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>> {
+        self.shared.flights.detach(&key);
+        self.shared.memory.remove_now(&key);
+        self.counters.invalidations.one();
+        Box::pin(ready(Ok(())))
+    }
+
+    fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
+        self.shared.flights.detach_all();
+        self.shared.memory.clear();
+        Box::pin(ready(Ok(())))
+    }
+
+    fn health(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(ready(Ok(())))
+    }
+}
+
+struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
+    entries: &'a MemoryEntries<K, V>,
+    key: &'a K,
+    token: Token,
+    has_ended: bool,
+}
+
+impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for MemoryLease<'_, K, V> {
+    fn renew_until(&self, _: Instant) -> BoxFuture<'_, Infallible> {
+        // The lease does not expire.
+        Box::pin(pending())
+    }
+
+    fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
+        let MemoryEntries { shared, expiry, counters, .. } = self.entries;
+
+        let filled = shared.memory.fill_now(self.key, self.token, expiry.fill(value));
+        self.has_ended = true;
+
+        if let Filled::Refused(refusal) = filled {
+            counters.refused(refusal);
+        }
+        Box::pin(ready(filled == Filled::Stored))
+    }
+}
+
+impl<K: Clone + Eq + Hash, V: Clone> Drop for MemoryLease<'_, K, V> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.entries.shared.memory.release_now(self.key, self.token);
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Entries on Redis, with or without copies in memory. A [`Cache`] without a source provides the leases, and retries
+//! failed invalidations.
+
+use std::{borrow::Borrow, convert::Infallible, future::pending, hash::Hash, sync::Arc, time::Duration};
+
+use backends::{Error, ErrorKind, Redis, Result};
+use tokio::time::Instant;
+
+use super::entries::{BoxLease, Entries, Expiry, Lease};
+use crate::{
+    BoxFuture, Cache, Codec, Entry, Floor, Key, Reads, RedisStore, Row, Source, Store, Tiered, WriteError,
+    cache::{ENDED, Inner},
+    flights::{Flights, Leader},
+    load::{self, LeaseAnswer, to_its_end},
+    stats::Counters,
+    tiered::LocalCopies,
+};
+
+/// The usual duration of a lease, which is how long a dead process delays the others.
+const LEASE: Duration = Duration::from_secs(3);
+/// The shortest time that a store measures.
+const TICK: Duration = Duration::from_millis(1);
+
+pub(super) struct RedisEntries<K, V> {
+    server: Box<dyn ServerEntries<K, V>>,
+    copies: Option<Arc<LocalCopies<K, V>>>,
+}
+
+/// The settings of a cache on Redis.
+#[derive(Clone, Copy)]
+pub(super) struct Settings<'a> {
+    pub(super) name: &'a str,
+    pub(super) expiry: Expiry,
+    pub(super) load_timeout: Duration,
+    /// The maximum number and age of copies.
+    pub(super) copies: Option<(usize, Duration)>,
+}
+
+impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
+    pub(super) fn open(redis: Redis, codec: impl Codec<V>, settings: Settings<'_>) -> Result<Self> {
+        // No name has a slash, so these keys are apart from those of all other names and patterns.
+        let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name));
+        let store = builder.codec(codec).build::<K, V>(redis).announcing_puts();
+
+        let Some((capacity, max_age)) = settings.copies else {
+            let server = Server::new(store, |store| store, None, settings)?;
+            return Ok(Self { server: Box::new(server), copies: None });
+        };
+
+        // The server does not notice reads of a copy, so a copy must end long before its entry is idle.
+        let max_age = settings.expiry.time_to_idle.map_or(max_age, |idle| max_age.min(idle / 10));
+        let tiered = Tiered::new(store, capacity, max_age)?;
+        let copies = Some(tiered.copies());
+        let server = Server::new(tiered, Tiered::shared, copies.clone(), settings)?;
+        Ok(Self { server: Box::new(server), copies })
+    }
+}
+
+impl<K: Clone + Eq + Hash, V: Clone> RedisEntries<K, V> {
+    /// Returns the value of the copy of `key`, and counts the hit.
+    #[inline]
+    pub(super) fn hit<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let copies = self.copies.as_ref()?;
+        if self.server.has_queued_invalidations() {
+            return None;
+        }
+
+        let value = copies.value(key)?;
+        self.server.counters().hits.one();
+        Some(value)
+    }
+
+    pub(super) fn entries(&self) -> &dyn Entries<K, V> {
+        &*self.server
+    }
+}
+
+trait ServerEntries<K, V>: Entries<K, V> {
+    fn has_queued_invalidations(&self) -> bool;
+}
+
+/// Entries in the store `T`, which is or contains a [`RedisStore`].
+struct Server<K: Key, V, C, T> {
+    cache: Arc<Inner<K, V, NoSource, T>>,
+    redis: fn(&T) -> &RedisStore<K, V, C>,
+    copies: Option<Arc<LocalCopies<K, V>>>,
+    expiry: Expiry,
+}
+
+impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Server<K, V, C, T> {
+    fn new(
+        store: T,
+        redis: fn(&T) -> &RedisStore<K, V, C>,
+        copies: Option<Arc<LocalCopies<K, V>>>,
+        settings: Settings<'_>,
+    ) -> Result<Self> {
+        // A caller waits for another process for the duration of a lease, and then still needs time for its own load.
+        let lease = (settings.load_timeout / 2).clamp(TICK, LEASE);
+        let Cache(cache) =
+            Cache::builder(NoSource, store).name(settings.name).lease(lease).floor(TICK).build()?;
+
+        Ok(Self { cache, redis, copies, expiry: settings.expiry })
+    }
+
+    async fn read(&self, key: &K) -> Result<Option<V>> {
+        // An invalidation has not reached the server yet, so its entry cannot be trusted.
+        if self.cache.pending.holds(key) {
+            return Ok(None);
+        }
+        let Some(entry) = self.cache.store.get(key).await? else { return Ok(None) };
+
+        if let Some(idle) = self.expiry.time_to_idle
+            && needs_touch(&entry, idle)
+            && (self.redis)(&self.cache.store).touch(key, idle).await.is_err()
+        {
+            self.cache.counters.store_errors.one();
+        }
+
+        Ok(entry.value)
+    }
+
+    /// Runs a change to its end. A caller that is dropped halfway would leave a stale entry.
+    async fn change(
+        &self,
+        op: &'static str,
+        work: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> Result<()> {
+        to_its_end(Box::pin(work)).await.unwrap_or_else(|| Err(self.cache.closed(op, ENDED)))
+    }
+}
+
+/// Returns whether a read postpones the expiry of `entry` by enough to be worth a write: a tenth of `idle`.
+fn needs_touch<V>(entry: &Entry<V>, idle: Duration) -> bool {
+    let expires_in = Duration::from_millis(entry.expires_ms);
+    expires_in < idle - idle / 10 && entry.expires_ms.cast_signed() < entry.fresh_ms
+}
+
+impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> ServerEntries<K, V>
+    for Server<K, V, C, T>
+{
+    fn has_queued_invalidations(&self) -> bool {
+        self.cache.pending.len() > 0
+    }
+}
+
+impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entries<K, V>
+    for Server<K, V, C, T>
+{
+    fn flights(&self) -> &Flights<K, V> {
+        &self.cache.flights
+    }
+
+    fn counters(&self) -> &Counters {
+        &self.cache.counters
+    }
+
+    fn get<'a>(&'a self, key: &'a K) -> BoxFuture<'a, Option<V>> {
+        Box::pin(async move {
+            let counters = &self.cache.counters;
+            let value = self.read(key).await.unwrap_or_else(|_| {
+                counters.store_errors.one();
+                None
+            });
+
+            match value {
+                Some(_) => counters.hits.one(),
+                None => counters.misses.one(),
+            }
+            value
+        })
+    }
+
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseAnswer<BoxLease<'a, V>, V>> {
+        Box::pin(async move {
+            match self.cache.right_to_fill(leader).await {
+                LeaseAnswer::Lease(lease) => {
+                    LeaseAnswer::Lease(Box::new(ServerLease { lease, expiry: self.expiry }) as BoxLease<'a, V>)
+                }
+                LeaseAnswer::Filled(value, step) => LeaseAnswer::Filled(value, step),
+                LeaseAnswer::None => LeaseAnswer::None,
+            }
+        })
+    }
+
+    fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
+        let cache = Arc::clone(&self.cache);
+        let fill = self.expiry.fill(value);
+
+        Box::pin(self.change("insert", async move {
+            cache.flights.detach(&key);
+            let stored = cache.store.put(&key, fill).await;
+
+            if let Err(error) = &stored {
+                cache.not_filled(error);
+                // The old value must not stay. If this fails as well, it is queued.
+                drop(cache.invalidate(&key, Floor::UNKNOWN).await);
+            }
+            stored
+        }))
+    }
+
+    fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>> {
+        let cache = Arc::clone(&self.cache);
+
+        Box::pin(self.change("invalidate", async move {
+            match cache.invalidate(&key, Floor::UNKNOWN).await {
+                Ok(_) => Ok(()),
+                Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, .. }) => Err(error),
+                Err(other) => Err(Error::later(other)),
+            }
+        }))
+    }
+
+    fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.cache.flights.detach_all();
+            let cleared = (self.redis)(&self.cache.store).clear().await;
+
+            // The announcement reaches this process only a moment later.
+            if let Some(copies) = &self.copies {
+                copies.clear();
+            }
+            cleared.map(|_| ())
+        })
+    }
+
+    fn health(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.cache.store.health())
+    }
+}
+
+struct ServerLease<'a, K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>> {
+    lease: load::Lease<'a, K, V, NoSource, T>,
+    expiry: Expiry,
+}
+
+impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>> Lease<V> for ServerLease<'_, K, V, T> {
+    fn renew_until(&self, deadline: Instant) -> BoxFuture<'_, Infallible> {
+        Box::pin(self.lease.held_during(pending(), deadline))
+    }
+
+    fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
+        Box::pin(self.lease.fill(self.expiry.fill(value)))
+    }
+}
+
+/// The source of a cache whose callers bring their own loads.
+#[derive(Debug)]
+struct NoSource;
+
+impl<K: Sync, V: Sync> Source<K, V> for NoSource {
+    fn reads(&self) -> Reads {
+        Reads::Latest
+    }
+
+    async fn load(&self, _: &K) -> Result<Row<V>> {
+        Err(Error::new(ErrorKind::Unsupported, "source", "load", "this cache has no source"))
+    }
+
+    fn table(&self) -> Option<String> {
+        // Keys of different types may have the same encoding.
+        Some(std::any::type_name::<K>().to_owned())
+    }
+}

@@ -1,0 +1,238 @@
+//! A `SimpleCache` in memory.
+
+use std::{
+    convert::Infallible,
+    future::pending,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::Duration,
+};
+
+use cache::{ManualClock, SimpleCache};
+use testkit::answered;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, advance, sleep, timeout},
+};
+
+type Ages = SimpleCache<String, u32>;
+
+/// An error that can be neither cloned nor shared.
+#[derive(Debug, PartialEq)]
+struct Down(u32);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Takes `seconds` to load `age`.
+async fn slow(seconds: u32, age: u32) -> Result<u32, Down> {
+    sleep(seconds * SECOND).await;
+    Ok(age)
+}
+
+/// Reads one key in ten tasks. The load of each gets the number of its task.
+async fn ten_readers<L>(ages: &Ages, load: impl Fn(u32) -> L) -> Vec<Result<u32, Down>>
+where
+    L: Future<Output = Result<u32, Down>> + Send + 'static,
+{
+    let mut readers = JoinSet::new();
+    for reader in 0..10 {
+        let ages = ages.clone();
+        let load = load(reader);
+        readers.spawn(async move { ages.get_with("ann", load).await });
+    }
+    readers.join_all().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_misses_share_one_load() {
+    let ages = Ages::new(100);
+
+    let answers = ten_readers(&ages, |reader| slow(1, reader)).await;
+
+    assert!(answers.iter().all(|age| *age == Ok(0)), "{answers:?}");
+    assert_eq!(ages.get_with("ann", slow(1, 99)).await, Ok(0));
+    let stats = ages.stats();
+    assert_eq!((stats.loads, stats.coalesced, stats.misses, stats.hits), (1, 9, 10, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_is_neither_cached_nor_shared() {
+    let ages = Ages::new(100);
+    let first_fails =
+        async |reader| slow(1, reader).await.and(if reader == 0 { Err(Down(0)) } else { Ok(37) });
+
+    let answers = ten_readers(&ages, first_fails).await;
+
+    assert_eq!(answers.iter().filter(|age| **age == Ok(37)).count(), 9);
+    assert_eq!((ages.stats().failed_loads, ages.stats().loads), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_of_a_database_that_is_down_do_not_fail_one_after_the_other() {
+    let ages = Ages::new(100);
+    let start = Instant::now();
+
+    let answers = ten_readers(&ages, async |reader| slow(1, reader).await.and(Err(Down(reader)))).await;
+
+    assert!((0..10).all(|reader| answers.contains(&Err(Down(reader)))), "{answers:?}");
+    assert_eq!(start.elapsed(), 3 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_load_undoes_no_change() {
+    for (change, expected) in [("invalidate", None), ("invalidate_all", None), ("insert", Some(38))] {
+        let ages = Ages::new(100);
+        let write = async {
+            sleep(SECOND).await;
+            match change {
+                "invalidate" => ages.invalidate("ann").await,
+                "invalidate_all" => ages.invalidate_all().await,
+                _ => ages.insert("ann".to_owned(), 38).await,
+            }
+        };
+
+        let (late, written) = tokio::join!(ages.get_with("ann", slow(2, 37)), write);
+
+        written.unwrap();
+        assert_eq!((late, ages.get("ann").await), (Ok(37), expected), "{change}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_after_an_invalidation_does_not_wait_for_an_older_load() {
+    let ages = Ages::new(100);
+    let start = Instant::now();
+    let after = async {
+        sleep(SECOND).await;
+        ages.invalidate("ann").await.unwrap();
+        (ages.get_with("ann", slow(1, 38)).await, start.elapsed())
+    };
+
+    let (_, after) = tokio::join!(ages.get_with("ann", slow(9, 37)), after);
+
+    assert_eq!(after, (Ok(38), 2 * SECOND));
+    assert_eq!(ages.get("ann").await, Some(38));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_load_is_replaced_even_if_no_caller_waits_that_long() {
+    let ages = Ages::builder().load_timeout(10 * SECOND).build();
+    let impatient = async {
+        let mut attempts = 1;
+        while timeout(3 * SECOND, ages.get_with("ann", slow(1, 38))).await.is_err() {
+            attempts += 1;
+        }
+        attempts
+    };
+
+    let (hung, attempts) = tokio::join!(ages.get_with("ann", slow(3_600, 37)), impatient);
+
+    assert_eq!((hung, attempts), (Ok(37), 4));
+    assert_eq!(ages.get("ann").await, Some(38));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_caller_leaves_the_load_to_the_next() {
+    let ages = Ages::new(100);
+    let start = Instant::now();
+    let dropped = timeout(SECOND, ages.get_with("ann", pending::<Result<u32, Down>>()));
+
+    let (dropped, next) = tokio::join!(dropped, ages.get_with("ann", slow(1, 37)));
+
+    assert!(dropped.is_err());
+    assert_eq!((next, start.elapsed(), ages.get("ann").await), (Ok(37), 2 * SECOND, Some(37)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_borrows_and_sees_the_task_locals_of_its_caller() {
+    tokio::task_local!(static TENANT: u32);
+    let ages = Ages::new(100);
+    let calls = AtomicU32::new(0);
+    let load = async {
+        sleep(SECOND).await;
+        calls.fetch_add(1, Relaxed);
+        TENANT.get()
+    };
+
+    assert_eq!(TENANT.scope(7, ages.get_or_insert_with("ann", load)).await, 7);
+    assert_eq!(calls.load(Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loads_that_wait_for_each_other_end() {
+    let ages = Ages::new(100);
+    let start = Instant::now();
+    let older_than = async |other: &str| {
+        sleep(SECOND).await;
+        Ok::<_, Down>(ages.get_with(other, slow(0, 30)).await? + 1)
+    };
+
+    let both = tokio::join!(ages.get_with("ann", older_than("bob")), ages.get_with("bob", older_than("ann")));
+
+    assert!(matches!(both, (Ok(31), Ok(32)) | (Ok(32), Ok(31))), "{both:?}");
+    assert!(start.elapsed() < 2 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_keep_an_entry_from_being_idle_but_not_beyond_its_time_to_live() {
+    let ages = Ages::builder().time_to_live(10 * SECOND).time_to_idle(4 * SECOND).build();
+    ages.insert("ann".to_owned(), 37).await.unwrap();
+    ages.insert("bob".to_owned(), 41).await.unwrap();
+
+    for _ in 0..3 {
+        advance(3 * SECOND).await;
+        assert_eq!(ages.get("ann").await, Some(37));
+    }
+    assert_eq!(ages.get("bob").await, None);
+
+    advance(SECOND).await;
+    assert_eq!(ages.get("ann").await, None);
+}
+
+#[tokio::test]
+async fn entries_expire_by_a_clock_of_the_user() {
+    let clock = ManualClock::new();
+    let ages = Ages::builder().time_to_live(SECOND).clock(clock.clone()).build();
+    ages.insert("ann".to_owned(), 37).await.unwrap();
+    assert_eq!(ages.get("ann").await, Some(37));
+
+    clock.advance(SECOND);
+
+    assert_eq!(ages.get("ann").await, None);
+}
+
+#[tokio::test]
+async fn the_capacity_and_the_weight_are_limits() {
+    let weighed = SimpleCache::builder().max_weight(20, |_, _| 4).build();
+    let caches = [
+        (SimpleCache::new(0), 0),
+        (SimpleCache::new(10), 10),
+        (SimpleCache::new(u64::MAX), 50),
+        (weighed, 5),
+    ];
+
+    for (cache, expected) in caches {
+        // In memory, keys need no encoding.
+        for key in 0..50 {
+            assert_eq!(cache.get_or_insert_with(&('k', key), async { key }).await, key);
+        }
+
+        let mut kept = 0;
+        for key in 0..50 {
+            kept += usize::from(cache.get(&('k', key)).await.is_some());
+        }
+        assert_eq!(kept, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_cache_serves_requests_of_a_web_server() {
+    async fn hello(ages: Ages) -> String {
+        let name = "ann".to_owned();
+        ages.insert(name.clone(), 36).await.unwrap();
+        ages.invalidate(&name).await.unwrap();
+        let Ok(age) = ages.get_with(&name, async { Ok::<_, Infallible>(37) }).await;
+        format!("{name} is {age}")
+    }
+
+    assert_eq!(answered(hello, Ages::new(100)).await, "ann is 37");
+}
