@@ -71,8 +71,11 @@ impl AnyFilter {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is not enough memory. Static kinds also return the errors of their own `build`.
+    /// `Invalid` for a [rate](Plan::for_rate) that the kind cannot have, and `Overloaded` if there is not enough memory.
+    /// Static kinds also return the errors of their own `build`.
     pub fn build(kind: Kind, plan: Plan, hashes: &[u64]) -> Result<Self> {
+        plan.check_fixed_rate(kind)?;
+
         match kind {
             Kind::Bloom => {
                 let mut filter = Bloom::new(plan)?;

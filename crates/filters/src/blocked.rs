@@ -35,10 +35,10 @@ impl Blocked {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
-            lines: Lines::new(plan.total_bits())?,
+            lines: Lines::new(plan.table_bits(Kind::Blocked)?)?,
             positions: plan.positions(),
             planned: plan.items(),
             len: AtomicU64::new(0),

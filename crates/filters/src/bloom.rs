@@ -29,10 +29,10 @@ impl Bloom {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
-            words: bytes::zeros(plan.total_bits().div_ceil(64))?,
+            words: bytes::zeros(plan.table_bits(Kind::Bloom)?.div_ceil(64))?,
             positions: plan.positions(),
             planned: plan.items(),
             len: AtomicU64::new(0),

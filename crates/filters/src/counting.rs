@@ -37,10 +37,10 @@ impl Counting {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
-            words: bytes::zeros(plan.total_bits().div_ceil(COUNTERS))?,
+            words: bytes::zeros(plan.table_bits(Kind::Counting)?.div_ceil(COUNTERS))?,
             positions: plan.positions(),
             planned: plan.items(),
             len: AtomicU64::new(0),

@@ -32,7 +32,8 @@ macro_rules! fuse {
             const BITS: u16 = $fingerprint::BITS as u16;
 
             /// Builds a filter of `hashes`, in any order. The plan only determines the planned number of keys; the
-            /// number of bits per key is fixed.
+            /// bits per key and the rate are those of this type. [`AnyFilter::build`](crate::AnyFilter::build) refuses a
+            /// plan for a lower rate.
             ///
             /// # Errors
             ///

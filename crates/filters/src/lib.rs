@@ -9,6 +9,7 @@ mod ahead;
 mod any;
 mod blocked;
 mod bloom;
+mod bloom_filter;
 mod bytes;
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -16,6 +17,7 @@ mod counting;
 mod filter;
 mod fuse;
 mod hash;
+mod key;
 mod keyed;
 mod lines;
 mod local;
@@ -26,19 +28,23 @@ pub mod rate;
 pub mod redis;
 mod rfilter;
 mod ribbon;
+mod size;
 mod split;
 mod sync;
 
 #[cfg(feature = "redis")]
 pub use crate::redis::HostedBloom;
 pub use any::{AnyFilter, Visit};
-pub use backends::{Error, ErrorKind, Result, Retry};
+pub use backends::{self, Backend, Error, ErrorKind, Result, Retry};
 pub use blocked::Blocked;
 pub use bloom::Bloom;
+pub use bloom_filter::BloomFilter;
+pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};
 pub use counting::Counting;
 pub use filter::{Filter, Insert, Kind, Merge, Remove};
 pub use fuse::{Fuse8, Fuse16};
 pub use hash::{KeyHasher, Std, Xxh3, fingerprint};
+pub use key::BloomKey;
 pub use keyed::Keyed;
 pub use local::{Local, LocalBuilder};
 pub use membership::{

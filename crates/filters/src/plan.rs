@@ -29,8 +29,12 @@ pub const MAX_POSITIONS: u32 = 32;
 pub const MAX_BITS: f64 = 64.0;
 
 impl Plan {
-    /// Creates a plan with the false-positive rate `rate` once the filter has `items` keys. It uses
+    /// Creates a plan with the false-positive rate `rate` once the filter has `items` keys. It has
     /// `log2(1/rate) / ln 2` bits per key (Bloom, 1970), and the best number of positions for them.
+    ///
+    /// A filter takes more bits if its kind needs them for this rate, as blocked kinds and small tables do. It is
+    /// refused if a table above 1 MiB would need more than 128 bits per key, or 1,024 for an [`RFilter`](crate::RFilter).
+    /// For an exact size, use [`for_bits`](Self::for_bits).
     ///
     /// # Errors
     ///

@@ -73,9 +73,9 @@ impl RFilter {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
-        let dimensions = Dimensions::of(plan.total_bits().div_ceil(64));
+        let dimensions = Dimensions::of(plan.table_bits(Kind::RFilter)?.div_ceil(64));
         Ok(Self {
             words: bytes::zeros(dimensions.rows * dimensions.columns)?,
             dimensions,

@@ -45,9 +45,9 @@ impl Split {
     ///
     /// # Errors
     ///
-    /// `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
-        Ok(Self::with(Lines::new(plan.total_bits())?, plan.items(), 0))
+        Ok(Self::with(Lines::new(plan.table_bits(Kind::Split)?)?, plan.items(), 0))
     }
 
     /// Adds many keys, several times faster than one by one.

@@ -33,6 +33,8 @@ impl Epoch {
     /// Creates an empty filter.
     pub(super) fn new(number: u64, kind: Kind, plan: Plan, late: u64) -> Result<Self> {
         let live = if kind.is_static() {
+            // The static part is built only after the scan.
+            plan.check_fixed_rate(kind)?;
             let plan = Plan::for_bits(late, LATE_BITS)?;
             AnyFilter::build(Kind::Bloom, plan, &[])?
         } else {

@@ -61,9 +61,9 @@ pub(super) struct Head {
 }
 
 impl Table {
-    /// Creates the table that each segment has under `plan`.
-    pub(super) fn new(plan: Plan, segments: u16, epoch: u64, token: u64) -> Option<Self> {
-        let blocks = plan.total_bits().div_ceil(rule::BITS * u64::from(segments)).max(1);
+    /// Creates the table that each segment has under `plan`, if all segments together have `bits` bits.
+    pub(super) fn new(plan: Plan, bits: u64, segments: u16, epoch: u64, token: u64) -> Option<Self> {
+        let blocks = bits.div_ceil(rule::BITS * u64::from(segments)).max(1);
         let positions = u16::try_from(plan.positions()).ok()?;
         let table = Self { epoch, token, blocks, planned: plan.items(), positions };
         (table.bytes() <= MAX_TABLE).then_some(table)
@@ -277,8 +277,8 @@ mod tests {
     #[test]
     fn a_table_is_no_longer_than_a_string() {
         let plan = Plan::for_bits(1 << 32, 8.0).unwrap();
-        assert_eq!(Table::new(plan, 8, 1, 1).unwrap().bytes(), MAX_TABLE);
-        assert_eq!(Table::new(plan, 7, 1, 1), None);
-        assert_eq!(Table::new(Plan::for_bits(1, 1.0).unwrap(), 64, 1, 1).unwrap().blocks, 1);
+        assert_eq!(Table::new(plan, plan.total_bits(), 8, 1, 1).unwrap().bytes(), MAX_TABLE);
+        assert_eq!(Table::new(plan, plan.total_bits(), 7, 1, 1), None);
+        assert_eq!(Table::new(Plan::for_bits(1, 1.0).unwrap(), 1, 64, 1, 1).unwrap().blocks, 1);
     }
 }

@@ -232,10 +232,10 @@ impl HostedBloom {
         let cached = self.cached.load_full();
         let last = cached.iter().flatten().flat_map(|cached| [cached.head.serving, cached.head.building]);
         let epoch = last.flatten().map(|table| table.epoch).max().unwrap_or(0) + 1;
-        let Some(table) = Table::new(plan, self.settings.segments, epoch, self.token()) else {
+        let total_bits = plan.table_bits(crate::Kind::Blocked)?;
+        let Some(table) = Table::new(plan, total_bits, self.settings.segments, epoch, self.token()) else {
             let message = format!(
-                "{} bits in {} segments: each would be longer than a string of the server, 512 MiB",
-                plan.total_bits(),
+                "{total_bits} bits in {} segments: each would be longer than a string of the server, 512 MiB",
                 self.settings.segments
             );
             return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), OP, message));

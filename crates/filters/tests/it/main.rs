@@ -1,10 +1,12 @@
 //! Tests of the filters through their public interface.
 
+mod bloom_filter;
 mod common;
 mod counting;
 mod golden;
 mod kinds;
 mod local;
 mod merge;
+mod rates;
 mod ribbon;
 mod services;

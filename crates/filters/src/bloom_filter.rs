@@ -1,0 +1,122 @@
+//! A Bloom filter of keys, for the common case.
+
+use backends::Result;
+
+use crate::{Bloom, BloomKey, Filter, Insert, KeyHasher, Keyed, Plan, Xxh3, fingerprint};
+
+#[cfg(feature = "serde")]
+mod serde;
+
+/// A Bloom filter for strings, bytes and integers: a [`Bloom`] table with the hasher [`Xxh3`].
+///
+/// Any number of threads may insert and check keys at the same time. With the feature `serde`, the filter implements
+/// `Serialize` and `Deserialize`; the serialized form contains the seed.
+///
+/// ```
+/// use filters::BloomFilter;
+///
+/// # fn main() -> filters::Result<()> {
+/// let names = BloomFilter::new(1_000_000, 0.01)?;
+/// names.insert("ann");
+/// assert!(names.contains("ann") && !names.contains("bob"));
+/// # Ok(())
+/// # }
+/// ```
+pub struct BloomFilter {
+    keyed: Keyed<Bloom>,
+    seed: u64,
+}
+
+impl BloomFilter {
+    /// Creates an empty filter that has the false-positive rate `rate` once it has `items` keys. Its seed is 0.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Plan::for_rate`] and [`Bloom::new`].
+    pub fn new(items: u64, rate: f64) -> Result<Self> {
+        Self::with_seed(items, rate, 0)
+    }
+
+    /// Like [`new`](Self::new), with a seed for the hasher. Choose a secret one if keys come from untrusted sources.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`new`](Self::new).
+    pub fn with_seed(items: u64, rate: f64, seed: u64) -> Result<Self> {
+        Ok(Self::from_table(Bloom::new(Plan::for_rate(items, rate)?)?, seed))
+    }
+
+    /// Adds `key`. Returns `false` if it seemed to be present before.
+    #[inline]
+    pub fn insert(&self, key: impl BloomKey) -> bool {
+        self.keyed.filter().insert_hash(self.hash(&key))
+    }
+
+    /// Returns whether `key` may be present. `false` is certain.
+    #[inline]
+    pub fn contains(&self, key: impl BloomKey) -> bool {
+        self.keyed.filter().contains_hash(self.hash(&key))
+    }
+
+    /// Adds all keys of `other`.
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if the filters differ in size, positions or seed. Nothing is changed then.
+    pub fn merge(&self, other: &Self) -> Result<()> {
+        self.keyed.merge(&other.keyed)
+    }
+
+    /// Returns the number of keys. Keys that seemed to be present when they were added are not counted.
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.keyed.filter().len()
+    }
+
+    /// Returns whether the filter has no keys.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the theoretical false-positive rate for the current keys, even if there are more than planned.
+    #[must_use]
+    pub fn expected_rate(&self) -> f64 {
+        self.keyed.filter().expected_rate()
+    }
+
+    /// Encodes the filter in a format that this and later releases can read. It does not contain the seed.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        self.keyed.encode()
+    }
+
+    /// Decodes bytes that [`encode`](Self::encode) returned for a filter with this `seed`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
+    pub fn decode(bytes: &[u8], seed: u64) -> Result<Self> {
+        Ok(Self::from_table(Bloom::decode(bytes, fingerprint(&Xxh3::seeded(seed)))?, seed))
+    }
+
+    const fn from_table(table: Bloom, seed: u64) -> Self {
+        Self { keyed: Keyed::new(table, Xxh3::seeded(seed)), seed }
+    }
+
+    #[inline]
+    fn hash(&self, key: &impl BloomKey) -> u64 {
+        Xxh3::seeded(self.seed).hash(key.key_bytes().as_ref())
+    }
+}
+
+impl<K: BloomKey> Extend<K> for BloomFilter {
+    fn extend<I: IntoIterator<Item = K>>(&mut self, keys: I) {
+        for key in keys {
+            self.insert(key);
+        }
+    }
+}
+
+// The seed may be secret, and the table is large.
+backends::impl_debug!(BloomFilter { len: keyed.filter().len(), planned: keyed.filter().planned() });

@@ -1,0 +1,51 @@
+//! Keys of a [`BloomFilter`](crate::BloomFilter).
+
+/// A key whose bytes are the same on every platform and in every release, unlike those of [`Hash`].
+///
+/// Text and its UTF-8 bytes are the same key, and so are equal integers of different types.
+pub trait BloomKey {
+    /// Returns the bytes that are hashed. Different keys should have different bytes.
+    fn key_bytes(&self) -> impl AsRef<[u8]>;
+}
+
+impl<K: BloomKey + ?Sized> BloomKey for &K {
+    #[inline]
+    fn key_bytes(&self) -> impl AsRef<[u8]> {
+        (**self).key_bytes()
+    }
+}
+
+impl<const N: usize> BloomKey for [u8; N] {
+    #[inline]
+    fn key_bytes(&self) -> impl AsRef<[u8]> {
+        self
+    }
+}
+
+macro_rules! bytes {
+    ($($type:ty),*) => {$(
+        impl BloomKey for $type {
+            #[inline]
+            fn key_bytes(&self) -> impl AsRef<[u8]> {
+                self
+            }
+        }
+    )*};
+}
+
+bytes!(str, String, [u8], Vec<u8>);
+
+macro_rules! integers {
+    ($($type:ty),*) => {$(
+        /// Hashed as 16 bytes in little-endian order.
+        impl BloomKey for $type {
+            #[inline]
+            #[allow(clippy::cast_lossless, reason = "not every integer converts by `From`")]
+            fn key_bytes(&self) -> impl AsRef<[u8]> {
+                (*self as i128).to_le_bytes()
+            }
+        }
+    )*};
+}
+
+integers!(u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize);

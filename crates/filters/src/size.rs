@@ -1,0 +1,86 @@
+//! The size that each kind of filter needs for the rate of a plan.
+
+use backends::Result;
+
+use crate::{Kind, Plan, lines::BITS, plan::invalid, rate};
+
+/// A plan keeps its size if the rate is at most this many times the planned one. Whole numbers of positions alone cost
+/// a little.
+const TOLERANCE: f64 = 1.01;
+/// The size up to which a table may have any number of bits per key: 1 MiB.
+const SMALL: u64 = 8 << 20;
+
+impl Plan {
+    /// Returns the number of bits in the table of a `kind` that accepts new keys. For a plan with a rate, these are as
+    /// many as the kind needs for it.
+    pub(crate) fn table_bits(&self, kind: Kind) -> Result<u64> {
+        let Some(wanted) = self.rate() else { return Ok(self.total_bits()) };
+        if self.rate_with(kind, self.total_bits()) <= wanted * TOLERANCE {
+            return Ok(self.total_bits());
+        }
+
+        // One position for each key needs about `1 / rate` bits.
+        let max_per_key = if kind == Kind::RFilter { 1_024 } else { 128 };
+        let mut enough = (self.items() * max_per_key).max(SMALL);
+        let lowest = self.rate_with(kind, enough);
+        if lowest > wanted {
+            return Err(invalid(format!(
+                "a {kind} filter of {} keys cannot have a rate of {wanted:e}: with {} bits a key, it has {lowest:.1e}",
+                self.items(),
+                enough / self.items(),
+            )));
+        }
+
+        let mut too_few = self.total_bits();
+        while too_few + 1 < enough {
+            let middle = too_few.midpoint(enough);
+            if self.rate_with(kind, middle) <= wanted {
+                enough = middle;
+            } else {
+                too_few = middle;
+            }
+        }
+        Ok(enough)
+    }
+
+    /// Refuses a `kind` whose rate is fixed, and above that of the plan.
+    pub(crate) fn check_fixed_rate(&self, kind: Kind) -> Result<()> {
+        let fixed = match kind {
+            Kind::Fuse8 => 1.0 / 256.0,
+            Kind::Fuse16 => 1.0 / 65_536.0,
+            _ => return Ok(()),
+        };
+
+        match self.rate() {
+            Some(wanted) if fixed > wanted * TOLERANCE => Err(invalid(format!(
+                "a {kind} filter cannot have a rate of {wanted:e}: it always has {fixed:.1e}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the rate of a table of `bits` bits that has all planned keys.
+    fn rate_with(&self, kind: Kind, bits: u64) -> f64 {
+        let items = self.items();
+        let blocks = bits.div_ceil(BITS);
+
+        match kind {
+            Kind::Blocked => rate::blocked(blocks, items, self.positions()),
+            // Within a block, only 32 bits of the hash distinguish keys.
+            Kind::Split => rate::split(blocks, items) + items as f64 / blocks as f64 / 2f64.powi(32),
+            Kind::RFilter => rate::bloom(bits, items, 1),
+            _ => rate::bloom(bits, items, self.positions()) + overlap(bits, items),
+        }
+    }
+}
+
+/// Returns what double hashing adds to the rate of a Bloom filter. All positions of a key follow from a start and a
+/// step, so an absent key shares most of them with one of `items` keys at a rate in the order of `items / bits^2`
+/// (Dillinger and Manolios, 2004). This matters for small tables with low rates.
+fn overlap(bits: u64, items: u64) -> f64 {
+    let bits = bits as f64;
+    let words = (bits / 64.0).max(1.0);
+
+    // In simulations, the factor is 4 for a single word, and below 0.3 for larger tables with rates below 10^-5.
+    (0.5 + 4.0 / (words * words)) * items as f64 / (bits * bits)
+}
