@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use backends::{Backend, Error, ErrorKind, Result, Storage, text::check_name};
+use backends::{Backend, Name, Result, Storage};
 
 #[cfg(feature = "redis")]
 use crate::RedisStore;
@@ -35,8 +35,8 @@ use crate::{Codec, DynStore, Key, Memory, Raw};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold entries, or its feature of this crate is not enabled; `Invalid` for a name that
-/// no server accepts.
+/// `Unsupported` if no storage can hold entries, or its feature of this crate is not enabled; `Invalid` for an invalid
+/// [`Name`]; `Closed` after [`Backend::close`].
 ///
 /// # Cancel safety
 ///
@@ -66,7 +66,10 @@ pub async fn open_with<K: Key, V>(
 where
     V: Clone + Send + Sync + 'static,
 {
-    Ok(match choose_storage(backend, name)? {
+    // Redis accepts every name as a prefix.
+    let name = Name::new(name)?.as_str();
+
+    Ok(match choose_storage(backend)? {
         Storage::Memory => {
             // Values in memory are not encoded.
             drop(codec);
@@ -82,10 +85,7 @@ where
     })
 }
 
-/// Returns the storage for the entries of the cache `name`.
-pub(crate) fn choose_storage<'a>(backend: &'a Backend, name: &str) -> Result<&'a Storage> {
-    let storage = backend.choose_volatile("the entries of a cache", &["memory", "redis"])?;
-    check_name("a cache", name)
-        .map_err(|text| Error::new(ErrorKind::Invalid, storage.name(), "open", text))?;
-    Ok(storage)
+/// Returns the storage for the entries of caches.
+pub(crate) fn choose_storage(backend: &Backend) -> Result<&Storage> {
+    backend.choose_volatile("the entries of a cache", &["memory", "redis"])
 }

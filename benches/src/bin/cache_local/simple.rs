@@ -22,6 +22,9 @@ use crate::{
 const BAR_OF_HITS: f64 = 0.5;
 /// The same for a miss.
 const BAR_OF_MISSES: f64 = 1.0;
+/// The shortest slots in which moka completes enough blocks for a figure.
+const SLOT_OF_HITS: Duration = Duration::from_millis(40);
+const SLOT_OF_MISSES: Duration = Duration::from_millis(250);
 
 pub(crate) fn cases(
     effort: Effort,
@@ -29,6 +32,8 @@ pub(crate) fn cases(
     reports: &mut Vec<CaseReport>,
 ) -> Result<(), BoxError> {
     let zipf = KeyDistribution::Zipf { exponent: 0.99 };
+    let short = Effort { slot: effort.slot.max(SLOT_OF_HITS), ..effort };
+    let long = Effort { slot: effort.slot.max(SLOT_OF_MISSES), ..effort };
 
     for threads in [1, 2] {
         let numbers = Inputs::new((0..KEYS).collect(), zipf, threads)?;
@@ -36,18 +41,12 @@ pub(crate) fn cases(
         let texts = Inputs::new(texts, zipf, threads)?;
 
         for (expiry, ttl) in [("no expiry", None), ("time to live", Some(TTL))] {
-            let name = |what: &str| format!("get_with {what}, {expiry}, {threads} thr");
+            let name = |what: &str| format!("get_with, {threads} thr, {expiry}, {what}");
+            let misses = by_number(ttl, |_| new_key());
             let cases = [
-                run(name("hit, u64"), &numbers, by_number(ttl, |key| key), BAR_OF_HITS, effort, wanted)?,
-                run(name("hit, &str"), &texts, by_text(ttl), BAR_OF_HITS, effort, wanted)?,
-                run(
-                    name("miss, u64"),
-                    &numbers,
-                    by_number(ttl, |_| new_key()),
-                    BAR_OF_MISSES,
-                    effort,
-                    wanted,
-                )?,
+                run(name("hit, u64"), &numbers, by_number(ttl, |key| key), BAR_OF_HITS, short, wanted)?,
+                run(name("hit, &str"), &texts, by_text(ttl), BAR_OF_HITS, short, wanted)?,
+                run(name("miss, u64"), &numbers, misses, BAR_OF_MISSES, long, wanted)?,
             ];
             reports.extend(cases.into_iter().flatten());
         }

@@ -2,7 +2,7 @@
 
 use std::{hash::Hash, sync::Arc, time::Duration};
 
-use backends::{Backend, Result, Storage};
+use backends::{Backend, Name, Result, Storage};
 use clock::Clock;
 use tokio::time::Instant;
 
@@ -181,16 +181,19 @@ where
     where
         K: Key,
     {
-        match choose_storage(backend, name)? {
+        let valid_name = Name::new(name)?;
+
+        match choose_storage(backend)? {
             Storage::Memory => {
                 // Values in memory are not encoded.
                 drop(codec);
                 let make = || Ok(self.memory(ExpiryClock::Tokio(Instant::now())));
-                let shared = backend.in_memory(name, |_| std::future::ready(Ok(())), make).await?;
+                let shared =
+                    backend.in_memory(valid_name.as_str(), |_| std::future::ready(Ok(())), make).await?;
                 Ok(self.in_memory(shared, name))
             }
             #[cfg(feature = "redis")]
-            Storage::Redis(redis) => self.on_redis(redis, name, codec),
+            Storage::Redis(redis) => self.on_redis(redis, valid_name, codec),
             other => Err(other.not_compiled("cache")),
         }
     }
@@ -215,7 +218,12 @@ where
     }
 
     #[cfg(feature = "redis")]
-    fn on_redis(&self, redis: &backends::Redis, name: &str, codec: impl Codec<V>) -> Result<SimpleCache<K, V>>
+    fn on_redis(
+        &self,
+        redis: &backends::Redis,
+        name: Name<'_>,
+        codec: impl Codec<V>,
+    ) -> Result<SimpleCache<K, V>>
     where
         K: Key,
     {

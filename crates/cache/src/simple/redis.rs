@@ -3,7 +3,7 @@
 
 use std::{borrow::Borrow, convert::Infallible, future::pending, hash::Hash, sync::Arc, time::Duration};
 
-use backends::{Error, ErrorKind, Redis, Result};
+use backends::{Error, ErrorKind, Name, Redis, Result};
 use tokio::time::Instant;
 
 use super::entries::{BoxLease, Entries, Expiry, Lease};
@@ -29,7 +29,7 @@ pub(super) struct RedisEntries<K, V> {
 /// The settings of a cache on Redis.
 #[derive(Clone, Copy)]
 pub(super) struct Settings<'a> {
-    pub(super) name: &'a str,
+    pub(super) name: Name<'a>,
     pub(super) expiry: Expiry,
     pub(super) load_timeout: Duration,
     /// The maximum number and age of copies.
@@ -38,8 +38,8 @@ pub(super) struct Settings<'a> {
 
 impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
     pub(super) fn open(redis: Redis, codec: impl Codec<V>, settings: Settings<'_>) -> Result<Self> {
-        // No name has a slash, so these keys are apart from those of all other names and patterns.
-        let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name));
+        // No portable name has a slash, so these keys are apart from those of all other names and patterns.
+        let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name.portable()));
         let store = builder.codec(codec).build::<K, V>(redis).announcing_puts();
 
         let Some((capacity, max_age)) = settings.copies else {
@@ -100,7 +100,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
         // A caller waits for another process for the duration of a lease, and then still needs time for its own load.
         let lease = (settings.load_timeout / 2).clamp(TICK, LEASE);
         let Cache(cache) =
-            Cache::builder(NoSource, store).name(settings.name).lease(lease).floor(TICK).build()?;
+            Cache::builder(NoSource, store).name(settings.name.as_str()).lease(lease).floor(TICK).build()?;
 
         Ok(Self { cache, redis, copies, expiry: settings.expiry })
     }

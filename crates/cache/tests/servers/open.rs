@@ -1,12 +1,15 @@
 //! One cache on every storage, which is chosen by a string alone.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
-use backends::{Backend, Storage};
-use cache::{Cache, ErrorKind, ReadOnly, Reads, Row, Version};
+use backends::{Backend, Storage, conformance::names_separate};
+use cache::{Cache, ErrorKind, Raw, ReadOnly, Reads, Row, SimpleCache, Version};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -18,7 +21,32 @@ pub(crate) fn trials() -> Trials {
     ];
     on_storages("entries_are_where_the_text_says", &storages, async |text: &str| caches(text).await)
         .and(on_storages("a_name_is_for_one_source", &storages, async |text: &str| one_source(text).await))
+        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
         .into()
+}
+
+async fn names(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let visit = async |name: &str| {
+        let source = ReadOnly::new(Reads::Latest, async |_: u64| Ok(Row::new(String::new(), Version::MAX)));
+        let cache = Cache::builder(source, cache::open::<u64, String>(&backend, name).await?).build()?;
+        cache.get(&7).await?;
+        Ok(cache.stats().hits)
+    };
+    names_separate(&backend, &unique("names"), visit).await;
+
+    // The key `0:key` of one name must not be the key `key` of that name with `:0`.
+    let backend = Backend::open(text).await?;
+    let visit = async |name: &str| {
+        let builder = SimpleCache::<String, String>::builder().time_to_live(Duration::from_secs(600));
+        let cache = builder.open_with(&backend, name, Raw).await?;
+        let traces = u64::from(cache.get("key").await.is_some());
+        cache.insert("key".to_owned(), String::new()).await?;
+        cache.insert("0:key".to_owned(), String::new()).await?;
+        Ok(traces)
+    };
+    names_separate(&backend, &unique("names"), visit).await;
+    Ok(())
 }
 
 async fn one_source(text: &str) -> Result<(), Failed> {
