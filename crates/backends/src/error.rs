@@ -1,4 +1,4 @@
-use std::{error, fmt};
+use std::{cell::Cell, error, fmt, time::Duration};
 
 /// The kind of an error, in terms that a caller can act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,10 +62,16 @@ pub struct Error(Box<Inner>);
 struct Inner {
     kind: ErrorKind,
     retry: Retry,
+    retry_after: Option<Duration>,
     backend: &'static str,
     op: &'static str,
     message: Box<str>,
     source: Option<Box<dyn error::Error + Send + Sync>>,
+}
+
+thread_local! {
+    /// The kind and the delay of the first error that was displayed since [`Error::describe`] began.
+    static FIRST_DISPLAYED: Cell<Option<(ErrorKind, Option<Duration>)>> = const { Cell::new(None) };
 }
 
 /// The result of a backend operation.
@@ -153,7 +159,15 @@ impl Error {
             | ErrorKind::Unsupported
             | ErrorKind::Config => Retry::Never,
         };
-        Self(Box::new(Inner { kind, retry, backend, op, message: message.into(), source: None }))
+        Self(Box::new(Inner {
+            kind,
+            retry,
+            retry_after: None,
+            backend,
+            op,
+            message: message.into(),
+            source: None,
+        }))
     }
 
     /// Replaces the [`Retry`] that follows from the kind.
@@ -161,6 +175,25 @@ impl Error {
     pub fn with_retry(mut self, retry: Retry) -> Self {
         self.0.retry = retry;
         self
+    }
+
+    /// Says when the work can be done, as the header `Retry-After` does. A consumer of a stream delivers the record again after `delay`,
+    /// without using one of its attempts.
+    #[must_use]
+    pub fn with_retry_after(mut self, delay: Duration) -> Self {
+        self.0.retry_after = Some(delay);
+        self
+    }
+
+    /// The text of an error of any type, with the kind and the delay of the outermost `Error` that the text includes.
+    ///
+    /// Errors that are only known to be `Display` cannot be downcast. This finds an `Error` inside `anyhow` errors and boxes, too.
+    #[doc(hidden)]
+    pub fn describe(error: &dyn fmt::Display) -> (String, Option<(ErrorKind, Option<Duration>)>) {
+        FIRST_DISPLAYED.set(None);
+        // The alternate form of some errors includes their causes.
+        let text = format!("{error:#}");
+        (text, FIRST_DISPLAYED.take())
     }
 
     /// Marks the error as that of a request that changes nothing, which is never ambiguous.
@@ -186,8 +219,7 @@ impl Error {
     /// The same error, without its source, for another request that failed for the same reason.
     #[must_use]
     pub fn for_another(&self) -> Self {
-        let Inner { kind, retry, backend, op, message, source: _ } = &*self.0;
-        Self::new(*kind, backend, op, message.clone()).with_retry(*retry)
+        Self(Box::new(Inner { message: self.0.message.clone(), source: None, ..*self.0 }))
     }
 
     /// Names the servers that were asked, if the error says that they cannot be reached.
@@ -219,6 +251,12 @@ impl Error {
         self.0.retry
     }
 
+    /// The delay that [`with_retry_after`](Self::with_retry_after) has set.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.0.retry_after
+    }
+
     /// The name of the backend: `memory`, `redis`, `redis-cluster`, `kafka`, `scylla`, `postgres`. Empty for an error of a service.
     #[must_use]
     pub fn backend(&self) -> &'static str {
@@ -239,7 +277,9 @@ impl fmt::Display for Error {
             return f.write_str(error::Error::description(self));
         }
 
-        let Inner { kind, backend, op, message, .. } = &*self.0;
+        let Inner { kind, retry_after, backend, op, message, .. } = &*self.0;
+        FIRST_DISPLAYED.set(FIRST_DISPLAYED.get().or(Some((*kind, *retry_after))));
+
         if !backend.is_empty() {
             write!(f, "{backend} {op}: ")?;
         }
@@ -249,10 +289,11 @@ impl fmt::Display for Error {
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Inner { kind, retry, backend, op, message, source } = &*self.0;
+        let Inner { kind, retry, retry_after, backend, op, message, source } = &*self.0;
         f.debug_struct("Error")
             .field("kind", kind)
             .field("retry", retry)
+            .field("retry_after", retry_after)
             .field("backend", backend)
             .field("op", op)
             .field("message", message)
