@@ -1,5 +1,6 @@
 //! The rules: pure functions of state, time and input.
 
+pub(crate) mod attempts;
 pub(crate) mod delivery_queue;
 pub(crate) mod meter;
 pub(crate) mod pace;

@@ -13,6 +13,8 @@ use crate::{Capability, Consumer, Delivery, ErrorKind, Options, Place, Record, S
 mod deaths;
 mod entries;
 mod failures;
+mod letters;
+mod restarts;
 
 /// The streams that a case uses.
 #[derive(Clone, Debug)]
@@ -29,7 +31,10 @@ backends::conformance_case!(Fixture, Capability);
 /// Every case.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    [entries::cases(), failures::cases(), deaths::cases()].into_iter().flatten().collect()
+    [entries::cases(), failures::cases(), deaths::cases(), restarts::cases(), letters::cases()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 impl Fixture {
@@ -56,6 +61,16 @@ impl Fixture {
     async fn join_with(&self, group: &str, options: Options) -> Consumer {
         done(Consumer::join(&self.stream, group, options).await)
     }
+}
+
+/// Takes exactly `count` entries, sorted by their numbers.
+async fn take_all(consumer: &Consumer, count: usize) -> Vec<Delivery> {
+    let mut taken = Vec::new();
+    while taken.len() < count {
+        taken.extend(take(consumer, count - taken.len()).await);
+    }
+    taken.sort_unstable_by_key(number);
+    taken
 }
 
 /// Short pauses keep the cases short.

@@ -18,16 +18,19 @@ use tokio::{
 
 use crate::{
     Delivery, Options, Stream,
-    algorithm::delivery_queue::DeliveryQueue,
+    algorithm::{
+        attempts::Outcome,
+        delivery_queue::{DeliveryQueue, TakeMode},
+    },
     dead::shorten,
-    driver::{Driver, End},
+    driver::Driver,
     telemetry::{EntryOutcome, Telemetry},
 };
 
 /// A member of a consumer group: takes entries and acknowledges them.
 ///
 /// A service calls [`run`](Self::run) with a function that handles an entry. [`take`](Self::take), [`ack`](Self::ack) and
-/// [`fail`](Self::fail) are for loops that differ from it.
+/// [`fail`](Self::fail), with [`reject`](Self::reject) and [`retry_after`](Self::retry_after), are for loops that differ from it.
 ///
 /// One entry of each key is delivered at a time, in order. To handle many at once, set [`Options::parallel`], call `take` from several
 /// tasks, or handle the entries that it returns concurrently. Dropping the consumer leaves the group at once; other members receive the entries that are
@@ -94,13 +97,27 @@ pub(crate) struct ConsumerState {
     pub(crate) work: Notify,
     /// Notified when acknowledgements were stored.
     pub(crate) settled: Notify,
+    /// Notified when entries were taken away from their handlers.
+    pub(crate) interrupted: Notify,
     /// Number of calls of [`Consumer::flush`], and of those that are done.
-    pub(crate) flushes: (AtomicU64, AtomicU64),
-    /// The shutdown state.
-    pub(crate) end: Mutex<End>,
+    pub(crate) flushes_requested: AtomicU64,
+    pub(crate) flushes_done: AtomicU64,
+    pub(crate) lifecycle: Mutex<Lifecycle>,
     pub(crate) counts: Counts,
     pub(crate) telemetry: Telemetry,
     origin: Instant,
+}
+
+/// How far a consumer is in closing.
+#[derive(Debug)]
+pub(crate) enum Lifecycle {
+    Running,
+    /// It was asked to end. A consumer that is dropped does not wait for its handlers.
+    Closing {
+        is_dropped: bool,
+    },
+    /// It has ended, with this result for [`Consumer::close`].
+    Closed(Result<()>),
 }
 
 #[derive(Debug, Default)]
@@ -142,8 +159,10 @@ impl Consumer {
             ready: Notify::new(),
             work: Notify::new(),
             settled: Notify::new(),
-            flushes: (AtomicU64::new(0), AtomicU64::new(0)),
-            end: Mutex::new(End::No),
+            interrupted: Notify::new(),
+            flushes_requested: AtomicU64::new(0),
+            flushes_done: AtomicU64::new(0),
+            lifecycle: Mutex::new(Lifecycle::Running),
             counts: Counts::default(),
             telemetry: Telemetry::new(backend, stream.name(), group),
             origin: Instant::now(),
@@ -168,8 +187,13 @@ impl Consumer {
 
     /// The same with another time limit. Cancel safe.
     pub(crate) async fn take_for(&self, most: usize, handling: Duration) -> Result<Vec<Delivery>> {
+        self.take_with(most, TakeMode { handling, is_in_order: true }).await
+    }
+
+    /// The same for any way of handling the entries. Cancel safe.
+    pub(crate) async fn take_with(&self, most: usize, mode: TakeMode) -> Result<Vec<Delivery>> {
         loop {
-            let taken = self.try_take_for(most, handling);
+            let taken = self.try_take_with(most, mode);
             if !taken.is_empty() {
                 return Ok(taken);
             }
@@ -186,18 +210,18 @@ impl Consumer {
 
     /// Takes up to `most` entries, without waiting.
     pub fn try_take(&self, most: usize) -> Vec<Delivery> {
-        self.try_take_for(most, self.shared.handling)
+        self.try_take_with(most, TakeMode { handling: self.shared.handling, is_in_order: true })
     }
 
-    fn try_take_for(&self, most: usize, handling: Duration) -> Vec<Delivery> {
+    fn try_take_with(&self, most: usize, mode: TakeMode) -> Vec<Delivery> {
         let mut queue = self.shared.queue.lock();
         if !queue.is_ready() {
             return Vec::new();
         }
-        let taken = queue.take(self.shared.now(), most, handling);
-        let has_room = queue.room() > 0;
+        let taken = queue.take(self.shared.now(), most, mode);
+        let has_work = queue.room() > 0 || queue.can_start_retries();
         drop(queue);
-        if has_room {
+        if has_work {
             self.shared.work.notify_one();
         }
         let counts = &self.shared.counts;
@@ -248,9 +272,10 @@ impl Consumer {
             }
         }
         let (is_ready, unsettled) = (queue.is_ready(), queue.unsettled());
+        let has_retries = queue.can_start_retries();
         drop(queue);
         // The driver stores all acknowledgements that have come by the time it wakes up, so it is not woken for each.
-        if !had_done || unsettled / ACKS > before / ACKS {
+        if !had_done || has_retries || unsettled / ACKS > before / ACKS {
             self.shared.work.notify_one();
         }
         if is_ready {
@@ -270,14 +295,37 @@ impl Consumer {
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn fail(&self, delivery: &Delivery, reason: &str) -> bool {
+        self.end_attempt(delivery, Outcome::Failed, reason)
+    }
+
+    /// Reports that no attempt can succeed: the entry goes to the dead letters at once. Without a stream for them, this is the same as
+    /// [`fail`](Self::fail), so that the entry is not lost.
+    ///
+    /// Returns `false` if this consumer no longer holds the entry.
+    pub fn reject(&self, delivery: &Delivery, reason: &str) -> bool {
+        self.end_attempt(delivery, Outcome::Rejected, reason)
+    }
+
+    /// Delivers an entry again after `delay`, also across restarts, without using one of its attempts. Others of its key wait. This suits
+    /// `Retry-After` and open circuits.
+    ///
+    /// Returns `false` if this consumer no longer holds the entry.
+    pub fn retry_after(&self, delivery: &Delivery, delay: Duration) -> bool {
+        // Without any delay, a handler that always postpones would keep a processor busy.
+        self.end_attempt(delivery, Outcome::Postponed(delay.max(Duration::from_millis(1))), "")
+    }
+
+    fn end_attempt(&self, delivery: &Delivery, outcome: Outcome, reason: &str) -> bool {
         let reason = shorten(reason);
-        let failed = self.shared.queue.lock().fail(delivery.ticket, self.shared.now(), reason);
+        let is_held =
+            self.shared.queue.lock().fail(delivery.ticket, self.shared.now(), outcome, reason).is_some();
         self.shared.work.notify_one();
-        self.shared.counts.failed.fetch_add(u64::from(failed.is_some()), Ordering::Relaxed);
-        if failed.is_some() {
+
+        if is_held && !matches!(outcome, Outcome::Postponed(_)) {
+            self.shared.counts.failed.fetch_add(1, Ordering::Relaxed);
             self.shared.telemetry.failed(delivery.place, delivery.attempt, reason);
         }
-        failed.is_some()
+        is_held
     }
 
     /// Restarts the time limit of an entry, as a heartbeat of its handler: it may be handled for another [`Options::handling`]. The
@@ -294,7 +342,7 @@ impl Consumer {
         self.shared.queue.lock().pass_on(&tickets, self.shared.now());
     }
 
-    /// Waits until all earlier acknowledgements are stored.
+    /// Waits until all earlier acknowledgements and failures are stored.
     ///
     /// # Errors
     ///
@@ -304,16 +352,15 @@ impl Consumer {
     ///
     /// Cancel safe: the acknowledgements are stored nevertheless.
     pub async fn flush(&self) -> Result<()> {
-        let (asked, done) = &self.shared.flushes;
-        let wanted = asked.fetch_add(1, Ordering::AcqRel) + 1;
+        let wanted = self.shared.flushes_requested.fetch_add(1, Ordering::AcqRel) + 1;
         self.shared.work.notify_one();
         loop {
             let mut settled = pin!(self.shared.settled.notified());
             settled.as_mut().enable();
-            if done.load(Ordering::Acquire) >= wanted {
+            if self.shared.flushes_done.load(Ordering::Acquire) >= wanted {
                 return Ok(());
             }
-            if matches!(*self.shared.end.lock(), End::Done { .. }) {
+            if matches!(*self.shared.lifecycle.lock(), Lifecycle::Closed(_)) {
                 return Err(self.closed("flush"));
             }
             settled.await;
@@ -337,11 +384,13 @@ impl Consumer {
         }
     }
 
-    /// Stops taking entries, waits for those that are being handled, for up to [`Options::drain`], and leaves the group.
+    /// Stops taking entries, waits for those that are being handled, for up to [`Options::drain`], and leaves the group. Entries that were
+    /// only fetched go back to it without using an attempt.
     ///
     /// # Errors
     ///
     /// `Timeout` if entries were still being handled, or acknowledgements could not be stored. Other members receive these entries again.
+    /// `Closed` if the consumer had ended before, because its stream was closed or its group removed.
     ///
     /// # Cancel safety
     ///
@@ -351,18 +400,13 @@ impl Consumer {
         loop {
             let mut settled = pin!(self.shared.settled.notified());
             settled.as_mut().enable();
-            match *self.shared.end.lock() {
-                End::Done { is_clean: true } => return Ok(()),
-                End::Done { is_clean: false } => {
-                    let text = "entries were still being handled, or acknowledgements could not be stored";
-                    return Err(Error::new(ErrorKind::Timeout, self.shared.backend, "close", text));
-                }
-                End::No | End::Wanted { .. } => {}
+            if let Lifecycle::Closed(result) = &*self.shared.lifecycle.lock() {
+                return result.as_ref().copied().map_err(Error::for_another);
             }
             // The driver's task may have been aborted, for example with its runtime.
             let look = Instant::now() + Duration::from_secs(1);
             if timeout_at(look, settled).await.is_err() && self.driver.is_finished() {
-                self.shared.ended(false);
+                self.shared.ended(Err(self.shared.unclean_end()));
             }
         }
     }
@@ -374,7 +418,7 @@ impl Consumer {
 
     pub(crate) fn crash(&self) {
         self.driver.abort();
-        self.shared.ended(false);
+        self.shared.ended(Err(self.shared.unclean_end()));
     }
 
     fn closed(&self, op: &'static str) -> Error {
@@ -404,31 +448,46 @@ impl ConsumerState {
 
     /// Asks the driver to end.
     fn stop(&self, is_dropped: bool) {
-        let mut end = self.end.lock();
-        match &mut *end {
-            End::No => *end = End::Wanted { at_once: is_dropped },
-            End::Wanted { at_once } => *at_once |= is_dropped,
-            End::Done { .. } => return,
+        let mut lifecycle = self.lifecycle.lock();
+        match &mut *lifecycle {
+            Lifecycle::Running => *lifecycle = Lifecycle::Closing { is_dropped },
+            Lifecycle::Closing { is_dropped: was_dropped } => *was_dropped |= is_dropped,
+            Lifecycle::Closed(_) => return,
         }
-        drop(end);
+        drop(lifecycle);
+
         self.work.notify_one();
         self.ready.notify_waiters();
     }
 
     /// Notes that the driver has ended.
-    pub(crate) fn ended(&self, is_clean: bool) {
-        let mut end = self.end.lock();
-        if !matches!(*end, End::Done { .. }) {
-            *end = End::Done { is_clean };
+    pub(crate) fn ended(&self, result: Result<()>) {
+        let mut lifecycle = self.lifecycle.lock();
+        if !matches!(*lifecycle, Lifecycle::Closed(_)) {
+            *lifecycle = Lifecycle::Closed(result);
         }
-        drop(end);
+        drop(lifecycle);
+
         self.queue.lock().end();
         self.ready.notify_waiters();
         self.settled.notify_waiters();
+        self.interrupted.notify_waiters();
+    }
+
+    /// The error of a consumer whose entries are delivered again.
+    pub(crate) fn unclean_end(&self) -> Error {
+        let text = "entries were still being handled, or acknowledgements could not be stored";
+        Error::new(ErrorKind::Timeout, self.backend, "close", text)
+    }
+
+    /// Counts and reports a failed call of the backend.
+    pub(crate) fn report_trouble(&self, error: &Error) {
+        self.counts.troubles.fetch_add(1, Ordering::Relaxed);
+        self.telemetry.trouble(error);
     }
 
     fn is_over(&self) -> bool {
-        !matches!(*self.end.lock(), End::No)
+        !matches!(*self.lifecycle.lock(), Lifecycle::Running)
     }
 }
 

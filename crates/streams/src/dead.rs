@@ -1,21 +1,33 @@
-//! Dead letters: records that could not be handled, their origin, and how to move them back.
+//! Dead letters: records that could not be handled, with their origin.
+//!
+//! The group `redrive` of their stream keeps them: a letter is there until that group has acknowledged it.
 
-use std::{collections::HashSet, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
-use tokio::time::timeout;
+use tokio::time::Instant;
 
-use crate::{
-    Consumer, Delivery, Options, Place, Position, Record, Stream, algorithm::delivery_queue::DeadEntry,
-};
+use crate::{DynStream, Place, Record, algorithm::delivery_queue::DeadEntry};
+
+mod letters;
+mod reader;
+
+pub use letters::{DeadLetter, DeadLetters, Redriven, redrive};
+
+/// The group that keeps the letters.
+const GROUP: &str = "redrive";
+/// How long a writer pauses after its stream has refused a letter.
+const WRITE_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Prefix of the headers that a dead letter has in addition to those of its record.
 pub(crate) const PREFIX: &str = "dead-";
 const STREAM: &str = "dead-stream";
-const GROUP: &str = "dead-group";
+const FAILED_GROUP: &str = "dead-group";
 const PLACE: &str = "dead-place";
 const ATTEMPTS: &str = "dead-attempts";
 const REASON: &str = "dead-reason";
+/// The header of a record that was sent back: `STREAM/GROUP`, for the only group that has to handle it.
+const RECIPIENT: &str = "dead-recipient";
 const LONGEST_REASON: usize = 1_000;
 
 /// The origin of a dead letter, from its headers, whose names begin with `dead-`.
@@ -38,15 +50,11 @@ impl Origin {
     #[must_use]
     pub fn of(record: &Record) -> Option<Self> {
         let text = |name| record.header(name).map(|value| String::from_utf8_lossy(value).into_owned());
-        let (place, attempts) = (text(PLACE)?, text(ATTEMPTS)?);
-        let (partition, position) = place.split_once('/')?;
-        let (high, low) = position.split_once('-')?;
-        let position = Position(high.parse().ok()?, low.parse().ok()?);
         Some(Self {
             stream: text(STREAM)?,
-            group: text(GROUP)?,
-            place: Place { partition: partition.parse().ok()?, position },
-            attempts: attempts.parse().ok()?,
+            group: text(FAILED_GROUP)?,
+            place: text(PLACE)?.parse().ok()?,
+            attempts: text(ATTEMPTS)?.parse().ok()?,
             reason: text(REASON)?,
         })
     }
@@ -62,87 +70,75 @@ pub(crate) fn shorten(reason: &str) -> &str {
 }
 
 /// Makes the dead letter of an entry.
-pub(crate) fn letter(dead: &DeadEntry, stream: &str, group: &str) -> Record {
+fn letter(dead: &DeadEntry, stream: &str, group: &str) -> Record {
     // A record may fail again after a redrive: only the latest origin is kept.
     let record = dead.record().clone().without_headers(PREFIX);
     record
         .with_header(STREAM, stream.to_owned())
-        .with_header(GROUP, group.to_owned())
+        .with_header(FAILED_GROUP, group.to_owned())
         .with_header(PLACE, dead.place().to_string())
         .with_header(ATTEMPTS, dead.attempts().to_string())
         .with_header(REASON, String::from(&*dead.reason))
 }
 
-/// The result of [`redrive`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Redriven {
-    /// Records that were moved back to their stream.
-    pub back: u64,
-    /// Records of other streams. They stay among the dead letters, behind all others.
-    pub others: u64,
+/// Marks a record as meant for the group that gave it up.
+fn addressed_to(record: Record, origin: &Origin) -> Record {
+    record.with_header(RECIPIENT, format!("{}/{}", origin.stream, origin.group))
 }
 
-/// The group of all redrives, so that concurrent ones share the work.
-const REDRIVE: &str = "redrive";
-/// If nothing comes for this long, there are no more letters.
-const QUIET: Duration = Duration::from_secs(10);
-const BATCH: usize = 256;
-
-/// Moves the dead letters of `stream` back to it, as they were. Call it when the cause of the failures is fixed. It ends with the letters
-/// that were there when it began.
-///
-/// # Errors
-///
-/// The errors of both streams. Letters that were not appended stay where they are; those that were may be moved twice.
-///
-/// # Cancel safety
-///
-/// A dropped call has moved back any number of letters. Some of these may remain among the dead letters as well.
-pub async fn redrive(dead_letters: &impl Stream, stream: &impl Stream) -> Result<Redriven> {
-    let consumer = Consumer::join(dead_letters, REDRIVE, Options::new()).await?;
-    let (mut redriven, mut left) = (Redriven::default(), dead_letters.waiting(REDRIVE).await?);
-    // Letters of other streams, which were appended again behind all that were there.
-    let mut moved = HashSet::new();
-    while left > 0 {
-        let Ok(taken) = timeout(QUIET, consumer.take(BATCH)).await else { break };
-        let taken = taken?;
-        let old = taken.iter().filter(|letter| !moved.contains(&letter.place())).count() as u64;
-        left = left.saturating_sub(old);
-        if old == 0 && dead_letters.waiting(REDRIVE).await? <= redriven.others {
-            break;
-        }
-        let is_from = |letter: &Delivery| {
-            Origin::of(letter.record()).is_some_and(|origin| origin.stream == stream.name())
-        };
-        let (back, others): (Vec<_>, Vec<_>) = taken.into_iter().partition(is_from);
-        let records = back.iter().map(|letter| letter.record().clone().without_headers(PREFIX)).collect();
-        let returned = settle(&consumer, &back, stream.append(records).await);
-        let records = others.iter().map(|letter| letter.record().clone()).collect();
-        let kept = settle(&consumer, &others, dead_letters.append(records).await);
-        redriven.back += returned?.len() as u64;
-        // A letter that was moved before has another place now, and is counted once.
-        others.iter().for_each(|letter| _ = moved.remove(&letter.place()));
-        moved.extend(kept?);
-        redriven.others = moved.len() as u64;
-    }
-    consumer.close().await?;
-    Ok(redriven)
+/// The record as a group receives it; `None` if it was sent back to another group.
+#[inline]
+pub(crate) fn for_group(record: Record, stream: &str, group: &str) -> Option<Record> {
+    let Some(recipient) = record.header(RECIPIENT) else { return Some(record) };
+    // A copy in another stream is for all groups of that stream.
+    let recipient = recipient.strip_prefix(stream.as_bytes()).and_then(|rest| rest.strip_prefix(b"/"));
+    let is_ours = recipient.is_none_or(|recipient| recipient == group.as_bytes());
+    is_ours.then(|| record.without_headers(RECIPIENT))
 }
 
-/// Acknowledges the letters that were appended elsewhere, and returns their new places.
-fn settle(consumer: &Consumer, letters: &[Delivery], appended: Vec<Result<Place>>) -> Result<Vec<Place>> {
-    let (mut places, mut failed) = (Vec::new(), None);
-    for (letter, appended) in letters.iter().zip(appended) {
-        match appended {
-            Ok(place) => {
-                consumer.ack(letter);
-                places.push(place);
-            }
-            Err(error) => failed = Some(error),
-        }
+/// Appends the dead letters of a consumer.
+pub(crate) struct DeadLetterWriter {
+    stream: Arc<dyn DynStream>,
+    has_group: bool,
+    next_write: Instant,
+}
+
+impl DeadLetterWriter {
+    pub(crate) fn new(stream: Arc<dyn DynStream>) -> Self {
+        // Servers without leases keep records for a time, not for groups.
+        let has_group = !stream.capability().leases;
+        Self { stream, has_group, next_write: Instant::now() }
     }
-    failed.map_or(Ok(places), Err)
+
+    /// Whether the pause after a refused letter is over.
+    pub(crate) fn is_ready(&self) -> bool {
+        Instant::now() >= self.next_write
+    }
+
+    /// Creates the group that keeps the letters. Without it, they would be deleted as soon as any other group has read them.
+    pub(crate) async fn create_group(&mut self) -> Result<()> {
+        if !self.has_group {
+            self.stream.join(GROUP, WRITE_BACKOFF).await?.leave().await?;
+            self.has_group = true;
+        }
+        Ok(())
+    }
+
+    /// Appends a letter for each entry that `group` of `stream` has given up.
+    pub(crate) async fn write(
+        &mut self,
+        entries: &[DeadEntry],
+        stream: &str,
+        group: &str,
+    ) -> Vec<Result<Place>> {
+        let letters = entries.iter().map(|entry| letter(entry, stream, group)).collect();
+        let results = self.stream.append(letters).await;
+
+        if results.iter().any(Result::is_err) {
+            self.next_write = Instant::now() + WRITE_BACKOFF;
+        }
+        results
+    }
 }
 
 /// Checks the name of a group or a stream, which becomes a part of keys, topics and headers.

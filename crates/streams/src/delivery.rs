@@ -35,7 +35,8 @@ impl Delivery {
         self.place
     }
 
-    /// The number of this attempt, from 1. A consumer that crashed with the entry counts as an attempt.
+    /// The number of this attempt, from 1. It continues across restarts. A consumer that crashed after it had fetched the entry counts as an
+    /// attempt, and a [postponed](crate::Consumer::retry_after) attempt does not.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.attempt

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Ask, BoxFuture, Capability, Entry, Fetched, Hold, Member, Place, Record, Share, Stream,
+    Ask, Attempts, BoxFuture, Capability, Entry, Fetched, Hold, Member, Place, Record, Share, Stream,
     algorithm::progress::Progress,
     dead::check_name,
     groups::{self, CAPACITY, in_use, removed},
@@ -135,6 +135,7 @@ impl DiskStream {
                 groups.push(Group::new(&name, progress));
             }
         }
+        groups.iter_mut().for_each(|group| group.progress.limit_suspects(end));
         let new = Arc::new(Inner {
             disk,
             name: name.into(),
@@ -295,6 +296,7 @@ impl Stream for DiskStream {
             lease,
             seen: 0,
             is_owner: false,
+            is_dirty: false,
             shared: Arc::clone(&self.0),
         }))
     }
@@ -379,9 +381,33 @@ struct DiskMember {
     seen: u64,
     /// This member owns the partition.
     is_owner: bool,
+    /// The progress has changed since it was stored.
+    is_dirty: bool,
 }
 
 impl DiskMember {
+    /// Stores the progress if it has changed.
+    async fn save(&mut self) -> Result<()> {
+        if self.is_dirty {
+            self.shared.save(self.group).await?;
+            self.is_dirty = false;
+        }
+        Ok(())
+    }
+
+    /// Returns the fetched entries to the group, if this member still owns them.
+    async fn give_back(&mut self) -> Result<()> {
+        {
+            let group = &mut self.shared.groups.lock()[self.group];
+            if group.owner == self.id && !group.is_removed {
+                group.progress.give_back();
+                group.owner = 0;
+                self.is_dirty = true;
+            }
+        }
+        self.save().await
+    }
+
     /// Reads the next entries, if there are any.
     async fn fetch(&self, room: usize) -> Result<Vec<Entry>> {
         loop {
@@ -433,14 +459,14 @@ impl Member for DiskMember {
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
         Box::pin(async move {
             self.shared.open("beat")?;
+            if !given_up.is_empty() {
+                self.give_back().await?;
+            }
             let now = self.shared.now();
             let mut groups = self.shared.groups.lock();
             let group = &mut groups[self.group];
             if group.is_removed {
                 return Err(removed(BACKEND, "beat"));
-            }
-            if !given_up.is_empty() && group.owner == self.id {
-                group.progress.give_back();
             }
             let was_member = group.share.has(self.id);
             let mut hold = group.share.beat(now, self.id, self.lease.as_nanos() as u64, given_up);
@@ -451,6 +477,10 @@ impl Member for DiskMember {
             let is_owner = !hold.partitions.is_empty();
             if is_owner && !self.is_owner {
                 (group.owner, group.next) = (self.id, group.progress.low());
+                group.progress.take_over();
+                // Stored before the first entry is read: if an entry ends the process, the next one has to count that attempt.
+                group.progress.attend();
+                self.is_dirty = true;
             }
             self.is_owner = is_owner;
             Ok(hold)
@@ -464,9 +494,8 @@ impl Member for DiskMember {
                 ask.done.iter().for_each(|place| _ = progress.finish(place.position.1));
                 ask.again.iter().for_each(|(place, tries)| progress.try_again(place.position.1, *tries));
             }
-            if !ask.done.is_empty() || !ask.again.is_empty() {
-                self.shared.save(self.group).await?;
-            }
+            self.is_dirty |= !ask.done.is_empty() || !ask.again.is_empty();
+            self.save().await?;
             self.shared.open("take")?;
             self.seen = self.shared.notifier.count();
             let room = if ask.leaving.is_empty() { ask.room } else { 0 };
@@ -481,13 +510,24 @@ impl Member for DiskMember {
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let group = &mut self.shared.groups.lock()[self.group];
-            group.share.leave(self.id);
-            if group.owner == self.id {
-                group.owner = 0;
-            }
-            Ok(())
+            let saved = self.give_back().await;
+            self.shared.groups.lock()[self.group].share.leave(self.id);
+            saved
         })
+    }
+
+    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
+        let group = &mut self.shared.groups.lock()[self.group];
+        if group.owner == self.id {
+            attempts
+                .iter()
+                .for_each(|(place, attempts)| group.progress.set_attempts(place.position.1, *attempts));
+            self.is_dirty = true;
+        }
+    }
+
+    fn attempts(&self, place: Place) -> Option<Attempts> {
+        self.shared.groups.lock()[self.group].progress.attempts(place.position.1)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The background task of a consumer: keeps the membership, fetches entries and stores acknowledgements.
+//! The background task of a consumer. Each turn renews the lease if that is due, writes dead letters, stores acknowledgements and attempts,
+//! fetches entries, and hands over partitions that other members should have.
 
 use std::{
     collections::HashSet,
@@ -7,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Backoff, Error, ErrorKind, Result};
+use backends::{Backoff, ErrorKind, Result};
 use tokio::{
     select,
     task::yield_now,
@@ -15,22 +16,18 @@ use tokio::{
 };
 
 use crate::{
-    Ask, Entry, Member, Options, Place,
-    algorithm::delivery_queue::{DeadEntry, DeliveryQueue, LATE},
-    consumer::ConsumerState,
-    dead::letter,
+    Ask, Attempts, Entry, Member, Options, Place,
+    algorithm::delivery_queue::LATE,
+    consumer::{ConsumerState, Lifecycle},
+    dead::{self, DeadLetterWriter},
 };
 
-/// The shutdown state of a consumer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    /// The consumer runs.
-    No,
-    /// The consumer was asked to end: `at_once`, or when the delivered entries are acknowledged.
-    Wanted { at_once: bool },
-    /// The consumer has ended. `is_clean` tells whether all delivered entries were answered before.
-    Done { is_clean: bool },
-}
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), MAX_BACKOFF);
+/// This many acknowledgements are stored without waiting for more.
+const MAX_UNSTORED_ACKS: usize = 4_096;
+/// The number of entries that are added to the queue before its lock is released.
+const PUSH_BATCH: usize = 1_024;
 
 pub(crate) struct Driver {
     shared: Arc<ConsumerState>,
@@ -38,30 +35,27 @@ pub(crate) struct Driver {
     /// The name of the stream.
     stream: Box<str>,
     options: Options,
-    ask: Ask,
-    given_up: Vec<u32>,
-    /// Partitions that other members should have, and how long to wait for the handlers of their entries.
+    dead_letters: Option<DeadLetterWriter>,
+    /// The next request. Acknowledgements stay in it until they are stored.
+    request: Ask,
+    /// The member has attempts that no exchange has stored yet.
+    has_unstored_attempts: bool,
+    /// Partitions that other members should have, each with the deadline for its handlers.
     revoked: Vec<(u32, Instant)>,
-    /// The number of answers when `leaving` was last changed.
+    /// Revoked partitions without handlers, which the next heartbeat gives up.
+    released: Vec<u32>,
+    /// The number of answers when the deadlines in `revoked` were set.
     answers: u64,
     /// Until this time, the lease is valid even if the backend does not answer.
-    valid_until: Instant,
-    next_beat: Instant,
-    next_burial: Instant,
-    /// When the waiting acknowledgements have to be stored.
-    next_settling: Option<Instant>,
-    /// How long a closing consumer waits for its handlers.
-    ending: Option<Instant>,
-    /// Pause after a failed call. It doubles with each.
-    backoff: Backoff,
+    lease_end: Instant,
+    next_heartbeat: Instant,
+    /// When the lingering acknowledgements have to be stored.
+    linger_deadline: Option<Instant>,
+    /// Until when a closing consumer waits for its handlers; `None` while it runs.
+    close_deadline: Option<Instant>,
+    /// The pauses after failed calls; `None` if the last exchange has succeeded.
+    backoff: Option<Backoff>,
 }
-
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), LONGEST_PAUSE);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-/// This many acknowledgements are stored without waiting for more.
-const MOST_UNSETTLED: usize = 4_096;
-/// The number of entries that are added to the queue before its lock is released.
-const PUSHED_AT_ONCE: usize = 1_024;
 
 impl Driver {
     pub(crate) fn new(
@@ -75,162 +69,291 @@ impl Driver {
             shared,
             member,
             stream: stream.into(),
+            dead_letters: options.dead_letters.clone().map(DeadLetterWriter::new),
             options,
-            ask: Ask::default(),
-            given_up: Vec::new(),
+            request: Ask::default(),
+            has_unstored_attempts: false,
             revoked: Vec::new(),
+            released: Vec::new(),
             answers: 0,
-            valid_until: now,
-            next_beat: now,
-            next_burial: now,
-            next_settling: None,
-            ending: None,
-            backoff: BACKOFF,
+            lease_end: now,
+            next_heartbeat: now,
+            linger_deadline: None,
+            close_deadline: None,
+            backoff: None,
         }
     }
 
     pub(crate) async fn run(mut self) {
-        let is_clean = loop {
-            if let Some(is_clean) = self.is_over() {
-                break is_clean;
-            }
-            let turned = match self.beat().await {
-                Ok(()) => self.exchange().await,
-                Err(error) => Err(error),
-            };
-            match turned {
-                // Let other tasks of this thread run.
+        let mut closed = None;
+        while closed.is_none() && !self.is_time_to_leave() {
+            match self.turn().await {
                 Ok(true) => yield_now().await,
                 Ok(false) => self.wait_for_work().await,
-                Err(error) if error.kind() == ErrorKind::Closed => {
-                    self.shared.queue.lock().end();
-                    break false;
+                Err(error) if error.kind() == ErrorKind::Closed => closed = Some(error),
+                Err(error) => {
+                    self.shared.report_trouble(&error);
+                    sleep(self.backoff.get_or_insert(BACKOFF).pause()).await;
                 }
-                Err(error) => self.record_failure(&error).await,
             }
-        };
-        let left = self.member.leave().await;
-        self.shared.ended(is_clean && left.is_ok());
+        }
+
+        let was_running = self.close_deadline.is_none();
+        let is_clean = self.leave().await;
+        self.shared.ended(match closed {
+            Some(error) if was_running || !is_clean => Err(error),
+            _ if is_clean => Ok(()),
+            _ => Err(self.shared.unclean_end()),
+        });
     }
 
-    /// Whether the consumer ends now, and whether it ends cleanly.
-    fn is_over(&mut self) -> Option<bool> {
-        let End::Wanted { at_once } = *self.shared.end.lock() else { return None };
+    /// Returns whether there is more to do at once.
+    async fn turn(&mut self) -> Result<bool> {
+        self.heartbeat().await?;
+        self.advance_time();
+        self.write_dead_letters().await;
+
+        let has_more = self.exchange().await?;
+        let has_released = self.release_partitions();
+        Ok(has_more || has_released)
+    }
+
+    /// Whether the consumer was asked to close, and has nothing more to wait for.
+    fn is_time_to_leave(&mut self) -> bool {
+        let Lifecycle::Closing { is_dropped } = *self.shared.lifecycle.lock() else { return false };
         let now = Instant::now();
         let mut queue = self.shared.queue.lock();
-        let until = *self.ending.get_or_insert_with(|| {
+
+        if self.close_deadline.is_none() {
             queue.keep(&[]);
-            now + self.options.drain
-        });
-        let is_clean = queue.is_idle() && queue.unsettled() == 0;
-        let is_over = now >= until || queue.unsettled() == 0 && (at_once || is_clean);
-        is_over.then(|| {
-            // Later acknowledgements can no longer be stored.
-            queue.end();
-            is_clean
-        })
+        }
+        let deadline = *self.close_deadline.get_or_insert(now + self.options.drain);
+
+        // Dead letters that their stream refuses are left to the next consumer.
+        let has_letters =
+            queue.has_dead() && self.dead_letters.as_ref().is_some_and(DeadLetterWriter::is_ready);
+        let is_stored = queue.unsettled() == 0 && !has_letters;
+        now >= deadline || is_stored && (is_dropped || queue.is_idle())
     }
 
-    /// Renews the lease when it is time to.
-    async fn beat(&mut self) -> Result<()> {
+    /// Stores what is known about each entry that reached a handler, and leaves the group. Returns whether all of them were answered, and
+    /// all is stored.
+    async fn leave(&mut self) -> bool {
+        let (was_interrupted, changes) = {
+            let mut queue = self.shared.queue.lock();
+            queue.keep(&[]);
+            let was_interrupted = queue.interrupt(|_| true);
+            let changes = queue.take_changes();
+            self.request.done.append(&mut queue.take_done());
+            // Later acknowledgements can no longer be stored.
+            queue.end();
+            (was_interrupted, changes)
+        };
+        self.shared.interrupted.notify_waiters();
+        self.save_attempts(changes);
+
+        let mut last = Ask { done: mem::take(&mut self.request.done), flush: true, ..Ask::default() };
+        if !last.done.is_empty()
+            && self.backoff.is_none()
+            && let Ok(fetched) = self.member.exchange(&last).await
+        {
+            last.done = fetched.unsettled;
+        }
+        // These entries come again, and must not look as if no handler had seen them.
+        self.save_attempts(last.done.iter().map(|place| (*place, Attempts::from_deliveries(1))));
+
+        let left = self.member.leave().await;
+        left.is_ok() && !was_interrupted && last.done.is_empty()
+    }
+
+    /// Renews the lease when it is time to, and applies the assignment of partitions.
+    async fn heartbeat(&mut self) -> Result<()> {
         let now = Instant::now();
-        if now < self.next_beat {
+        if now < self.next_heartbeat {
             return Ok(());
         }
-        let lease = self.options.lease;
-        let hold = match self.member.beat(&self.given_up).await {
-            Ok(hold) => hold,
-            Err(error) => {
-                if now >= self.valid_until {
-                    self.shared.queue.lock().pause(true);
-                }
-                return Err(error);
+
+        let assignment = self.member.beat(&self.released).await.inspect_err(|_| {
+            if now >= self.lease_end {
+                self.shared.queue.lock().pause(true);
             }
-        };
-        (self.valid_until, self.next_beat) = (now + lease, now + lease / 4);
-        self.given_up.clear();
-        {
-            let mut queue = self.shared.queue.lock();
-            if self.ending.is_none() {
-                let is_kept = |partition: &u32| !hold.leaving.contains(partition);
-                let kept: Vec<u32> = hold.partitions.iter().copied().filter(is_kept).collect();
-                queue.keep(&kept);
-            }
-            queue.lose_others(&hold.partitions);
-            if queue.pause(false) && queue.is_ready() {
-                self.shared.ready.notify_waiters();
+        })?;
+        self.released.clear();
+        self.lease_end = now + self.options.lease;
+        self.next_heartbeat = now + self.options.lease / 4;
+
+        // A revoked partition is given up even if the backend no longer asks for it: its fetched entries were dropped, and only a new
+        // owner fetches them again.
+        self.revoked.retain(|(partition, _)| assignment.partitions.contains(partition));
+        for partition in assignment.leaving {
+            if !self.revoked.iter().any(|(revoked, _)| *revoked == partition) {
+                self.revoked.push((partition, now + self.options.drain));
             }
         }
-        self.revoked.retain(|(partition, _)| hold.leaving.contains(partition));
-        for partition in &hold.leaving {
-            if !self.revoked.iter().any(|(known, _)| known == partition) {
-                self.revoked.push((*partition, now + self.options.drain));
-            }
+        self.request.leaving = self.revoked.iter().map(|(partition, _)| *partition).collect();
+
+        let mut queue = self.shared.queue.lock();
+        if self.close_deadline.is_none() {
+            let mut kept = assignment.partitions.clone();
+            kept.retain(|partition| !self.request.leaving.contains(partition));
+            queue.keep(&kept);
         }
-        self.ask.leaving = hold.leaving;
+        if queue.lose_others(&assignment.partitions) {
+            self.shared.interrupted.notify_waiters();
+        }
+        if queue.pause(false) && queue.is_ready() {
+            self.shared.ready.notify_waiters();
+        }
         Ok(())
     }
 
-    /// Stores acknowledgements and fetches entries. Returns whether there is more to do at once.
-    async fn exchange(&mut self) -> Result<bool> {
-        let flushes = self.shared.flushes.0.load(Ordering::Acquire);
-        let is_flush = flushes > self.shared.flushes.1.load(Ordering::Acquire);
-        let is_pressing = is_flush || self.ending.is_some() || !self.revoked.is_empty();
-        let (dead, late) = {
-            let mut queue = self.shared.queue.lock();
-            let late = queue.tick(self.shared.now());
-            self.shared.counts.failed.fetch_add(late, Ordering::Relaxed);
-            if is_pressing || is_settling_due(&mut self.next_settling, self.options.linger, &queue) {
-                self.next_settling = None;
-                self.ask.done.append(&mut queue.take_done());
-            }
-            self.ask.again = queue.notes();
-            self.ask.room = if self.ending.is_some() { 0 } else { queue.room() };
-            (queue.dead(), queue.take_late())
-        };
-        for (place, attempt) in late {
+    /// Ends the pauses that are over, and fails the entries that have exceeded their time limit.
+    fn advance_time(&self) {
+        let mut queue = self.shared.queue.lock();
+        let count = queue.tick(self.shared.now());
+        let timed_out = queue.take_late();
+        drop(queue);
+
+        self.shared.counts.failed.fetch_add(count, Ordering::Relaxed);
+        for (place, attempt) in timed_out {
             self.shared.telemetry.failed(place, attempt, LATE);
         }
-        if !dead.is_empty() && Instant::now() >= self.next_burial {
-            self.write_dead_letters(&dead).await;
+    }
+
+    /// Moves entries to the dead letters. If that fails, the entries stay, and block only their own keys.
+    async fn write_dead_letters(&mut self) {
+        let Some(writer) = &mut self.dead_letters else { return };
+        let entries = self.shared.queue.lock().dead();
+        if entries.is_empty() || !writer.is_ready() {
+            return;
         }
-        self.ask.flush = is_flush || self.ending.is_some();
-        let Ask { done, again, room, .. } = &self.ask;
-        if done.is_empty() && again.is_empty() && *room == 0 && !is_flush {
-            return Ok(self.give_up());
+
+        if let Err(error) = writer.create_group().await {
+            self.shared.report_trouble(&error);
         }
-        let fetched = self.member.exchange(&self.ask).await?;
-        self.backoff = BACKOFF;
-        let sent = mem::replace(&mut self.ask.done, fetched.unsettled);
-        let settled = sent.len() - self.ask.done.len();
-        let goes_on = !fetched.entries.is_empty() || !self.ask.again.is_empty();
-        {
-            let mut queue = self.shared.queue.lock();
-            queue.settled(settled);
-            queue.noted();
+        let results = writer.write(&entries, &self.stream, &self.shared.group).await;
+        let are_written: Vec<bool> = results.iter().map(Result::is_ok).collect();
+
+        let mut queue = self.shared.queue.lock();
+        queue.settle_dead(&are_written);
+        self.request.done.append(&mut queue.take_done());
+        drop(queue);
+        self.shared.ready.notify_waiters();
+
+        for (entry, _) in entries.iter().zip(&are_written).filter(|(_, is_written)| **is_written) {
+            self.shared.telemetry.dead_lettered(entry.place(), entry.attempts(), &entry.reason);
+            self.shared.counts.dead.fetch_add(1, Ordering::Relaxed);
         }
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            self.shared.report_trouble(&error);
+        }
+    }
+
+    /// Stores acknowledgements and attempts, and fetches entries. Returns whether there is more to do at once.
+    async fn exchange(&mut self) -> Result<bool> {
+        let flushes = self.shared.flushes_requested.load(Ordering::Acquire);
+        let is_flush = flushes > self.shared.flushes_done.load(Ordering::Acquire);
+        self.prepare_request(is_flush);
+
+        let Ask { done, again, room, .. } = &self.request;
+        if done.is_empty() && again.is_empty() && *room == 0 && !is_flush && !self.has_unstored_attempts {
+            return Ok(false);
+        }
+
+        let fetched = self.member.exchange(&self.request).await?;
+        self.backoff = None;
+        self.has_unstored_attempts = false;
+        let acks = mem::replace(&mut self.request.done, fetched.unsettled);
+        let has_more = !fetched.entries.is_empty() || !self.request.again.is_empty();
+
+        let mut queue = self.shared.queue.lock();
+        queue.settled(acks.len() - self.request.done.len());
+        queue.retries_stored();
+        drop(queue);
+
         self.shared.counts.lost.fetch_add(fetched.lost, Ordering::Relaxed);
         self.shared.telemetry.lost(fetched.lost);
-        self.take_in(fetched.entries, &sent);
-        if is_flush && self.ask.done.is_empty() {
-            self.shared.flushes.1.store(flushes, Ordering::Release);
+        self.enqueue(fetched.entries, &acks);
+
+        if is_flush && self.request.done.is_empty() {
+            self.shared.flushes_done.store(flushes, Ordering::Release);
             self.shared.settled.notify_waiters();
         }
-        Ok(self.give_up() || goes_on)
+        Ok(has_more)
+    }
+
+    fn prepare_request(&mut self, is_flush: bool) {
+        let is_closing = self.close_deadline.is_some();
+        let may_linger =
+            !self.options.linger.is_zero() && !is_flush && !is_closing && self.revoked.is_empty();
+        let mut queue = self.shared.queue.lock();
+
+        let lingers = may_linger && queue.unsettled() < MAX_UNSTORED_ACKS && {
+            let now = Instant::now();
+            !queue.has_done() || now < *self.linger_deadline.get_or_insert(now + self.options.linger)
+        };
+        if !lingers {
+            self.linger_deadline = None;
+            self.request.done.append(&mut queue.take_done());
+        }
+        self.request.again = queue.start_retries();
+        self.request.room = if is_closing { 0 } else { queue.room() };
+        let changes = queue.take_changes();
+        drop(queue);
+
+        self.save_attempts(changes);
+        self.request.flush = is_flush || is_closing || self.has_unstored_attempts;
+    }
+
+    /// Passes attempts to the member, with their due times by the clock of the group.
+    fn save_attempts(&mut self, changes: impl IntoIterator<Item = (Place, Attempts)>) {
+        let mut changes: Vec<_> = changes.into_iter().collect();
+        if changes.is_empty() {
+            return;
+        }
+
+        // In this order, a delay between the two readings makes an attempt later, and never earlier.
+        let local_now = self.shared.now();
+        let group_now = self.member.now();
+        for (_, attempts) in &mut changes {
+            *attempts = attempts.on_other_clock(local_now, group_now);
+        }
+
+        self.member.save_attempts(&changes);
+        self.has_unstored_attempts = true;
+    }
+
+    /// The attempts of a fetched entry, with the due time by the clock of the queue.
+    fn load_attempts(&self, entry: &Entry) -> Attempts {
+        if entry.tries == 0 {
+            return Attempts::default();
+        }
+        match self.member.attempts(entry.place) {
+            Some(saved) => saved.on_other_clock(self.member.now(), self.shared.now()),
+            None => Attempts::from_deliveries(entry.tries),
+        }
     }
 
     /// Adds entries to the queue, except those that were acknowledged while they were fetched again.
-    fn take_in(&self, mut entries: Vec<Entry>, handled: &[Place]) {
-        if !handled.is_empty() && entries.iter().any(|entry| entry.tries > 0) {
-            let handled: HashSet<&Place> = handled.iter().collect();
-            entries.retain(|entry| !handled.contains(&entry.place));
+    fn enqueue(&self, mut entries: Vec<Entry>, acks: &[Place]) {
+        if !acks.is_empty() && entries.iter().any(|entry| entry.tries > 0) {
+            let acks: HashSet<&Place> = acks.iter().collect();
+            entries.retain(|entry| !acks.contains(&entry.place));
         }
+
         let mut entries = entries.into_iter();
         loop {
             let mut queue = self.shared.queue.lock();
-            entries.by_ref().take(PUSHED_AT_ONCE).for_each(|entry| queue.push(entry));
+            for entry in entries.by_ref().take(PUSH_BATCH) {
+                let attempts = self.load_attempts(&entry);
+                match dead::for_group(entry.record, &self.stream, &self.shared.group) {
+                    Some(record) => queue.push(entry.place, record, attempts),
+                    None => queue.skip(entry.place),
+                }
+            }
             let is_ready = queue.is_ready();
             drop(queue);
+
             if is_ready {
                 self.shared.ready.notify_waiters();
             }
@@ -240,86 +363,52 @@ impl Driver {
         }
     }
 
-    /// Gives up partitions that other members should have, once no entries of them are held here. Returns whether there were any.
-    fn give_up(&mut self) -> bool {
-        if self.revoked.is_empty() || !self.ask.done.is_empty() {
+    /// Releases the revoked partitions whose handlers have ended, or have exceeded their deadline. Returns whether there were any.
+    fn release_partitions(&mut self) -> bool {
+        if self.revoked.is_empty() || !self.request.done.is_empty() {
             return false;
         }
-        let (now, queue) = (Instant::now(), self.shared.queue.lock());
-        let answers = mem::replace(&mut self.answers, queue.answers());
-        if answers != self.answers {
-            // Entries that were taken together are handled one after the other, and each has its own time.
-            self.revoked.iter_mut().for_each(|(_, until)| *until = now + self.options.drain);
-        }
-        let mut is_any = false;
-        self.revoked.retain(|(partition, until)| {
-            let is_free = queue.is_free(*partition) || now >= *until;
-            if is_free {
-                self.given_up.push(*partition);
-                is_any = true;
-            }
-            !is_free
-        });
-        if is_any {
-            self.next_beat = now;
-        }
-        is_any
-    }
+        let now = Instant::now();
+        let mut queue = self.shared.queue.lock();
 
-    /// Moves entries to the dead letters. If that fails, the entries stay, and block only their own keys.
-    async fn write_dead_letters(&mut self, dead: &[DeadEntry]) {
-        let Some(dead_letters) = &self.options.dead_letters else { return };
-        let group = &*self.shared.group;
-        let letters = dead.iter().map(|dead| letter(dead, &self.stream, group)).collect();
-        let results = dead_letters.append(letters).await;
-        let are_appended: Vec<bool> = results.iter().map(Result::is_ok).collect();
-        let is_ready = {
-            let mut queue = self.shared.queue.lock();
-            queue.settle_dead(&are_appended);
-            self.ask.done.append(&mut queue.take_done());
-            queue.is_ready()
-        };
-        if is_ready {
-            self.shared.ready.notify_waiters();
+        if mem::replace(&mut self.answers, queue.answers()) != self.answers {
+            // Entries that were taken together are handled one after the other, and each has its own time.
+            self.revoked.iter_mut().for_each(|(_, deadline)| *deadline = now + self.options.drain);
         }
-        let mut count = 0;
-        for (dead, _) in dead.iter().zip(&are_appended).filter(|(_, is_appended)| **is_appended) {
-            self.shared.telemetry.dead_lettered(dead.place(), dead.attempts(), &dead.reason);
-            count += 1;
+        for &(partition, deadline) in &self.revoked {
+            if now >= deadline && queue.interrupt(|other| other == partition) {
+                self.shared.interrupted.notify_waiters();
+            }
         }
-        self.shared.counts.dead.fetch_add(count, Ordering::Relaxed);
-        if let Some(error) = results.into_iter().find_map(Result::err) {
-            self.shared.counts.troubles.fetch_add(1, Ordering::Relaxed);
-            self.shared.telemetry.trouble(&error);
-            self.next_burial = Instant::now() + LONGEST_PAUSE;
+
+        let free = self.revoked.extract_if(.., |(partition, _)| queue.is_free(*partition));
+        self.released.extend(free.map(|(partition, _)| partition));
+        if self.released.is_empty() {
+            return false;
         }
+
+        let changes = queue.take_changes();
+        drop(queue);
+        self.save_attempts(changes);
+        self.next_heartbeat = now;
+        true
     }
 
     /// Waits until there is something to do.
     async fn wait_for_work(&mut self) {
-        let tick = self.shared.instant(self.shared.queue.lock().next_tick());
-        let until = [self.ending, self.next_settling].into_iter().flatten();
-        let until = until.fold(tick.min(self.next_beat), Instant::min);
+        // The turn that stored the last acknowledgement of a closing consumer was its last one.
+        if self.close_deadline.is_some() && self.is_time_to_leave() {
+            return;
+        }
+
+        let next_tick = self.shared.instant(self.shared.queue.lock().next_tick());
+        let deadlines = [self.close_deadline, self.linger_deadline].into_iter().flatten();
+        let until = deadlines.fold(next_tick.min(self.next_heartbeat), Instant::min);
+
         select! {
             () = self.shared.work.notified() => {}
-            () = self.member.wait(), if self.ask.room > 0 => {}
+            () = self.member.wait(), if self.request.room > 0 => {}
             () = sleep_until(until) => {}
         }
     }
-
-    /// Counts a failed call, and pauses before the next one.
-    async fn record_failure(&mut self, error: &Error) {
-        self.shared.counts.troubles.fetch_add(1, Ordering::Relaxed);
-        self.shared.telemetry.trouble(error);
-        sleep(self.backoff.pause()).await;
-    }
-}
-
-/// Whether the waiting acknowledgements have to be stored now. `next` is set to the time when they have to be.
-fn is_settling_due(next: &mut Option<Instant>, linger: Duration, queue: &DeliveryQueue) -> bool {
-    if linger.is_zero() || queue.unsettled() >= MOST_UNSETTLED {
-        return true;
-    }
-    let now = Instant::now();
-    queue.has_done() && now >= *next.get_or_insert(now + linger)
 }

@@ -3,6 +3,7 @@
 // How an entry travels: `Stream::append` stores a record in the partition of its key. The background task of a `Consumer` (`driver.rs`)
 // fetches entries through the `Member` of the backend. The `DeliveryQueue` (`algorithm/delivery_queue.rs`) decides which of them
 // `Consumer::take` returns. The same task stores acknowledgements, and moves entries that have used up their attempts to the dead letters.
+// `algorithm/attempts.rs` has the rule for attempts; backends only store them.
 
 mod algorithm;
 #[cfg(feature = "conformance")]
@@ -16,6 +17,8 @@ mod driver;
 mod groups;
 pub mod handoff;
 pub mod inbox;
+#[cfg(feature = "json")]
+mod json;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod memory;
@@ -42,13 +45,14 @@ pub use crate::kafka::{KafkaBuilder, KafkaStream};
 pub use crate::postgres::PostgresStream;
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisStream;
-pub use algorithm::{meter::Meter, share::Share};
+pub use algorithm::{attempts::Attempts, meter::Meter, share::Share};
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
-pub use backends::{Error, ErrorKind, Result, Retry};
+pub use backends::{Backend, Error, ErrorKind, Result, Retry};
+pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};
 pub use consumer::{Consumer, Stats};
-pub use dead::{Origin, Redriven, redrive};
+pub use dead::{DeadLetter, DeadLetters, Origin, Redriven, redrive};
 pub use delivery::Delivery;
 pub use groups::Group;
 pub use handoff::Handoff;

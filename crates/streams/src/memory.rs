@@ -8,11 +8,12 @@ use std::{
 };
 
 use backends::{Error, ErrorKind, Result};
+use clock::Time;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Ask, BoxFuture, Capability, Entry, Fetched, Group, Hold, Member, Place, Record, Share, Stream,
+    Ask, Attempts, BoxFuture, Capability, Entry, Fetched, Group, Hold, Member, Place, Record, Share, Stream,
     algorithm::progress::Progress,
     groups::{self, CAPACITY, in_use, removed},
     notifier::Notifier,
@@ -325,6 +326,7 @@ impl MemoryMember {
         for partition in hold.partitions.iter().filter(|partition| !self.held.contains(partition)) {
             let cursor = &mut self.log(*partition).lock().groups[self.group];
             (cursor.owner, cursor.next) = (self.id, cursor.progress.low());
+            cursor.progress.take_over();
         }
         self.held.clone_from(&hold.partitions);
         Ok(hold)
@@ -383,10 +385,30 @@ impl Member for MemoryMember {
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            self.give_back(&self.held);
             self.shared.groups.lock()[self.group].share.leave(self.id);
             self.held.clear();
             Ok(())
         })
+    }
+
+    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
+        for (place, attempts) in attempts.iter().filter(|(place, _)| self.held.contains(&place.partition)) {
+            let cursor = &mut self.log(place.partition).lock().groups[self.group];
+            if cursor.owner == self.id {
+                cursor.progress.set_attempts(place.position.1, *attempts);
+            }
+        }
+    }
+
+    fn attempts(&self, place: Place) -> Option<Attempts> {
+        let log = self.shared.partitions.get(place.partition as usize)?.lock();
+        log.groups[self.group].progress.attempts(place.position.1)
+    }
+
+    /// Tokio's clock, which tests can pause.
+    fn now(&self) -> Time {
+        Time::from_nanos(self.shared.now())
     }
 }
 

@@ -1,6 +1,9 @@
 use std::{sync::Arc, time::Duration};
 
-use crate::{DynStream, Stream, algorithm::delivery_queue::Rules};
+use crate::{
+    DynStream, Stream,
+    algorithm::{attempts::RetryPolicy, delivery_queue::Rules},
+};
 
 /// Longer times are reduced to a year, so that they can be added to any time.
 const LONGEST: Duration = Duration::from_secs(365 * 86_400);
@@ -34,9 +37,11 @@ impl Default for Options {
             rules: Rules {
                 ready: 4_096,
                 held: 262_144,
-                attempts: 5,
-                pause: Duration::from_millis(100),
-                longest_pause: Duration::from_secs(30),
+                retry: RetryPolicy {
+                    max_attempts: 5,
+                    first_pause: Duration::from_millis(100),
+                    max_pause: Duration::from_secs(30),
+                },
                 handling: Duration::from_secs(30),
                 together: 1,
             },
@@ -74,17 +79,18 @@ impl Options {
         self
     }
 
-    /// How often an entry is delivered before it goes to the dead letters; 5 by default. Without a stream for dead letters, it is retried
+    /// How often an entry may fail before it goes to the dead letters; 5 by default. Without a stream for dead letters, it is retried
     /// forever.
     pub fn attempts(mut self, attempts: u32) -> Self {
-        self.rules.attempts = attempts.max(1);
+        self.rules.retry.max_attempts = attempts.max(1);
         self
     }
 
     /// Pause before the second attempt, which doubles with each further one, and the longest pause; 100 ms and 30 s by default.
+    /// The end of a pause is stored with the group, so it holds across restarts.
     pub fn pauses(mut self, first: Duration, longest: Duration) -> Self {
-        self.rules.pause = first;
-        self.rules.longest_pause = longest.max(first);
+        self.rules.retry.first_pause = first;
+        self.rules.retry.max_pause = longest.max(first);
         self
     }
 
@@ -99,7 +105,8 @@ impl Options {
     /// How many entries of one key may be delivered at the same time; 1 by default. With more, further entries of a key are delivered
     /// before the first one is acknowledged, as long as no other key waits. This suits handlers that work through their entries in order.
     /// When an entry fails, the later ones of its key are taken back and delivered again after it; [`extend`](crate::Consumer::extend)
-    /// returns `false` for them, so a handler can check before it starts.
+    /// returns `false` for them, so a handler can check before it starts. [`Consumer::run`](crate::Consumer::run) always has one entry of
+    /// a key at a time.
     pub fn together(mut self, entries: usize) -> Self {
         self.rules.together = entries.max(1);
         self
@@ -128,7 +135,10 @@ impl Options {
     }
 
     pub(crate) fn rules(&self) -> Rules {
-        let attempts = if self.dead_letters.is_some() { self.rules.attempts } else { 0 };
-        Rules { attempts, ..self.rules }
+        let mut rules = self.rules;
+        if self.dead_letters.is_none() {
+            rules.retry.max_attempts = 0;
+        }
+        rules
     }
 }

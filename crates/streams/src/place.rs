@@ -1,4 +1,6 @@
-use std::fmt;
+use std::{fmt, str::FromStr};
+
+use backends::Error;
 
 /// The position of an entry in its partition. Later entries have greater ones. There are two numbers because Redis has two; on other
 /// backends the first one is 0.
@@ -43,4 +45,22 @@ impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.partition, self.position)
     }
+}
+
+/// Reads what `Display` writes, such as `3/0-17`.
+impl FromStr for Place {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        parse(text).ok_or_else(|| Error::never(format_args!("{text:?} is not a place, such as 3/0-17")))
+    }
+}
+
+fn parse(text: &str) -> Option<Place> {
+    let (partition, position) = text.split_once('/')?;
+    let (high, low) = position.split_once('-')?;
+    Some(Place {
+        partition: partition.parse().ok()?,
+        position: Position(high.parse().ok()?, low.parse().ok()?),
+    })
 }

@@ -5,6 +5,7 @@
 //! | `{name}:streams1` | a hash: the number of partitions |
 //! | `{name:0}:streams1`, .. | the partitions, each a Redis stream with the server's own consumer groups |
 //! | `{name}:streams1:group` | a hash: the members of a group and their partitions |
+//! | `{name:0}:streams1:attempts:group`, .. | a hash: the attempts of the entries that are pending in a group |
 //!
 //! An entry has the fields `k` (key), `p` (payload) and `h.name` (headers), so any program that reads Redis streams can read it. An append
 //! also publishes to the channel `name:streams1`, which wakes waiting members.
@@ -35,6 +36,7 @@ use crate::{
     telemetry,
 };
 
+mod attempts;
 mod groups;
 mod member;
 mod permits;
@@ -171,6 +173,7 @@ impl RedisStream {
         let names: BTreeSet<String> = groups.flat_map(|groups| reply::names(&groups)).collect();
         let mut batch = Batch::with_capacity(shared.keys.len() + names.len() + 1);
         let heads = names.iter().map(|group| shared.group_key(group));
+        let heads = heads.chain(names.iter().flat_map(|group| shared.attempts_keys(group)));
         for key in shared.keys.iter().cloned().chain(heads).chain([format!("{{{}}}:streams1", shared.name)]) {
             batch.push(cmd("UNLINK").arg(key));
         }
@@ -189,6 +192,15 @@ impl Inner {
 
     fn group_key(&self, group: &str) -> String {
         format!("{{{}}}:streams1:{group}", self.name)
+    }
+
+    fn attempts_key(&self, group: &str, partition: u32) -> String {
+        format!("{}:attempts:{group}", self.keys[partition as usize])
+    }
+
+    /// The keys with the attempts of a group, in all partitions.
+    fn attempts_keys(&self, group: &str) -> Vec<String> {
+        (0..self.keys.len() as u32).map(|partition| self.attempts_key(group, partition)).collect()
     }
 
     /// Whether it is time to wake waiting members.

@@ -1,26 +1,50 @@
 //! The loop of a service around a [`Consumer`].
 
 use std::{
+    any::Any,
     fmt::Display,
     future::{pending, poll_fn},
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
+    slice,
     task::Poll,
+    time::Duration,
 };
 
-use backends::Result;
+use backends::{Error, ErrorKind, Result};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tokio::time::timeout;
+use tokio::{
+    sync::futures::Notified,
+    task::{
+        coop::{consume_budget, unconstrained},
+        yield_now,
+    },
+    time::{Instant, timeout_at},
+};
 
-use crate::{Consumer, Delivery};
+use crate::{
+    Consumer, Delivery,
+    algorithm::delivery_queue::{LATE, TakeMode},
+};
+
+/// Handlers that never wait give way to other tasks after this time, among them the one that keeps the lease.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+/// Handlers run side by side. The loop enforces their time limit itself, so that a handler has ended before its entry comes again.
+const MODE: TakeMode = TakeMode { handling: Duration::MAX, is_in_order: false };
 
 impl Consumer {
     /// Handles entries until the consumer or its stream is closed: takes them, calls `handle` with each, and acknowledges those for which
     /// it returns `Ok`.
     ///
-    /// An entry whose handler returns an error or panics is delivered again after a pause, and goes to the dead letters in the end, with
-    /// the error as its reason. A handler that takes longer than [`Options::handling`](crate::Options::handling) is dropped, and counts as
-    /// failed. [`Options::parallel`](crate::Options::parallel) sets how many entries are handled at the same time.
+    /// | the handler | the entry |
+    /// |---|---|
+    /// | returns an error, or panics | is delivered again after a pause, and goes to the dead letters in the end, with the error as its reason |
+    /// | takes longer than [`Options::handling`](crate::Options::handling) | the same, once the handler is dropped |
+    /// | returns [`Error::never`], or another [`Error`] of the kind `Invalid` | is [rejected](Self::reject) |
+    /// | returns an error [with a delay](Error::with_retry_after) | is [delivered again](Self::retry_after) after it, without using an attempt |
+    ///
+    /// An [`Error`] keeps its meaning inside any error that displays it, such as one of `anyhow`.
+    /// [`Options::parallel`](crate::Options::parallel) sets how many entries are handled at the same time, all with different keys.
     ///
     /// ```
     /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -75,18 +99,30 @@ impl Consumer {
         T: Future<Output = Result<(), E>>,
         E: Display,
     {
-        let (mut stop, mut handlers) = (pin!(stop), FuturesUnordered::new());
+        let mut stop = pin!(stop);
+        let mut handlers = FuturesUnordered::new();
+        let mut last_yield = Instant::now();
+
         loop {
             tokio::select! {
                 biased;
                 _ = &mut stop => break,
                 Some(()) = handlers.next() => {}
-                taken = self.take(1), if handlers.len() < self.shared.parallel => match taken {
-                    Ok(taken) => handlers.extend(taken.into_iter().map(|delivery| self.handle(delivery, &handle))),
+                taken = self.take_with(1, MODE), if handlers.len() < self.shared.parallel => match taken {
+                    Ok(taken) => handlers.extend(taken.into_iter().map(|it| Attempt::new(self, it).run(&handle))),
                     Err(_) => break,
                 },
             }
+
+            if last_yield.elapsed() >= TIME_SLICE {
+                yield_now().await;
+                last_yield = Instant::now();
+            } else {
+                // A paused clock never ends the time slice.
+                consume_budget().await;
+            }
         }
+
         let mut closed = pin!(self.close());
         loop {
             tokio::select! {
@@ -95,37 +131,94 @@ impl Consumer {
             }
         }
     }
+}
 
-    /// Handles one entry, and answers it.
-    async fn handle<T, E>(&self, delivery: Delivery, handle: &impl Fn(Delivery) -> T)
+/// One call of a handler.
+struct Attempt<'a> {
+    consumer: &'a Consumer,
+    delivery: Delivery,
+    is_answered: bool,
+}
+
+impl<'a> Attempt<'a> {
+    fn new(consumer: &'a Consumer, delivery: Delivery) -> Self {
+        Self { consumer, delivery, is_answered: false }
+    }
+
+    /// Calls the handler, and answers the entry.
+    async fn run<T, E>(mut self, handle: &impl Fn(Delivery) -> T)
     where
         T: Future<Output = Result<(), E>>,
         E: Display,
     {
-        let mut handled = pin!(caught(async { handle(delivery.clone()).await }));
-        let handled = loop {
-            match timeout(self.shared.handling / 4, &mut handled).await {
-                Ok(handled) => break handled,
-                // It may have been extended. Otherwise, the driver has counted the attempt as failed.
-                Err(_) if self.shared.queue.lock().holds(delivery.ticket) => {}
-                Err(_) => return,
-            }
+        let Self { consumer, delivery, .. } = &self;
+        let interrupted = consumer.shared.interrupted.notified();
+
+        // The handler is dropped at the end of this statement. It may use up the budget of the task, which must not stop the timer.
+        let result = tokio::select! {
+            biased;
+            result = caught(async { handle(delivery.clone()).await }) => Some(result),
+            () = unconstrained(self.expired(interrupted)) => None,
         };
-        match handled {
-            Some(Ok(())) => _ = self.ack(&delivery),
-            // The alternate form of some errors includes their causes.
-            Some(Err(why)) => _ = self.fail(&delivery, &format!("{why:#}")),
-            None => _ = self.fail(&delivery, "the handler panicked"),
+
+        match result {
+            Some(Ok(Ok(()))) => consumer.ack(delivery),
+            Some(Ok(Err(error))) => match Error::describe(&error) {
+                (_, Some((_, Some(delay)))) => consumer.retry_after(delivery, delay),
+                (reason, Some((ErrorKind::Invalid, None))) => consumer.reject(delivery, &reason),
+                (reason, _) => consumer.fail(delivery, &reason),
+            },
+            Some(Err(panic)) => consumer.fail(delivery, &panic_reason(&*panic)),
+            None => consumer.fail(delivery, LATE),
+        };
+        self.is_answered = true;
+    }
+
+    /// Returns when the entry has used up its time, or was taken away.
+    async fn expired(&self, interrupted: Notified<'a>) {
+        let shared = &self.consumer.shared;
+        let ticket = self.delivery.ticket;
+        let mut interrupted = pin!(interrupted);
+        // A handler that has answered its entry itself may go on.
+        let mut deadline = shared.queue.lock().deadline(ticket).unwrap_or(shared.now() + shared.handling);
+
+        loop {
+            let _ = timeout_at(shared.instant(deadline), interrupted.as_mut()).await;
+            interrupted.set(shared.interrupted.notified());
+
+            let current = shared.queue.lock().deadline(ticket);
+            match current {
+                Some(extended) if extended > shared.now() => deadline = extended,
+                _ => return,
+            }
         }
     }
 }
 
-/// The output of a future, or `None` if it panics.
-async fn caught<T>(future: impl Future<Output = T>) -> Option<T> {
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            // The loop was dropped, so the queue has to enforce the time limit.
+            self.consumer.pass_on(slice::from_ref(&self.delivery));
+        }
+    }
+}
+
+/// The output of a future, or the payload of its panic.
+async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
     let mut future = pin!(future);
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
-        Ok(polled) => polled.map(Some),
-        Err(_) => Poll::Ready(None),
+        Ok(polled) => polled.map(Ok),
+        Err(panic) => Poll::Ready(Err(panic)),
     })
     .await
+}
+
+fn panic_reason(panic: &(dyn Any + Send)) -> String {
+    let message =
+        panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    message.map_or_else(
+        || "the handler panicked".to_owned(),
+        |message| format!("the handler panicked: {message}"),
+    )
 }

@@ -3,8 +3,9 @@
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
+use clock::{Clock as _, Time, WallClock};
 
-use crate::{Group, Place, Record, groups::unsupported};
+use crate::{Attempts, Group, Place, Record, groups::unsupported};
 
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -142,8 +143,28 @@ pub trait Member: fmt::Debug + Send + 'static {
     /// Returns when there may be new entries since the last exchange began.
     fn wait(&mut self) -> BoxFuture<'_, ()>;
 
-    /// Ends the membership. Entries that are not acknowledged go to the other members.
+    /// Ends the membership. Entries that are not acknowledged go to the other members. As after giving up a partition, those without saved
+    /// attempts count as never delivered.
     fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
+
+    /// Replaces the attempts of entries, which are kept until the entries are acknowledged. The next exchange stores them, or the call that
+    /// gives up their partition. Entries of partitions that the member does not own are ignored.
+    ///
+    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and keeps no pause.
+    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
+        let _ = attempts;
+    }
+
+    /// The saved attempts of an entry that the last exchange returned. Only entries whose [`tries`](Entry::tries) are not 0 are looked up.
+    fn attempts(&self, place: Place) -> Option<Attempts> {
+        let _ = place;
+        None
+    }
+
+    /// The time by a clock that all members of the group share. By default it is the time of day.
+    fn now(&self) -> Time {
+        WallClock.now()
+    }
 }
 
 /// The partitions of a member.
@@ -188,7 +209,7 @@ pub struct Entry {
     pub place: Place,
     /// The record that was appended.
     pub record: Record,
-    /// How often it was delivered before.
+    /// How often it may have been delivered before, and at least 1 if it has [saved attempts](Member::attempts).
     pub tries: u32,
 }
 

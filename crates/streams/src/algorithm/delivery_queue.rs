@@ -10,13 +10,16 @@ use std::{
 use clock::Time;
 use hashbrown::{HashMap, hash_map::Entry as LaneOf};
 
-use crate::{Delivery, Entry, Place, Record, delivery::Ticket};
+use super::attempts::{Attempts, Outcome, RetryPolicy};
+use crate::{Delivery, Place, Record, delivery::Ticket};
 
 mod in_flight;
 mod lane;
+mod retries;
 
 use in_flight::{InFlight, TimedOut};
 use lane::Lane;
+use retries::Retries;
 
 /// The entries that a consumer holds.
 ///
@@ -29,22 +32,15 @@ pub(crate) struct DeliveryQueue {
     assigned: Vec<u32>,
     /// Whether delivery is paused, because other members may own these partitions by now.
     is_paused: bool,
-    /// Entries that may be delivered.
+    /// New entries that may be delivered.
     ready: VecDeque<QueuedEntry>,
     /// One lane for each key with an entry in progress.
     lanes: HashMap<u64, Lane, BuildHasherDefault<IdentityHasher>>,
     /// Keys whose next entries may be delivered early. Some may no longer qualify.
     open: VecDeque<u64>,
-    /// Entries to be delivered again. The new attempt is stored first, because the entry may crash its consumer.
-    again: VecDeque<QueuedEntry>,
-    storing: Vec<QueuedEntry>,
-    /// How many attempts are stored at once. It grows with each success.
-    batch: usize,
-    /// An entry is in its last attempt. It is delivered alone, so that no other entry is affected by a crash.
-    is_one_alone: bool,
-    /// Entries that wait for their next attempt.
-    later: BTreeMap<(Time, u64), QueuedEntry>,
-    later_number: u64,
+    retries: Retries,
+    /// Attempts that have changed, and have to be stored.
+    changes: BTreeMap<Place, Attempts>,
     dead: VecDeque<DeadEntry>,
     in_flight: InFlight,
     /// Attempts that exceeded their time limit.
@@ -62,11 +58,7 @@ pub(crate) struct Rules {
     pub(crate) ready: usize,
     /// Maximum number of all entries, including those that wait for others or are being handled.
     pub(crate) held: usize,
-    /// Attempts after which an entry is given up; 0 for never.
-    pub(crate) attempts: u32,
-    /// Pause before the second attempt. It doubles with each further one.
-    pub(crate) pause: Duration,
-    pub(crate) longest_pause: Duration,
+    pub(crate) retry: RetryPolicy,
     /// How long an entry may be handled before it counts as failed. The time of an entry starts when the previous one of the same `take`
     /// is answered.
     pub(crate) handling: Duration,
@@ -74,17 +66,22 @@ pub(crate) struct Rules {
     pub(crate) together: usize,
 }
 
+/// How the entries of a batch are handled.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TakeMode {
+    /// The time limit of each. The queue does not watch over entries with `Duration::MAX`.
+    pub(crate) handling: Duration,
+    /// The caller handles entries in the order in which it takes them, so it may have several of one key.
+    pub(crate) is_in_order: bool,
+}
+
 #[derive(Clone, Debug)]
 struct QueuedEntry {
     place: Place,
     record: Record,
     lane: u64,
-    /// How often it was delivered.
-    tries: u32,
-    /// Its last handler gave no answer.
-    is_orphan: bool,
-    /// When it may be delivered again, unless [`DeliveryQueue::later`] holds the time.
-    due: Time,
+    /// Without the attempt in progress, if there is one.
+    attempts: Attempts,
 }
 
 /// An entry that was given up.
@@ -96,8 +93,6 @@ pub(crate) struct DeadEntry {
 
 /// The reason of a failure without an answer.
 pub(crate) const LATE: &str = "no answer within the time for handling it";
-const FIRST_BATCH: usize = 32;
-const MAX_BATCH: usize = 1_024;
 
 impl DeliveryQueue {
     pub(crate) fn new(rules: Rules) -> Self {
@@ -108,12 +103,8 @@ impl DeliveryQueue {
             ready: VecDeque::new(),
             lanes: HashMap::default(),
             open: VecDeque::new(),
-            again: VecDeque::new(),
-            storing: Vec::new(),
-            batch: FIRST_BATCH,
-            is_one_alone: false,
-            later: BTreeMap::new(),
-            later_number: 0,
+            retries: Retries::new(rules.retry),
+            changes: BTreeMap::new(),
             dead: VecDeque::new(),
             in_flight: InFlight::default(),
             late: Vec::new(),
@@ -127,19 +118,18 @@ impl DeliveryQueue {
     /// How many entries to fetch; 0 while a fetch would bring too few.
     pub(crate) fn room(&self) -> usize {
         let Rules { ready, held, .. } = self.rules;
-        let waiting = self.ready.len() + self.again.len() + self.storing.len();
+        let waiting = self.ready.len() + self.retries.due_count();
         let room = ready.saturating_sub(waiting).min(held.saturating_sub(self.held));
         if room >= ready.div_ceil(4) || waiting == 0 { room } else { 0 }
     }
 
     /// Adds an entry from the stream.
-    pub(crate) fn push(&mut self, Entry { place, record, tries }: Entry) {
-        if tries > 0 && self.is_known(place) {
+    pub(crate) fn push(&mut self, place: Place, record: Record, attempts: Attempts) {
+        if !attempts.is_new() && self.is_known(place) {
             return;
         }
         self.held += 1;
-        let item =
-            QueuedEntry { place, lane: record.lane(), record, tries, is_orphan: tries > 0, due: Time::ZERO };
+        let item = QueuedEntry { place, lane: record.lane(), record, attempts };
         if item.lane != 0 {
             let key = item.lane;
             match self.lanes.entry(key) {
@@ -153,21 +143,35 @@ impl DeliveryQueue {
         self.queue(item);
     }
 
-    pub(crate) fn is_ready(&self) -> bool {
-        !self.is_paused && (!self.ready.is_empty() || !self.open.is_empty())
+    /// Acknowledges an entry from the stream that is not meant for this group.
+    pub(crate) fn skip(&mut self, place: Place) {
+        self.unsettled += 1;
+        self.done.push(place);
     }
 
-    /// Delivers up to `most` entries as a batch. The consumer handles them one after the other, each for at most `handling`.
-    pub(crate) fn take(&mut self, now: Time, most: usize, handling: Duration) -> Vec<Delivery> {
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.is_paused && (!self.ready.is_empty() || !self.open.is_empty() || self.retries.has_ready())
+    }
+
+    /// Delivers up to `most` entries as a batch.
+    pub(crate) fn take(&mut self, now: Time, most: usize, mode: TakeMode) -> Vec<Delivery> {
         if self.is_paused {
             return Vec::new();
         }
-        let batch = self.in_flight.begin(now, handling);
-        let count = most.min(self.ready.len());
-        let mut taken = Vec::with_capacity(count);
+        let batch = self.in_flight.begin(now, mode.handling);
+        let mut taken = Vec::with_capacity(most.min(self.ready.len()));
+
+        // Retries come first: their attempts are stored, so a crash would count them even if they only waited here.
+        while taken.len() < most
+            && let Some(item) = self.retries.pop_ready()
+        {
+            taken.push(self.in_flight.take(item, batch));
+        }
+
+        let count = (most - taken.len()).min(self.ready.len());
         for item in self.ready.drain(..count) {
             if self.rules.together > 1
-                && item.tries == 0
+                && mode.is_in_order
                 && let Some(lane) = self.lanes.get_mut(&item.lane)
             {
                 lane.allows_early = true;
@@ -203,40 +207,30 @@ impl DeliveryQueue {
         true
     }
 
-    /// Marks an entry as failed, and returns whether it is given up. Later entries of its key that were already delivered are taken back
-    /// and delivered again after it.
-    pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, reason: &str) -> Option<bool> {
+    /// Ends an attempt that did not succeed, and returns whether the entry is given up; `None` if this consumer no longer holds it. Later
+    /// entries of its key that were already delivered are taken back and delivered again after it.
+    pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, outcome: Outcome, reason: &str) -> Option<bool> {
         let mut item = self.take_back(ticket)?;
-        item.tries += 1;
-        item.is_orphan = false;
-        let doublings = item.tries.min(31) - 1;
-        let pause = self.rules.pause.saturating_mul(1 << doublings).min(self.rules.longest_pause);
-        item.due = now + pause;
-        Some(self.put_back(item, reason))
-    }
+        item.attempts = item.attempts.ended(outcome, now, &self.rules.retry);
+        self.changes.insert(item.place, item.attempts);
 
-    /// Schedules an entry for its next attempt, and returns whether it is given up instead.
-    fn put_back(&mut self, item: QueuedEntry, reason: &str) -> bool {
         let is_ours = self.assigned.contains(&item.place.partition);
         let is_first = self.take_back_behind(&item, is_ours);
-        if !is_ours {
-            // Another member owns the partition, or will.
-            self.held -= 1;
-            self.advance(item.lane);
-            return false;
-        }
-        if self.is_used_up(&item) {
+        if item.attempts.give_up_reason(&self.rules.retry).is_some() {
             self.dead.push_back(DeadEntry { item, reason: reason.into() });
-            return true;
+            return Some(true);
         }
+
         match self.lanes.get_mut(&item.lane) {
+            // The next owner of the partition continues with the stored attempts.
+            _ if !is_ours => self.forget(&item),
             Some(lane) if !is_first => {
                 lane.in_progress -= 1;
                 lane.waiting.put_back([item].into_iter());
             }
-            _ => self.wait(item),
+            _ => self.retries.push(item),
         }
-        false
+        Some(false)
     }
 
     /// Restarts the time limit of an entry; `false` if this consumer no longer holds it.
@@ -244,9 +238,9 @@ impl DeliveryQueue {
         self.in_flight.extend(ticket, now)
     }
 
-    /// Whether this consumer still holds an entry.
-    pub(crate) fn holds(&self, ticket: Ticket) -> bool {
-        self.in_flight.holds(ticket)
+    /// When an entry has used up its time; `None` if this consumer no longer holds it.
+    pub(crate) fn deadline(&mut self, ticket: Ticket) -> Option<Time> {
+        Some(self.in_flight.since(ticket)? + self.rules.handling)
     }
 
     /// Starts the time limit of entries that were only waiting so far.
@@ -256,11 +250,7 @@ impl DeliveryQueue {
 
     /// Queues entries whose pause is over, and fails those that have exceeded their time limit. Returns the number of the latter.
     pub(crate) fn tick(&mut self, now: Time) -> u64 {
-        while let Some(entry) = self.later.first_entry()
-            && entry.key().0 <= now
-        {
-            self.again.push_back(entry.remove());
-        }
+        self.retries.tick(now);
         if now < self.next_look {
             return 0;
         }
@@ -269,13 +259,12 @@ impl DeliveryQueue {
         for TimedOut { ticket, is_handled } in self.in_flight.late(now, self.rules.together > 1) {
             if is_handled {
                 let attempt = self.in_flight.attempt(ticket);
-                let failed = self.fail(ticket, now, LATE);
+                let failed = self.fail(ticket, now, Outcome::Failed, LATE);
                 count += u64::from(failed.is_some());
                 self.late.extend(attempt);
-            } else if let Some(mut item) = self.take_back(ticket) {
+            } else {
                 // Its handler never started, so this is not counted as an attempt.
-                item.due = now;
-                self.put_back(item, "");
+                self.fail(ticket, now, Outcome::Postponed(Duration::ZERO), "");
             }
         }
         count
@@ -288,37 +277,34 @@ impl DeliveryQueue {
 
     /// When to [`tick`](Self::tick) again.
     pub(crate) fn next_tick(&self) -> Time {
-        let later = self.later.first_key_value().map(|((at, _), _)| *at);
-        later.map_or(self.next_look, |at| at.min(self.next_look))
+        self.retries.next_due().map_or(self.next_look, |due| due.min(self.next_look))
     }
 
-    /// Entries to be delivered again, with the number of the attempt, which has to be stored first.
-    pub(crate) fn notes(&mut self) -> Vec<(Place, u32)> {
-        if self.storing.is_empty() {
-            for _ in 0..self.again.len() {
-                let Some(item) = self.again.pop_front() else { break };
-                if self.is_last_chance(&item) {
-                    if self.is_one_alone {
-                        self.again.push_back(item);
-                        continue;
-                    }
-                    self.is_one_alone = true;
-                }
-                self.storing.push(item);
-                if self.storing.len() == self.batch {
-                    break;
-                }
-            }
-        }
-        self.storing.iter().map(|item| (item.place, item.tries + 1)).collect()
+    /// Whether [`start_retries`](Self::start_retries) would return further entries.
+    pub(crate) fn can_start_retries(&self) -> bool {
+        self.retries.can_start()
     }
 
-    /// Makes the entries of the last [`notes`](Self::notes) available, once those are stored.
-    pub(crate) fn noted(&mut self) {
-        if !self.storing.is_empty() {
-            self.batch = (self.batch * 2).min(MAX_BATCH);
-            self.ready.extend(self.storing.drain(..));
-        }
+    /// Entries to be delivered again, with the number of the attempt. The [changes](Self::take_changes) have to be stored first.
+    pub(crate) fn start_retries(&mut self) -> Vec<(Place, u32)> {
+        let starting = self.retries.start();
+        self.changes
+            .extend(starting.iter().map(|item| (item.place, item.attempts.started(&self.rules.retry))));
+        starting.iter().map(|item| (item.place, item.attempts.next_number())).collect()
+    }
+
+    /// Makes the entries of the last [`start_retries`](Self::start_retries) available, once their attempts are stored.
+    pub(crate) fn retries_stored(&mut self) {
+        self.retries.stored();
+    }
+
+    /// The attempts that have changed since the last call.
+    pub(crate) fn take_changes(&mut self) -> BTreeMap<Place, Attempts> {
+        mem::take(&mut self.changes)
+    }
+
+    pub(crate) fn has_dead(&self) -> bool {
+        !self.dead.is_empty()
     }
 
     /// Entries that were given up and are not in the dead letters yet.
@@ -362,14 +348,27 @@ impl DeliveryQueue {
         mem::replace(&mut self.is_paused, is_paused) != is_paused
     }
 
-    /// Drops delivered entries of all partitions but these: other members handle them.
-    pub(crate) fn lose_others(&mut self, partitions: &[u32]) {
-        for item in self.in_flight.take_back(|item| !partitions.contains(&item.place.partition)) {
-            self.held -= 1;
-            self.advance(item.lane);
+    /// Drops delivered entries of all partitions but these: other members handle them. Returns whether there were any.
+    pub(crate) fn lose_others(&mut self, partitions: &[u32]) -> bool {
+        let is_any = self.interrupt(|partition| !partitions.contains(&partition));
+        self.changes.retain(|place, _| partitions.contains(&place.partition));
+        is_any
+    }
+
+    /// Stops waiting for the handlers and the dead letters of partitions that are not [kept](Self::keep). The attempts of these handlers
+    /// count. Returns whether there were any.
+    pub(crate) fn interrupt(&mut self, is_affected: impl Fn(u32) -> bool) -> bool {
+        let interrupted = self.in_flight.take_back(|item| is_affected(item.place.partition));
+        for item in &interrupted {
+            self.retries.ended(item);
+            self.changes.insert(item.place, item.attempts.started(&self.rules.retry));
+            self.forget(item);
         }
-        self.is_one_alone =
-            self.ready.iter().chain(self.in_flight.items()).any(|item| self.is_last_chance(item));
+
+        for dead in extract(&mut self.dead, |dead| is_affected(dead.item.place.partition)) {
+            self.forget(&dead.item);
+        }
+        !interrupted.is_empty()
     }
 
     /// Forgets all entries. Those that are answered later are delivered again elsewhere.
@@ -387,9 +386,11 @@ impl DeliveryQueue {
         self.in_flight.is_empty()
     }
 
-    /// Whether no entry of the partition is being handled or waits to be stored as acknowledged.
+    /// Whether no entry of the partition is being handled, or waits to be stored as acknowledged or as a dead letter.
     pub(crate) fn is_free(&self, partition: u32) -> bool {
-        self.in_flight.is_free(partition) && !self.done.iter().any(|place| place.partition == partition)
+        self.in_flight.is_free(partition)
+            && !self.done.iter().any(|place| place.partition == partition)
+            && !self.dead.iter().any(|dead| dead.item.place.partition == partition)
     }
 
     /// Delivers only entries of these partitions from now on, and returns how many others were dropped.
@@ -402,38 +403,23 @@ impl DeliveryQueue {
         let is_ours = |item: &QueuedEntry| ours.contains(&item.place.partition);
         let before = self.held;
         self.held -= self.lanes.values_mut().map(|lane| lane.waiting.retain(is_ours)).sum::<usize>();
-        let all = mem::take(&mut self.ready).into_iter();
-        let (ready, mut heads): (VecDeque<_>, VecDeque<_>) = all.partition(is_ours);
-        self.ready = ready;
-        let again = self.storing.drain(..).chain(mem::take(&mut self.again));
-        let again = again.chain(mem::take(&mut self.later).into_values());
-        let (again, gone): (VecDeque<_>, VecDeque<_>) = again.partition(is_ours);
-        self.again = again;
-        heads.extend(gone);
-        let (dead, gone): (VecDeque<_>, VecDeque<_>) =
-            mem::take(&mut self.dead).into_iter().partition(|dead| is_ours(&dead.item));
-        self.dead = dead;
-        heads.extend(gone.into_iter().map(|dead| dead.item));
-        self.is_one_alone =
-            self.ready.iter().chain(self.in_flight.items()).any(|item| self.is_last_chance(item));
-        self.held -= heads.len();
-        heads.iter().for_each(|item| self.advance(item.lane));
+
+        let new = extract(&mut self.ready, |item| !is_ours(item));
+        let (started, waiting) = self.retries.remove(|item| !is_ours(item));
+        // No handler got these, so the attempts that were stored for them are taken back.
+        self.changes.extend(started.iter().map(|item| (item.place, item.attempts)));
+        new.iter().chain(&started).chain(&waiting).for_each(|item| self.forget(item));
         before - self.held
     }
 
     /// Queues an entry that is the first of its key.
     fn queue(&mut self, item: QueuedEntry) {
-        if item.tries == 0 {
+        if item.attempts.is_new() {
             self.ready.push_back(item);
-        } else if self.is_used_up(&item) {
-            self.dead.push_back(DeadEntry {
-                item,
-                reason: "each consumer that received it ended without an answer".into(),
-            });
-        } else if item.due > Time::ZERO {
-            self.wait(item);
+        } else if let Some(reason) = item.attempts.give_up_reason(&self.rules.retry) {
+            self.dead.push_back(DeadEntry { item, reason: reason.into() });
         } else {
-            self.again.push_back(item);
+            self.retries.push(item);
         }
     }
 
@@ -442,15 +428,17 @@ impl DeliveryQueue {
         self.done.contains(&place) || self.in_flight.items().any(|item| item.place == place)
     }
 
-    fn wait(&mut self, item: QueuedEntry) {
-        self.later_number += 1;
-        self.later.insert((item.due, self.later_number), item);
+    fn finish(&mut self, item: &QueuedEntry) {
+        if !item.attempts.is_new() {
+            self.changes.remove(&item.place);
+        }
+        self.skip(item.place);
+        self.forget(item);
     }
 
-    fn finish(&mut self, item: &QueuedEntry) {
+    /// Removes an entry that was in progress.
+    fn forget(&mut self, item: &QueuedEntry) {
         self.held -= 1;
-        self.unsettled += 1;
-        self.done.push(item.place);
         self.advance(item.lane);
     }
 
@@ -517,19 +505,16 @@ impl DeliveryQueue {
 
     fn take_back(&mut self, ticket: Ticket) -> Option<QueuedEntry> {
         let item = self.in_flight.give(ticket)?;
-        if self.is_last_chance(&item) {
-            self.is_one_alone = false;
-        }
+        self.retries.ended(&item);
         Some(item)
     }
+}
 
-    fn is_used_up(&self, item: &QueuedEntry) -> bool {
-        self.rules.attempts > 0 && item.tries >= self.rules.attempts
-    }
-
-    fn is_last_chance(&self, item: &QueuedEntry) -> bool {
-        item.is_orphan && self.rules.attempts > 0 && item.tries + 1 >= self.rules.attempts
-    }
+/// Removes the matching items, and returns them in their order.
+fn extract<T>(items: &mut VecDeque<T>, is_removed: impl Fn(&T) -> bool) -> VecDeque<T> {
+    let (removed, kept) = mem::take(items).into_iter().partition(is_removed);
+    *items = kept;
+    removed
 }
 
 impl DeadEntry {
@@ -542,7 +527,7 @@ impl DeadEntry {
     }
 
     pub(crate) fn attempts(&self) -> u32 {
-        self.item.tries
+        self.item.attempts.count()
     }
 }
 

@@ -2,21 +2,29 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::attempts::Attempts;
+
+#[cfg(any(test, feature = "disk", feature = "kafka", feature = "postgres"))]
+mod extension;
 #[cfg(any(test, feature = "kafka", feature = "postgres"))]
 mod gone;
 #[cfg(any(test, feature = "disk", feature = "kafka", feature = "postgres"))]
 mod stored;
 
-/// Which entries are done, in any order, and how often the others were delivered.
+/// Which entries are done, in any order, and the attempts of the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// A multiple of 64. All entries before it are done.
     base: u64,
     /// One bit for each entry from `base` on.
     words: VecDeque<u64>,
-    tries: BTreeMap<u64, u32>,
+    attempts: BTreeMap<u64, Attempts>,
     /// Entries before this number may have been delivered.
     known: u64,
+    /// Entries before this number may have been delivered by a consumer that crashed.
+    suspects: u64,
+    /// A consumer may have fetched entries, whatever `known` says.
+    is_attended: bool,
 }
 
 impl Progress {
@@ -24,7 +32,7 @@ impl Progress {
     pub(crate) fn new(start: u64) -> Self {
         let base = start & !63;
         let words = if start > base { VecDeque::from([(1 << (start - base)) - 1]) } else { VecDeque::new() };
-        Self { base, words, tries: BTreeMap::new(), known: start }
+        Self { base, words, known: start, ..Self::default() }
     }
 
     /// The first entry that is not done.
@@ -50,8 +58,8 @@ impl Progress {
             self.words.pop_front();
             self.base += 64;
         }
-        if !self.tries.is_empty() {
-            self.tries.remove(&number);
+        if !self.attempts.is_empty() {
+            self.attempts.remove(&number);
         }
         is_new
     }
@@ -68,20 +76,25 @@ impl Progress {
         end.saturating_sub(self.base).saturating_sub(done)
     }
 
-    /// How often the entry was delivered, as far as is known.
+    /// The value for [`Entry::tries`](crate::Entry::tries).
     pub(crate) fn tries(&self, number: u64) -> u32 {
-        if !self.tries.is_empty()
-            && let Some(tries) = self.tries.get(&number)
-        {
-            return *tries;
-        }
-        u32::from(number < self.known)
+        self.attempts(number).map_or(u32::from(number < self.known), |attempts| attempts.tries())
     }
 
-    /// Notes that the entry is delivered for the `tries`-th time.
-    pub(crate) fn try_again(&mut self, number: u64, tries: u32) {
+    pub(crate) fn attempts(&self, number: u64) -> Option<Attempts> {
+        self.attempts.get(&number).copied()
+    }
+
+    pub(crate) fn set_attempts(&mut self, number: u64, attempts: Attempts) {
         if !self.is_done(number) {
-            self.tries.insert(number, tries);
+            self.attempts.insert(number, attempts);
+        }
+    }
+
+    /// Notes that the entry is delivered for the `tries`-th time, unless its attempts say so already.
+    pub(crate) fn try_again(&mut self, number: u64, tries: u32) {
+        if self.attempts(number).is_none_or(|attempts| attempts.count() != tries) {
+            self.set_attempts(number, Attempts::from_deliveries(tries));
         }
     }
 
@@ -90,23 +103,91 @@ impl Progress {
         self.known = self.known.max(end);
     }
 
-    /// Whether no delivered entry is open.
-    #[cfg(feature = "postgres")]
-    pub(crate) fn is_idle(&self) -> bool {
-        self.known <= self.low()
+    /// Notes that the partition has a new owner. Entries that the previous one did not give back may have reached a handler.
+    pub(crate) fn take_over(&mut self) {
+        self.suspects = self.known;
     }
 
-    /// Notes that no entry is being handled: the consumer returned them.
+    /// Notes that the owner returns its entries. The attempts of those that reached a handler are set.
     pub(crate) fn give_back(&mut self) {
-        self.known = self.low();
+        self.known = self.low().max(self.suspects);
+        self.is_attended = false;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use clock::Time;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::algorithm::attempts::{Outcome, RetryPolicy};
+
+    /// The attempts of an entry that failed once, and is due at this millisecond.
+    fn failed(millis: u64) -> Attempts {
+        let policy = RetryPolicy { max_attempts: 5, first_pause: Duration::ZERO, max_pause: Duration::ZERO };
+        Attempts::default().ended(Outcome::Failed, Time::ZERO + Duration::from_millis(millis), &policy)
+    }
+
+    fn stored(progress: &Progress) -> Progress {
+        Progress::decode(&progress.encode()).unwrap()
+    }
+
+    #[test]
+    fn suspects_stay_suspects_after_a_clean_stop_and_no_others_join_them() {
+        let mut progress = Progress::new(0);
+        progress.attend();
+        let mut next = stored(&progress);
+        next.limit_suspects(10);
+        next.hand_out(500);
+        next.give_back();
+        assert_eq!([9, 10].map(|number| stored(&next).tries(number)), [1, 0]);
+    }
+
+    #[test]
+    fn an_entry_that_waits_for_hours_makes_no_later_one_come_again() {
+        let mut progress = Progress::new(0);
+        progress.set_attempts(0, failed(1_800_000_000_000));
+        (1..100_000).for_each(|number| _ = progress.finish(number));
+        for bytes in [progress.encode(), progress.encode_within(1_024)] {
+            let stored = Progress::decode(&bytes).unwrap();
+            assert_eq!((stored.open(100_000), stored.attempts(0)), (1, progress.attempts(0)));
+        }
+    }
+
+    #[test]
+    fn the_failures_of_an_outage_fit_into_little_room_and_are_not_due_earlier() {
+        let mut progress = Progress::new(0);
+        (0..20_000).for_each(|number| progress.set_attempts(number, failed(1_800_000_000_000 + 7 * number)));
+        let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
+        for number in 0..20_000 {
+            let (before, after) = (progress.attempts(number).unwrap(), stored.attempts(number).unwrap());
+            assert!(after.due() >= before.due() && after.due().since(before.due()).as_secs() < 1);
+        }
+    }
+
+    /// Release 0.1.0 reads the header, the bitmap and runs of 16 bytes, and finds no entry in a run of length 0.
+    #[test]
+    fn the_stored_form_begins_as_in_the_first_release() {
+        let first_release = [
+            &[1, 1, 0, 0, 0, 0, 0, 0, 0, 64, 1][..],
+            &[0, 0, 0, 0, 0, 0, 0, 2],
+            &[0, 0, 0, 0, 0, 0, 0, 64, 0, 0, 0, 1, 0, 0, 0, 1],
+        ]
+        .concat();
+        let read = Progress::decode(&first_release).unwrap();
+        assert_eq!((read.low(), read.is_done(65), read.tries(64), read.tries(66)), (64, true, 1, 0));
+
+        let mut progress = Progress::new(64);
+        progress.finish(65);
+        progress.set_attempts(64, failed(1_800_000_000_000));
+        let bytes = progress.encode();
+        let (known, extension) = bytes.split_at(first_release.len());
+        assert_eq!(known, first_release);
+        assert!(extension.chunks(16).all(|run| run.len() == 16 && run[8..12] == [0; 4]));
+    }
 
     #[test]
     fn the_lowest_that_is_open_is_where_to_go_on() {
@@ -174,6 +255,26 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        #[test]
+        fn little_room_loses_details_and_invents_none(
+            done in prop::collection::vec(0_u64..12_000, 0..2_000),
+            due in prop::collection::btree_map(0_u64..12_000, 0_u64..1 << 41, 0..400),
+        ) {
+            let mut progress = Progress::new(0);
+            done.iter().for_each(|number| _ = progress.finish(*number));
+            due.iter().for_each(|(number, due)| progress.set_attempts(*number, failed(*due)));
+            let whole = stored(&progress);
+            prop_assert_eq!((&whole.words, &whole.attempts), (&progress.words, &progress.attempts));
+
+            let bytes = progress.encode_within(2_040);
+            let short = Progress::decode(&bytes).unwrap();
+            prop_assert!(bytes.len() <= 2_040 && short.low() == progress.low());
+            prop_assert!(short.done().all(|number| progress.is_done(number)));
+            prop_assert!(short.attempts.iter().all(|(number, it)| it.due() >= progress.attempts[number].due()));
+        }
+
         #[test]
         fn what_is_stored_is_read_and_anything_else_is_no_panic(
             start in 0_u64..1_000, done in prop::collection::vec(0_u64..3_000, 0..300),

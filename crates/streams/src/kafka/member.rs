@@ -24,8 +24,8 @@ use tokio::{
 
 use super::{BACKEND, Inner, faults::Faults, progress};
 use crate::{
-    Ask, BoxFuture, Entry, Fetched, Hold, Member, Place, algorithm::progress::Progress, notifier::Notifier,
-    record::batch::RecordBatch, store::closed, telemetry,
+    Ask, Attempts, BoxFuture, Entry, Fetched, Hold, Member, Place, algorithm::progress::Progress,
+    notifier::Notifier, record::batch::RecordBatch, store::closed, telemetry,
 };
 
 type Consumer = BaseConsumer<Rebalances>;
@@ -72,6 +72,8 @@ struct AssignedPartition {
     is_new: bool,
 }
 
+/// Brokers accept 4,096 characters of metadata with a commit, and a byte takes two.
+const MAX_PROGRESS_BYTES: usize = 2_040;
 const COMMIT_EVERY: Duration = Duration::from_millis(100);
 /// The thread checks for events after this time at the latest.
 const REST: Duration = Duration::from_millis(100);
@@ -218,6 +220,11 @@ impl KafkaMember {
                     cut = Some(missing(&shared.name, element.partition(), end as u64, progress.low()));
                     progress.cut(end as u64);
                 }
+                if let Some(progress) = progress.as_mut().filter(|progress| progress.has_suspects())
+                    && let Ok((_, end)) = consumer.fetch_watermarks(&shared.name, element.partition(), SEEK)
+                {
+                    progress.limit_suspects(end as u64);
+                }
                 let offset =
                     progress.as_ref().map_or(Offset::Beginning, |it| Offset::Offset(it.low() as i64));
                 list.add_partition_offset(&shared.name, element.partition(), offset)?;
@@ -292,7 +299,8 @@ impl KafkaMember {
             let Some(progress) = held.progress.as_ref().filter(|_| held.is_dirty) else { continue };
             held.is_dirty = false;
             let mut metadata = String::new();
-            progress.encode().iter().for_each(|byte| _ = write!(metadata, "{byte:02x}"));
+            let bytes = progress.encode_within(MAX_PROGRESS_BYTES);
+            bytes.iter().for_each(|byte| _ = write!(metadata, "{byte:02x}"));
             commits.push((*partition, progress.low() as i64, metadata));
             epochs.push(held.reader.leader_epoch());
         }
@@ -477,7 +485,9 @@ impl Member for KafkaMember {
             let mut is_urgent = ask.flush || !ask.again.is_empty();
             for held in self.assigned.values_mut().filter(|held| held.is_new) {
                 // If this member dies with its first entries, the next one has to know that they were delivered.
-                if held.progress.as_ref().is_some_and(|progress| held.next() > progress.low()) {
+                let next = held.next();
+                if let Some(progress) = held.progress.as_mut().filter(|progress| next > progress.low()) {
+                    progress.attend();
                     (held.is_new, held.is_dirty, is_urgent) = (false, true, true);
                 }
             }
@@ -506,10 +516,26 @@ impl Member for KafkaMember {
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            for held in self.assigned.values_mut() {
+                held.progress.iter_mut().for_each(Progress::give_back);
+                held.is_dirty = true;
+            }
             let committed = self.commit(true).await;
             self.end();
             committed
         })
+    }
+
+    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
+        for (place, attempts) in attempts {
+            if let Some(progress) = self.note(place.partition) {
+                progress.set_attempts(place.position.1, *attempts);
+            }
+        }
+    }
+
+    fn attempts(&self, place: Place) -> Option<Attempts> {
+        self.assigned.get(&(place.partition as i32))?.progress.as_ref()?.attempts(place.position.1)
     }
 }
 

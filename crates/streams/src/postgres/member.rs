@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{BACKEND, Inner, number, progress, signed};
 use crate::{
-    Ask, BoxFuture, Entry, Fetched, Hold, Member, Place, Record, algorithm::progress::Progress,
+    Ask, Attempts, BoxFuture, Entry, Fetched, Hold, Member, Place, Record, algorithm::progress::Progress,
     groups::removed, record::headers,
 };
 
@@ -96,10 +96,14 @@ impl PostgresMember {
             (&self.id.cast_signed(), Type::INT8),
             (&partitions, Type::INT4_ARRAY),
         ];
-        for row in self.shared.query("beat", update, &values).await? {
-            let progress = progress("beat", &row, 1)?;
+        let rows = self.shared.query("beat", update, &values).await?;
+        let ends = self.shared.ends("beat").await?;
+        for row in rows {
+            let mut progress = progress("beat", &row, 1)?;
+            let is_dirty = progress.has_suspects();
+            progress.limit_suspects(ends.get(&column("beat", &row, 0)?).copied().unwrap_or(0));
             let next = progress.low();
-            let assigned = AssignedPartition { progress, next, is_dirty: false, is_clean: true };
+            let assigned = AssignedPartition { progress, next, is_dirty, is_clean: true };
             self.assigned.insert(column::<i32>("beat", &row, 0)?.cast_unsigned(), assigned);
         }
         Ok(())
@@ -302,6 +306,19 @@ impl Member for PostgresMember {
             };
             stored.and(left)
         })
+    }
+
+    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
+        for (place, attempts) in attempts {
+            if let Some(held) = self.assigned.get_mut(&place.partition) {
+                held.progress.set_attempts(place.position.1, *attempts);
+                held.is_dirty = true;
+            }
+        }
+    }
+
+    fn attempts(&self, place: Place) -> Option<Attempts> {
+        self.assigned.get(&place.partition)?.progress.attempts(place.position.1)
     }
 }
 

@@ -54,6 +54,13 @@ impl Inner {
                 Err(error) => return Err(error),
             }
         }
+
+        let mut batch = Batch::with_capacity(self.keys.len());
+        for key in self.attempts_keys(name) {
+            batch.push(cmd("UNLINK").arg(key));
+        }
+        self.send("remove_group", &batch).await?.into_iter().try_for_each(|removed| removed.map(drop))?;
+
         if was_there {
             // The remaining groups may have no members that would trim the stream.
             self.each_partition("remove_group", &self.trim, FORGOTTEN).await?;

@@ -13,8 +13,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Inner, code, reply};
-use crate::{Ask, BoxFuture, Entry, Fetched, Hold, Member, Place, Position, Record};
+use super::{Inner, attempts::AttemptHash, code, reply};
+use crate::{Ask, Attempts, BoxFuture, Entry, Fetched, Hold, Member, Place, Position, Record};
 
 pub(super) struct RedisMember {
     shared: Arc<Inner>,
@@ -48,6 +48,7 @@ struct AssignedPartition {
     unclaimed: Option<Position>,
     /// The last entry that was received. Later entries that are pending under this member's name were in a lost answer.
     last: Option<Position>,
+    attempts: AttemptHash,
 }
 
 /// A pending entry that was claimed.
@@ -69,6 +70,8 @@ struct CommandGroup {
 enum Purpose {
     Acks(Vec<Place>),
     Note,
+    SaveAttempts(u32),
+    DeleteAttempts,
     Entries(u32),
 }
 
@@ -175,7 +178,7 @@ impl RedisMember {
     /// Claims the pending entries of new partitions, oldest first: those that this member received before, and those of dead members. On a
     /// cluster, partitions whose server does not answer are tried again later.
     async fn claim(&mut self, ask: &Ask) -> Result<()> {
-        let (mut down, mut last) = (Vec::new(), None);
+        let (mut down, mut last) = self.load_attempts().await?;
         while self.spare.entries.len() < ask.room {
             let is_open = |held: &&AssignedPartition| {
                 let is_out = ask.leaving.contains(&held.number) || down.contains(&held.number);
@@ -191,21 +194,22 @@ impl RedisMember {
                 batch.push(self.command("XPENDING", held.number).arg(from).arg("+").arg(PAGE));
             }
             let (mut wanted, mut cursors) = (Vec::new(), Vec::new());
-            for (held, reply) in open.into_iter().zip(self.shared.send("take", &batch).await?) {
+            let open: Vec<u32> = open.iter().map(|held| held.number).collect();
+            for (partition, reply) in open.into_iter().zip(self.shared.send("take", &batch).await?) {
                 let read = reply.and_then(|reply| reply::pending(&reply).ok_or_else(|| self.unlike()));
                 let pending = match read {
                     Ok(pending) => pending,
                     Err(error) => {
-                        down.push(held.number);
+                        down.push(partition);
                         last = Some(error);
                         continue;
                     }
                 };
                 let end = pending.last().filter(|_| pending.len() == PAGE);
-                cursors.push((held.number, end.map(|(position, ..)| position.next())));
+                cursors.push((partition, end.map(|(position, ..)| position.next())));
                 wanted.extend(pending.into_iter().filter_map(|(position, consumer, count)| {
-                    let place = Place { partition: held.number, position };
-                    Some((place, self.tries(held, place, &consumer, count)?))
+                    let place = Place { partition, position };
+                    Some((place, self.tries(place, &consumer, count)?))
                 }));
             }
             let mut claims = Batch::with_capacity(2 * wanted.len());
@@ -249,20 +253,67 @@ impl RedisMember {
         self.shared.make_group(&self.group).await?;
         for held in &mut self.assigned {
             (held.unclaimed, held.last) = (None, Some(Position::default()));
+            held.attempts.finish_takeover();
         }
         Ok(())
     }
 
-    /// How often a pending entry was handled, as far as is known; `None` if it is being handled here.
-    fn tries(&self, held: &AssignedPartition, place: Place, consumer: &[u8], count: u32) -> Option<u32> {
-        if consumer != self.name.as_bytes() || held.last.is_none() {
-            // It may have been handled, so its delivery counts as an attempt.
-            return Some(count.max(1));
+    /// Reads the attempts of new partitions. Returns the partitions for which that failed, and the last error.
+    async fn load_attempts(&mut self) -> Result<(Vec<u32>, Option<Error>)> {
+        let mut batch = Batch::default();
+        for held in self.assigned.iter().filter(|held| !held.attempts.is_loaded()) {
+            held.attempts.load_commands(&self.name).iter().for_each(|command| _ = batch.push(command));
         }
-        if held.last < Some(place.position) {
-            return Some(count.saturating_sub(1));
+        let mut failed = Vec::new();
+        let mut last = None;
+        if batch.is_empty() {
+            return Ok((failed, last));
         }
-        self.claiming.contains(&place).then_some(count.max(1))
+
+        let backend = self.shared.backend();
+        let mut replies = self.shared.send("take", &batch).await?.into_iter();
+        for held in self.assigned.iter_mut().filter(|held| !held.attempts.is_loaded()) {
+            let (Some(fields), Some(deleted)) = (replies.next(), replies.next()) else { break };
+            let loaded = deleted.and(fields).map(|fields| held.attempts.load(&fields));
+            if let Err(error) = loaded.and_then(|loaded| loaded.ok_or_else(|| Error::unlike(backend, "take")))
+            {
+                failed.push(held.number);
+                last = Some(error);
+            }
+        }
+        Ok((failed, last))
+    }
+
+    /// Stores the attempts of partitions, and that their other pending entries have reached no handler.
+    async fn release(&mut self, is_released: impl Fn(u32) -> bool) -> Result<()> {
+        let mut batch = Batch::default();
+        for mut held in self.assigned.extract_if(.., |held| is_released(held.number)) {
+            if let Some(delete) = held.attempts.take_delete_command() {
+                batch.push(&delete);
+            }
+            batch.push(&held.attempts.release_command(&self.name));
+        }
+        if batch.is_empty() {
+            return Ok(());
+        }
+        // If this fails, the entries count as after a crash.
+        self.shared.send("leave", &batch).await?.into_iter().try_for_each(|reply| reply.map(drop))
+    }
+
+    /// The `tries` of a pending entry; `None` if it is being handled here.
+    fn tries(&mut self, place: Place, consumer: &[u8], deliveries: u32) -> Option<u32> {
+        let held = find(&mut self.assigned, place.partition)?;
+        let is_own = consumer == self.name.as_bytes();
+
+        if is_own && self.claiming.contains(&place) {
+            // The answer to its claim was lost.
+            return Some(held.attempts.tries(place.position));
+        }
+        if is_own && !held.attempts.is_taking_over() {
+            // Beyond the last entry, the answer to a read was lost.
+            return (held.last < Some(place.position)).then_some(0);
+        }
+        Some(held.attempts.inherit(place.position, consumer, deliveries))
     }
 
     /// Adds claimed entries, and stores from where to continue.
@@ -277,6 +328,7 @@ impl RedisMember {
                 Some(record) => self.spare.entries.push(Entry { place, record, tries }),
                 None => {
                     self.spare.lost += 1;
+                    self.forget_attempts(&[place]);
                     gone.push(self.command("XACK", place.partition).arg(id(place)));
                 }
             }
@@ -286,6 +338,9 @@ impl RedisMember {
             if let Some(held) = self.assigned.iter_mut().find(|held| held.number == *partition) {
                 held.unclaimed = *cursor;
                 held.last.get_or_insert_default();
+                if cursor.is_none() {
+                    held.attempts.finish_takeover();
+                }
             }
         }
         if !gone.is_empty() {
@@ -324,6 +379,9 @@ impl RedisMember {
                 match purpose {
                     Purpose::Acks(places) => self.spare.unsettled.extend(places),
                     Purpose::Note => found.is_noted = false,
+                    // Retries must not start before they are stored. Other attempts go with the next exchange.
+                    Purpose::SaveAttempts(_) => found.is_noted &= ask.again.is_empty(),
+                    Purpose::DeleteAttempts => {}
                     // The server may have delivered entries in the lost answer.
                     Purpose::Entries(partition) => {
                         let held = self.assigned.iter_mut().find(|held| held.number == *partition);
@@ -348,7 +406,7 @@ impl RedisMember {
     }
 
     /// The commands of an exchange, in several parts if there is much to read.
-    fn parts(&self, ask: &Ask, reads: &[(u32, usize)]) -> Vec<CommandGroup> {
+    fn parts(&mut self, ask: &Ask, reads: &[(u32, usize)]) -> Vec<CommandGroup> {
         let room: usize = reads.iter().map(|(_, count)| count).sum();
         let count = if room >= MUCH { PARTS } else { 1 };
         let mut parts: Vec<CommandGroup> = (0..count).map(|_| CommandGroup::default()).collect();
@@ -368,6 +426,15 @@ impl RedisMember {
                 ack.arg(&text);
             }
             parts[index % count].push(&ack, Purpose::Acks(same.to_vec()));
+        }
+        self.forget_attempts(&ask.done);
+        for held in &mut self.assigned {
+            if let Some(save) = held.attempts.save_command() {
+                parts[0].push(&save, Purpose::SaveAttempts(held.number));
+            }
+            if let Some(delete) = held.attempts.take_delete_command() {
+                parts[count - 1].push(&delete, Purpose::DeleteAttempts);
+            }
         }
         for (index, (partition, most)) in reads.iter().enumerate() {
             let mut read = cmd("XREADGROUP");
@@ -393,7 +460,10 @@ impl RedisMember {
                     tries: 0,
                 }));
             }
-            Purpose::Acks(_) | Purpose::Note => {}
+            Purpose::SaveAttempts(partition) => {
+                find(&mut self.assigned, *partition).into_iter().for_each(|held| held.attempts.saved());
+            }
+            Purpose::Acks(_) | Purpose::Note | Purpose::DeleteAttempts => {}
         }
         Ok(())
     }
@@ -415,6 +485,13 @@ impl RedisMember {
         open.into_iter().zip(parts).filter(|(_, part)| *part > 0).collect()
     }
 
+    fn forget_attempts(&mut self, done: &[Place]) {
+        for held in self.assigned.iter_mut().filter(|held| !held.attempts.is_empty()) {
+            let own = done.iter().filter(|place| place.partition == held.number);
+            own.for_each(|place| held.attempts.remove(place.position));
+        }
+    }
+
     fn note_last(&mut self, place: Place) {
         let held = self.assigned.iter_mut().find(|held| held.number == place.partition);
         held.into_iter().for_each(|held| held.last = held.last.max(Some(place.position)));
@@ -433,6 +510,10 @@ impl AssignedPartition {
     }
 }
 
+fn find(assigned: &mut [AssignedPartition], partition: u32) -> Option<&mut AssignedPartition> {
+    assigned.iter_mut().find(|held| held.number == partition)
+}
+
 fn id(place: Place) -> String {
     place.position.to_string()
 }
@@ -441,16 +522,24 @@ impl Member for RedisMember {
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
         Box::pin(async move {
             self.shared.open("beat")?;
+            self.release(|partition| given_up.contains(&partition)).await?;
             let (mut hold, since) = self.share(self.lease, given_up).await?;
             if self.since.replace(since) != Some(since) && !self.assigned.is_empty() {
                 // Other members may have had the partitions. The next answer returns them as new ones.
                 hold = Hold::default();
             }
             self.assigned.retain(|held| hold.partitions.contains(&held.number));
+            self.claiming.retain(|place| hold.partitions.contains(&place.partition));
             for number in &hold.partitions {
                 if !self.assigned.iter().any(|held| held.number == *number) {
                     let unclaimed = Some(Position::default());
-                    self.assigned.push(AssignedPartition { number: *number, unclaimed, last: None });
+                    let attempts = AttemptHash::new(self.shared.attempts_key(&self.group, *number));
+                    self.assigned.push(AssignedPartition {
+                        number: *number,
+                        unclaimed,
+                        last: None,
+                        attempts,
+                    });
                     self.is_quiet = false;
                 }
             }
@@ -486,9 +575,22 @@ impl Member for RedisMember {
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.assigned.clear();
-            self.share(Duration::ZERO, &[]).await.map(drop)
+            let released = self.release(|_| true).await;
+            let left = self.share(Duration::ZERO, &[]).await;
+            released.and(left.map(drop))
         })
+    }
+
+    fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
+        for (place, attempts) in attempts {
+            if let Some(held) = find(&mut self.assigned, place.partition) {
+                held.attempts.set(place.position, *attempts);
+            }
+        }
+    }
+
+    fn attempts(&self, place: Place) -> Option<Attempts> {
+        self.assigned.iter().find(|held| held.number == place.partition)?.attempts.get(place.position)
     }
 }
 

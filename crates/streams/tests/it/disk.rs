@@ -56,6 +56,35 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
     assert_eq!(place, Place::numbered(0, 200));
 }
 
+/// Nothing but the folder survives from one consumer to the next.
+#[tokio::test]
+async fn a_record_that_ends_its_process_runs_out_of_attempts() {
+    let scratch = Scratch::new().unwrap();
+    let dead = streams::Memory::new("dead");
+    for life in 1..=4 {
+        let disk = Disk::open(scratch.path()).await.unwrap();
+        let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
+        if life == 1 {
+            stream.append_one(Record::new("poison")).await.unwrap();
+        }
+
+        let options = Options::new().attempts(3).dead_letters(dead.clone());
+        let consumer = Consumer::join(&stream, "g", options).await.unwrap();
+        if life <= 3 {
+            assert_eq!(consumer.take(1).await.unwrap()[0].attempt(), life);
+            consumer.abandon();
+        } else {
+            let people = Consumer::join(&dead, "people", Options::new()).await.unwrap();
+            assert_eq!(people.take(1).await.unwrap()[0].payload(), "poison");
+            consumer.close().await.unwrap();
+        }
+
+        disk.close().await;
+        // The aborted task of the consumer holds the stream until the runtime drops it.
+        tokio::task::yield_now().await;
+    }
+}
+
 #[tokio::test]
 async fn a_ledger_tells_in_which_order_messages_were_handled() {
     let scratch = Scratch::new().unwrap();

@@ -61,7 +61,14 @@ fn futures_can_be_sent_to_other_threads() {
         consumer.take(1).await?;
         consumer.flush().await?;
         redrive(&Memory::new("d"), &stream).await?;
+        streams::DeadLetters::new(&stream, &stream).list(1, |letter| letter.origin.attempts > 1).await?;
         streams::relay(&stream, "relay", &Memory::new("d"), std::future::ready(())).await?;
         consumer.close().await
     });
+}
+
+#[test]
+fn the_readme_shows_the_webhook_sender_as_it_is() {
+    let (_, program) = include_str!("../../examples/webhooks.rs").split_once("\n\n").unwrap();
+    assert!(include_str!("../../README.md").contains(program));
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    future::pending,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -10,8 +11,16 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use streams::{Consumer, Memory, Options, Origin, Record, Stream};
-use tokio::sync::{Barrier, Notify};
+use streams::{Consumer, DeadLetters, Delivery, Error, ErrorKind, Memory, Options, Origin, Record, Stream};
+use tokio::{
+    sync::{Barrier, Notify},
+    time::{Instant, timeout},
+};
+
+/// Lets time pass on a paused clock.
+async fn pass(seconds: u64) {
+    let _ = timeout(Duration::from_secs(seconds), pending::<()>()).await;
+}
 
 fn order(key: &str) -> Record {
     Record::new(key.to_owned()).with_key(key.to_owned())
@@ -26,7 +35,7 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
     let options = Options::new().attempts(3).handling(Duration::from_secs(2)).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
     let (attempts, done) = (Mutex::new(HashMap::<String, u32>::new()), Notify::new());
-    let handle = |delivery: streams::Delivery| {
+    let handle = |delivery: Delivery| {
         let (attempts, done) = (&attempts, &done);
         async move {
             let key = String::from_utf8_lossy(delivery.key().unwrap()).into_owned();
@@ -35,7 +44,7 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
                 "bad" => return Err("no such customer"),
                 "flaky" if delivery.attempt() == 1 => return Err("busy"),
                 "panic" => panic!("a fault of the handler"),
-                "slow" => std::future::pending().await,
+                "slow" => pending().await,
                 _ => {}
             }
             done.notify_one();
@@ -57,7 +66,7 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
         .map(|letter| (letter.key().unwrap().to_vec(), Origin::of(letter.record()).unwrap().reason))
         .collect();
     assert_eq!(reasons[&b"bad"[..]], "no such customer");
-    assert_eq!(reasons[&b"panic"[..]], "the handler panicked");
+    assert_eq!(reasons[&b"panic"[..]], "the handler panicked: a fault of the handler");
 }
 
 /// A deployment repeats nothing: what has begun is finished, and nothing else begins.
@@ -103,5 +112,168 @@ async fn one_record_is_appended_anywhere() {
     Stream::close(&orders).await.unwrap();
     // Also without an import of `Stream`.
     assert!(<dyn streams::DynStream>::append_one(&*orders, order("b")).await.is_err());
-    assert_eq!(orders.append_one(order("b")).await.unwrap_err().kind(), streams::ErrorKind::Closed);
+    assert_eq!(orders.append_one(order("b")).await.unwrap_err().kind(), ErrorKind::Closed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_say_never_and_later_also_inside_other_errors() {
+    let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
+    orders.append(["gone", "busy", "down", "quote"].map(order).into()).await;
+    let options = Options::new().attempts(2).dead_letters(dead.clone());
+    let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+    let start = Instant::now();
+    let calls = Mutex::new(HashMap::<_, Vec<_>>::new());
+
+    let handle = async |delivery: Delivery| -> anyhow::Result<()> {
+        let key = String::from_utf8_lossy(delivery.payload()).into_owned();
+        let second = start.elapsed().as_secs();
+        calls.lock().entry(key.clone()).or_default().push((second, delivery.attempt()));
+        match &*key {
+            "gone" => Err(anyhow::Error::new(Error::never("410")).context("the endpoint")),
+            "busy" if second < 90 => Err(Error::later("429").with_retry_after(Duration::from_secs(30)))?,
+            "down" => Err(Error::later(Error::never("wrapped")))?,
+            "quote" => anyhow::bail!("the body says: no (invalid)"),
+            _ => Ok(()),
+        }
+    };
+    consumer.run_until(pass(100), handle).await.unwrap();
+
+    let calls = calls.into_inner();
+    assert_eq!(calls["gone"], [(0, 1)]);
+    assert_eq!(calls["busy"], [(0, 1), (30, 1), (60, 1), (90, 1)]);
+    assert_eq!((calls["down"].len(), calls["quote"].len(), consumer.stats().dead), (2, 2, 3));
+    let gone = DeadLetters::new(&dead, &orders).list(9, |letter| letter.record.payload() == "gone").await;
+    assert_eq!(gone.unwrap()[0].origin.reason, "the endpoint: 410 (invalid)");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_record_is_kept_if_there_are_no_dead_letters() {
+    let orders = Memory::new("orders");
+    orders.append_one(order("a")).await.unwrap();
+    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+    consumer.run_until(pass(1), async |_| Err(Error::never("no"))).await.unwrap();
+    assert_eq!((consumer.stats().failed, orders.waiting("g").await.unwrap()), (4, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() {
+    let orders = Memory::new("orders");
+    orders.append(["paid", "shipped"].map(|text| Record::new(text).with_key("7")).into()).await;
+    let options = Options::new().handling(Duration::from_secs(40)).parallel(4);
+    let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+    let writes = Mutex::new(Vec::new());
+
+    let handle = async |delivery: Delivery| {
+        if delivery.payload() == "paid" && delivery.attempt() == 1 {
+            pass(49).await;
+        }
+        writes.lock().push((delivery.payload().clone(), delivery.attempt()));
+        Ok::<_, Error>(())
+    };
+    consumer.run_until(pass(60), handle).await.unwrap();
+    assert_eq!(writes.into_inner(), [("paid".into(), 2), ("shipped".into(), 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_may_extend_its_time_and_a_dropped_loop_returns_its_record() {
+    let orders = Memory::new("orders");
+    orders.append_one(order("a")).await.unwrap();
+    let options = Options::new().handling(Duration::from_secs(2));
+    let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+
+    let run = consumer.run(async |delivery: Delivery| {
+        while consumer.extend(&delivery) {
+            pass(1).await;
+        }
+        Err("it was taken away")
+    });
+    assert!(timeout(Duration::from_secs(20), run).await.is_err());
+    assert_eq!(consumer.stats().delivered, 1);
+    let again = timeout(Duration::from_secs(20), consumer.take(1)).await.unwrap().unwrap();
+    assert_eq!(again[0].attempt(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn parallel_handlers_never_share_a_key() {
+    let orders = Memory::new("orders");
+    orders.append((0..4).map(|number| Record::new(vec![number]).with_key("k")).collect()).await;
+    let consumer = Consumer::join(&orders, "g", Options::new().together(4).parallel(4)).await.unwrap();
+    let order = Mutex::new(Vec::new());
+
+    let handle = async |delivery: Delivery| {
+        let number = delivery.payload()[0];
+        pass(5 - u64::from(number)).await;
+        order.lock().push(number);
+        Ok::<_, Error>(())
+    };
+    consumer.run_until(pass(30), handle).await.unwrap();
+    assert_eq!(order.into_inner(), [0, 1, 2, 3]);
+}
+
+/// On one thread, acknowledgements are stored only if the loop gives way, and so is the lease renewed.
+#[tokio::test]
+async fn handlers_that_never_wait_let_the_consumer_do_its_work() {
+    let orders = Memory::new("orders");
+    orders.append((0..1_000).map(|number| order(&number.to_string())).collect()).await;
+    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+    let last = Notify::new();
+
+    let handle = async |_| {
+        if consumer.stats().delivered == 1_000 {
+            last.notify_one();
+        }
+        Ok::<_, Error>(())
+    };
+    let stop = async {
+        last.notified().await;
+        assert!(orders.waiting("g").await.unwrap() < 500);
+    };
+    consumer.run_until(stop, handle).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_loop_says_that_its_stream_was_closed() {
+    let orders = Memory::new("orders");
+    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+    let close = async {
+        pass(1).await;
+        orders.close().await.unwrap();
+    };
+    let (ended, ()) = tokio::join!(consumer.run(async |_| Ok::<_, Error>(())), close);
+    assert_eq!(ended.unwrap_err().kind(), ErrorKind::Closed);
+}
+
+/// Another member asks for a partition, and leaves while a handler of that partition is still at work.
+#[tokio::test(start_paused = true)]
+async fn a_handover_that_is_called_off_skips_no_record() {
+    let orders = Memory::sized("orders", 2, 100);
+    orders.append((0..20).map(|number| Record::new(number.to_string())).collect()).await;
+    let first = Consumer::join(&orders, "g", Options::new().drain(Duration::from_secs(20))).await.unwrap();
+    let held = first.take(12).await.unwrap();
+
+    let second = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+    pass(3).await;
+    second.close().await.unwrap();
+    pass(3).await;
+
+    assert_eq!(first.ack_all(&held), 12);
+    first.run_until(pass(20), async |_| Ok::<_, Error>(())).await.unwrap();
+    assert_eq!((orders.waiting("g").await.unwrap(), first.stats().delivered), (0, 20));
+}
+
+#[cfg(feature = "json")]
+#[tokio::test(start_paused = true)]
+async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
+    let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
+    orders.append(vec![Record::json(&("ann", 7)).unwrap(), Record::new("[7]")]).await;
+    let consumer = Consumer::join(&orders, "g", Options::new().dead_letters(dead)).await.unwrap();
+
+    let handle = async |delivery: Delivery| {
+        assert_eq!(delivery.json::<(&str, u32)>()?, ("ann", 7));
+        Ok::<_, Error>(())
+    };
+    consumer.run_until(pass(60), handle).await.unwrap();
+    let stats = consumer.stats();
+    assert_eq!((stats.acked, stats.failed, stats.dead), (1, 1, 1));
+    assert_eq!(Record::json(&HashMap::from([((1, 2), 3)])).unwrap_err().kind(), ErrorKind::Invalid);
 }

@@ -107,7 +107,7 @@ impl InFlight {
         let delivery = Delivery {
             record: item.record.clone(),
             place: item.place,
-            attempt: item.tries + 1,
+            attempt: item.attempts.next_number(),
             ticket: Ticket { slot: number, generation: slot.generation },
             _handler: Arc::clone(&state.handler),
         };
@@ -116,9 +116,10 @@ impl InFlight {
         delivery
     }
 
-    pub(super) fn holds(&self, ticket: Ticket) -> bool {
-        let slot = self.slots.get(ticket.slot as usize);
-        slot.is_some_and(|slot| slot.generation == ticket.generation && slot.held.is_some())
+    /// When the time limit of an entry started; `None` if it is not held any more.
+    pub(super) fn since(&mut self, ticket: Ticket) -> Option<Time> {
+        let batch = self.held(ticket)?.batch;
+        Some(self.batches[batch as usize].since)
     }
 
     /// Takes back an entry; `None` if it is not held any more.
@@ -168,7 +169,7 @@ impl InFlight {
 
     /// The place of an entry that is held, and the number of its attempt.
     pub(super) fn attempt(&mut self, ticket: Ticket) -> Option<(Place, u32)> {
-        self.held(ticket).map(|held| (held.item.place, held.item.tries + 1))
+        self.held(ticket).map(|held| (held.item.place, held.item.attempts.next_number()))
     }
 
     fn held(&mut self, ticket: Ticket) -> Option<&mut InFlightEntry> {

@@ -37,7 +37,7 @@ impl Lane {
     /// Takes the next entry, if it may be delivered early.
     pub(super) fn pop_early(&mut self, max_in_progress: usize) -> Option<QueuedEntry> {
         // A redelivered entry may crash its consumer, so nothing follows it early.
-        self.allows_early &= self.waiting.first().is_some_and(|next| next.tries == 0);
+        self.allows_early &= self.waiting.first().is_some_and(|next| next.attempts.is_new());
         if !self.has_room(max_in_progress) {
             return None;
         }

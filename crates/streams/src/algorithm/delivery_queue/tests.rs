@@ -7,9 +7,7 @@ fn queue(attempts: u32) -> DeliveryQueue {
     let rules = Rules {
         ready: 100,
         held: 1_000,
-        attempts,
-        pause: 10 * MILLI,
-        longest_pause: 50 * MILLI,
+        retry: RetryPolicy { max_attempts: attempts, first_pause: 10 * MILLI, max_pause: 50 * MILLI },
         handling: HANDLING,
         together: 1,
     };
@@ -20,7 +18,7 @@ fn queue(attempts: u32) -> DeliveryQueue {
 
 fn push(queue: &mut DeliveryQueue, key: &str, number: u64, tries: u32) {
     let record = Record::new(number.to_string()).with_key(key.to_owned());
-    queue.push(Entry { place: Place::numbered(0, number), record, tries });
+    queue.push(Place::numbered(0, number), record, Attempts::from_deliveries(tries));
 }
 
 fn at(millis: u32) -> Time {
@@ -28,7 +26,7 @@ fn at(millis: u32) -> Time {
 }
 
 fn take(queue: &mut DeliveryQueue, now: Time, most: usize) -> Vec<Delivery> {
-    queue.take(now, most, HANDLING)
+    queue.take(now, most, TakeMode { handling: HANDLING, is_in_order: true })
 }
 
 fn numbers(taken: &[Delivery]) -> Vec<u64> {
@@ -63,17 +61,17 @@ fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
             .iter()
             .filter(|other| other.ticket != poison.ticket)
             .for_each(|other| _ = queue.ack(other.ticket));
-        assert_eq!(queue.fail(poison.ticket, at(now), "no"), Some(attempt == 3));
+        assert_eq!(queue.fail(poison.ticket, at(now), Outcome::Failed, "no"), Some(attempt == 3));
         if attempt < 3 {
             let before = now;
-            while queue.notes().is_empty() {
+            while queue.start_retries().is_empty() {
                 now += 1;
                 queue.tick(at(now));
             }
-            assert_eq!(queue.notes(), [(Place::numbered(0, 1), attempt + 1)]);
+            assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), attempt + 1)]);
             pauses.push(now - before);
             assert!(!queue.is_ready());
-            queue.noted();
+            queue.retries_stored();
         }
     }
     assert_eq!(pauses, [10, 20]);
@@ -93,7 +91,7 @@ fn a_handler_that_exceeds_its_time_loses_the_entry_unless_it_extends_it() {
     assert_eq!((queue.tick(at(999)), queue.tick(at(1_124))), (0, 1));
     assert!(!queue.ack(taken[0].ticket) && queue.ack(taken[1].ticket));
     queue.tick(at(1_200));
-    assert_eq!(queue.notes(), [(Place::numbered(0, 1), 2)]);
+    assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), 2)]);
 }
 
 /// Ticks every 100 ms, like a driver, and returns how many entries exceeded their time limit.
@@ -142,7 +140,8 @@ fn those_that_were_dropped_unanswered_come_again_at_once_and_one_of_them_counts(
     queue.ack(taken[0].ticket);
     drop(taken);
     assert_eq!(tick_until(&mut queue, 0, 1_500), 1);
-    let again: Vec<_> = queue.notes().into_iter().map(|(place, tries)| (place.position.1, tries)).collect();
+    let again: Vec<_> =
+        queue.start_retries().into_iter().map(|(place, tries)| (place.position.1, tries)).collect();
     assert_eq!(again, [(2, 1), (3, 1), (1, 2)]);
 }
 
@@ -165,12 +164,12 @@ fn those_with_a_last_chance_have_it_alone() {
     push(&mut queue, "x", 3, 1);
     push(&mut queue, "y", 4, 5);
     assert_eq!(queue.dead().len(), 1, "its consumer has died five times");
-    assert_eq!(queue.notes(), [(Place::numbered(0, 0), 5), (Place::numbered(0, 3), 2)]);
-    queue.noted();
-    assert!(queue.notes().is_empty());
+    assert_eq!(queue.start_retries(), [(Place::numbered(0, 0), 5), (Place::numbered(0, 3), 2)]);
+    queue.retries_stored();
+    assert!(queue.start_retries().is_empty());
     let taken = take(&mut queue, at(0), 10);
     queue.ack(taken[0].ticket);
-    assert_eq!(queue.notes(), [(Place::numbered(0, 1), 5)]);
+    assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), 5)]);
 }
 
 #[test]
@@ -178,13 +177,37 @@ fn what_is_taken_away_is_dropped_and_what_is_out_is_waited_for() {
     let mut queue = queue(0);
     (0..4).for_each(|number| push(&mut queue, "a", number, 0));
     let record = Record::new("").with_key("b");
-    queue.push(Entry { place: Place::numbered(1, 9), record, tries: 0 });
+    queue.push(Place::numbered(1, 9), record, Attempts::default());
     let taken = take(&mut queue, at(0), 1);
     assert_eq!(queue.keep(&[1]), 3);
     assert!(!queue.is_free(0) && queue.is_free(1) && !queue.is_idle());
     assert!(queue.ack(taken[0].ticket) && queue.is_idle() && !queue.is_free(0));
     assert!(queue.take_done().len() == 1 && queue.is_free(0));
     assert_eq!((numbers(&take(&mut queue, at(0), 9)), queue.held, queue.lanes.len()), (vec![9], 1, 1));
+}
+
+#[test]
+fn the_loss_of_another_partition_shortens_no_pause() {
+    let mut queue = queue(0);
+    push(&mut queue, "a", 1, 0);
+    let taken = take(&mut queue, at(0), 1);
+    queue.fail(taken[0].ticket, at(0), Outcome::Failed, "no");
+    queue.keep(&[0]);
+    queue.tick(at(9));
+    assert_eq!((queue.start_retries(), queue.next_tick()), (Vec::new(), at(10)));
+}
+
+#[test]
+fn a_stop_takes_back_the_attempts_that_no_handler_got() {
+    let mut queue = queue(5);
+    (0..2).for_each(|number| push(&mut queue, "", number, 1));
+    queue.start_retries();
+    queue.take_changes();
+    queue.retries_stored();
+    let _held = take(&mut queue, at(0), 1);
+    queue.keep(&[]);
+    assert!(queue.interrupt(|_| true));
+    assert_eq!(queue.take_changes().values().map(Attempts::count).collect::<Vec<_>>(), [2, 1]);
 }
 
 #[test]
@@ -228,17 +251,17 @@ fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
     let mut queue = run(8, 0..6);
     let first = take(&mut queue, at(0), 5);
     assert_eq!(numbers(&first), [0, 1, 2, 3, 4]);
-    assert_eq!(queue.fail(first[2].ticket, at(0), "no"), Some(false));
+    assert_eq!(queue.fail(first[2].ticket, at(0), Outcome::Failed, "no"), Some(false));
     assert!(!queue.extend(first[3].ticket, at(0)) && !queue.ack(first[4].ticket));
     // The earlier entries are not handled yet, and one of them fails as well.
     assert!(queue.ack(first[0].ticket) && take(&mut queue, at(0), 9).is_empty());
-    assert_eq!(queue.fail(first[1].ticket, at(5), "no"), Some(false));
+    assert_eq!(queue.fail(first[1].ticket, at(5), Outcome::Failed, "no"), Some(false));
     let (mut now, mut order) = (5, Vec::new());
     while order.len() < 5 {
         now += 1;
         queue.tick(at(now));
-        queue.notes();
-        queue.noted();
+        queue.start_retries();
+        queue.retries_stored();
         for delivery in take(&mut queue, at(now), 9) {
             order.push((delivery.place.position.1, delivery.attempt()));
             queue.ack(delivery.ticket);

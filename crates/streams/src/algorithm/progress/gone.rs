@@ -12,8 +12,7 @@ impl Progress {
         let open = start.saturating_sub(from.max(self.base)) - done(from, start).count() as u64;
         if start > self.low() {
             let later: Vec<u64> = done(start, end).collect();
-            let (tries, known) = (self.tries.split_off(&start), self.known.max(start));
-            *self = Self { tries, known, ..Self::new(start) };
+            self.restart_at(start);
             later.into_iter().for_each(|number| _ = self.finish(number));
         }
         open
@@ -22,13 +21,13 @@ impl Progress {
     /// Forgets entries from `end` on: other ones have their numbers now.
     pub(crate) fn cut(&mut self, end: u64) {
         if end <= self.low() {
-            *self = Self::new(end);
+            *self = Self { is_attended: self.is_attended, ..Self::new(end) };
             return;
         }
         let (word, bit) = (((end - self.base) / 64) as usize, (end - self.base) % 64);
         self.words.truncate(word + 1);
         self.words.get_mut(word).into_iter().for_each(|word| *word &= (1 << bit) - 1);
-        self.tries.split_off(&end);
-        self.known = self.known.min(end);
+        self.attempts.split_off(&end);
+        self.limit_suspects(end);
     }
 }

@@ -1,13 +1,17 @@
 //! The stored form of progress, for partitions whose numbers may have gaps.
+//!
+//! It has a header, a bitmap of done entries, and runs of 16 bytes: the first entry, the length, and the number of deliveries. Release 0.1.0
+//! reads that much, and ignores runs of length 0. The other 12 bytes of such runs carry the [extension](super::extension).
 
 use super::Progress;
+use crate::algorithm::attempts::Attempts;
 
-/// After a crash, this many entries from the first open one may have been delivered.
+/// After a crash, this many entries may have been fetched since the progress was stored.
 const SUSPECTS: u64 = 4_096;
-/// The stored form has fewer than the 4,096 characters that Kafka accepts, in hexadecimal digits. Entries that do not fit are delivered
-/// again.
-const MOST_WORDS: usize = 96;
-const MOST_RUNS: usize = 48;
+const MAX_WORDS: usize = 96;
+const MAX_RUNS: usize = 48;
+const RUN_BYTES: usize = 16;
+const EXTENSION_BYTES_PER_RUN: usize = 12;
 const VERSION: u8 = 1;
 
 impl Progress {
@@ -19,56 +23,149 @@ impl Progress {
         let done: u64 = self.words.iter().map(|word| u64::from(word.count_ones())).sum();
         // No entry after the lowest open one is done.
         if self.low() >= from && done == self.low() - self.base {
-            let known = self.known.max(to);
-            *self = Self { known, ..Self::new(to) };
+            self.restart_at(to);
         } else {
             (from..to).for_each(|number| _ = self.finish(number));
         }
     }
 
+    /// Replaces the bitmap by one in which exactly the entries before `start` are done.
+    pub(super) fn restart_at(&mut self, start: u64) {
+        let Self { base, words, .. } = Self::new(start);
+        self.base = base;
+        self.words = words;
+        self.attempts = self.attempts.split_off(&start);
+        self.known = self.known.max(start);
+    }
+
+    /// Whether the stored form says that no consumer is at work, so that a crash would make no further entry a suspect.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_attended && self.known <= self.low().max(self.suspects)
+    }
+
+    /// Makes the stored form say that a consumer is at work until it [gives back](Self::give_back) the partition. This saves a write each
+    /// time it fetches entries after a rest.
+    #[cfg(any(test, feature = "disk", feature = "kafka"))]
+    pub(crate) fn attend(&mut self) {
+        self.is_attended = true;
+    }
+
+    /// Whether a consumer that crashed may have had entries that are still open.
+    #[cfg(any(feature = "kafka", feature = "postgres"))]
+    pub(crate) fn has_suspects(&self) -> bool {
+        self.suspects > self.low()
+    }
+
+    /// Notes that the partition ends before `end`: no earlier consumer can have had later entries.
+    pub(crate) fn limit_suspects(&mut self, end: u64) {
+        self.suspects = self.suspects.min(end);
+        self.known = self.known.min(end);
+    }
+
     /// The stored form, from which the next owner of the partition continues.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![VERSION, u8::from(self.known <= self.low())];
+        self.encode_parts(MAX_WORDS, MAX_RUNS, usize::MAX)
+    }
+
+    /// The same in at most `max_bytes`, which is 1,024 or more. Done entries that do not fit are delivered again, and attempts that do not
+    /// fit start anew.
+    #[cfg(any(test, feature = "kafka"))]
+    pub(crate) fn encode_within(&self, max_bytes: usize) -> Vec<u8> {
+        let whole = self.encode();
+        if whole.len() <= max_bytes {
+            return whole;
+        }
+
+        // A run of done entries takes about 3 bytes, and a word of the bitmap 8.
+        let is_bitmap_shorter = self.done_runs(0, MAX_WORDS).len() * 3 > self.words.len().min(MAX_WORDS) * 8;
+        self.encode_parts(if is_bitmap_shorter { MAX_WORDS } else { 1 }, 0, max_bytes)
+    }
+
+    fn encode_parts(&self, max_words: usize, max_runs: usize, max_bytes: usize) -> Vec<u8> {
+        let is_clean = !self.is_attended && self.known <= self.low();
+        let words = self.words.len().min(max_words);
+
+        let mut bytes = vec![VERSION, u8::from(is_clean)];
         bytes.extend(self.base.to_be_bytes());
-        let words = self.words.len().min(MOST_WORDS);
         bytes.push(words as u8);
         self.words.iter().take(words).for_each(|word| bytes.extend(word.to_be_bytes()));
-        let mut runs: Vec<(u64, u32, u32)> = Vec::new();
-        for (&number, &tries) in &self.tries {
-            match runs.last_mut() {
-                Some((first, length, same)) if *first + u64::from(*length) == number && *same == tries => {
-                    *length += 1;
-                }
-                _ => runs.push((number, 1, tries)),
-            }
-        }
-        for (first, length, tries) in runs.into_iter().take(MOST_RUNS) {
+        for (first, length, count) in self.delivery_runs(max_runs) {
             bytes.extend(first.to_be_bytes());
             bytes.extend(length.to_be_bytes());
-            bytes.extend(tries.to_be_bytes());
+            bytes.extend(count.to_be_bytes());
+        }
+        if is_clean && words == self.words.len() && self.attempts.is_empty() {
+            return bytes;
+        }
+
+        let room = max_bytes.saturating_sub(bytes.len()) / RUN_BYTES * EXTENSION_BYTES_PER_RUN;
+        for part in self.encode_extension(words, room).chunks(EXTENSION_BYTES_PER_RUN) {
+            let mut padded = [0; EXTENSION_BYTES_PER_RUN];
+            padded[..part.len()].copy_from_slice(part);
+            bytes.extend(&padded[..8]);
+            bytes.extend(0_u32.to_be_bytes());
+            bytes.extend(&padded[8..]);
         }
         bytes
     }
 
-    /// Reads what [`encode`](Self::encode) returned; `None` for anything else.
+    /// The first runs of entries with equally many deliveries.
+    fn delivery_runs(&self, max_runs: usize) -> Vec<(u64, u32, u32)> {
+        let mut runs: Vec<(u64, u32, u32)> = Vec::new();
+        for (&number, attempts) in &self.attempts {
+            if let Some((first, length, count)) = runs.last_mut()
+                && *first + u64::from(*length) == number
+                && *count == attempts.count()
+            {
+                *length += 1;
+            } else if runs.len() < max_runs {
+                runs.push((number, 1, attempts.count()));
+            } else {
+                break;
+            }
+        }
+        runs
+    }
+
+    /// Reads what [`encode`](Self::encode) returned, in this release or an earlier one; `None` for anything else.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let ([VERSION, is_clean], rest) = bytes.split_first_chunk()? else { return None };
         let (base, rest) = rest.split_first_chunk()?;
         let (&words, rest) = rest.split_first()?;
         let (words, runs) = rest.split_at_checked(usize::from(words) * 8)?;
         let base = u64::from_be_bytes(*base);
-        if base % 64 != 0 || runs.len() % 16 != 0 {
+        if base % 64 != 0 || base > i64::MAX.cast_unsigned() || runs.len() % RUN_BYTES != 0 {
             return None;
         }
-        let word = |bytes: &[u8]| bytes.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
-        let mut progress = Self { base, words: words.chunks(8).map(word).collect(), ..Self::default() };
-        for run in runs.chunks(16) {
-            let (first, length, tries) = (word(&run[..8]), word(&run[8..12]), word(&run[12..]) as u32);
+
+        let mut progress = Self { base, words: words.chunks(8).map(big_endian).collect(), ..Self::default() };
+        let mut extension = Vec::new();
+        for run in runs.chunks(RUN_BYTES) {
+            let first = big_endian(&run[..8]);
+            let length = big_endian(&run[8..12]);
+            if length == 0 {
+                extension.extend(&run[..8]);
+                extension.extend(&run[12..]);
+            }
+            let attempts = Attempts::from_deliveries(big_endian(&run[12..]) as u32);
             let end = first.checked_add(length.min(SUSPECTS))?;
-            (first..end).for_each(|number| progress.try_again(number, tries));
+            (first..end).for_each(|number| progress.set_attempts(number, attempts));
         }
-        let low = progress.low();
-        progress.known = if *is_clean == 1 { low } else { low.saturating_add(SUSPECTS) };
+
+        let was_at_work = if extension.is_empty() {
+            *is_clean != 1
+        } else {
+            progress.decode_extension(base, &extension)?
+        };
+        progress.known = progress.known.max(progress.low());
+        if was_at_work {
+            progress.known = progress.known.saturating_add(SUSPECTS);
+        }
+        progress.take_over();
         Some(progress)
     }
+}
+
+fn big_endian(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -1,0 +1,59 @@
+//! Sends a webhook, and retries it for three days: `webhooks STORAGE [URL]`.
+
+use std::{env, time::Duration};
+
+use anyhow::{Context, bail};
+use reqwest::{Client, StatusCode, header::RETRY_AFTER};
+use serde::{Deserialize, Serialize};
+use streams::{Backend, Consumer, Delivery, Error, Options, Record, Stream};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[derive(Serialize, Deserialize)]
+struct Webhook {
+    id: String,
+    url: String,
+    body: String,
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let storage = env::args().nth(1).context("usage: webhooks STORAGE [URL]")?;
+    let backend = Backend::open(&storage).await?;
+    let webhooks = streams::open(&backend, "webhooks").await?;
+
+    if let Some(url) = env::args().nth(2) {
+        let webhook = Webhook { id: "order-7-paid".into(), url: url.clone(), body: "paid".into() };
+        // With the URL as the key, each endpoint gets its webhooks in order, and delays no other.
+        webhooks.append_one(Record::json(&webhook)?.with_key(url)).await?;
+    }
+
+    let options = Options::new()
+        .parallel(64)
+        .attempts(17)
+        .pauses(Duration::from_secs(5), DAY)
+        .drain(Duration::from_secs(15))
+        .dead_letters(streams::open(&backend, "webhooks.dead").await?);
+    let sender = Consumer::join(&webhooks, "senders", options).await?;
+
+    let client = Client::builder().timeout(Duration::from_secs(10)).build()?;
+    Ok(sender.run_until(tokio::signal::ctrl_c(), |delivery| send(&client, delivery)).await?)
+}
+
+async fn send(client: &Client, delivery: Delivery) -> anyhow::Result<()> {
+    let Webhook { id, url, body } = delivery.json()?;
+    let response = client.post(url).header("webhook-id", id).body(body).send().await?;
+
+    let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    match (response.status(), retry_after) {
+        (status, _) if status.is_success() => Ok(()),
+        // To the dead letters at once.
+        (status @ StatusCode::GONE, _) => bail!(Error::never(status)),
+        // Again at that time, without using an attempt.
+        (status @ StatusCode::TOO_MANY_REQUESTS, Some(seconds)) => {
+            bail!(Error::later(status).with_retry_after(Duration::from_secs(seconds).min(DAY)))
+        }
+        // Again after a pause.
+        (status, _) => bail!("the endpoint answered {status}"),
+    }
+}

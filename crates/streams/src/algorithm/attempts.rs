@@ -1,0 +1,247 @@
+//! The life of a record in a group: when an attempt counts, when the next one is due, and when the record is given up.
+//!
+//! - An attempt counts when a handler gets the record. Nothing is stored for a first attempt, so a record that succeeds at once costs no
+//!   more than its acknowledgement. Each later attempt is stored before it starts, and each failure when it is reported.
+//! - A consumer that stops returns the records that no handler got as they were.
+//! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one attempt. That is not a failure: a
+//!   crash ends a record only in its last attempt, which no other record has at the same time.
+
+use std::time::Duration;
+
+use clock::Time;
+
+/// What a group knows about the attempts to handle a record: how many there were, and when the next one is due.
+///
+/// A backend [stores](crate::Member::save_attempts) it without looking into it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attempts {
+    /// Attempts that have started, or may have.
+    pub(super) count: u32,
+    /// Those among them that are known to have failed.
+    pub(super) failures: u32,
+    pub(super) status: Status,
+    /// The earliest time of the next attempt, or zero.
+    pub(super) due: Time,
+}
+
+/// How the latest attempt has ended. The numbers are stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Status {
+    /// There was none.
+    #[default]
+    New = 0,
+    /// It failed or was postponed.
+    Waiting = 1,
+    /// It has no answer. A consumer that reads this knows that the previous one ended first.
+    Unanswered = 2,
+    /// The same, and it was the last attempt.
+    LastUnanswered = 3,
+    /// It failed for good.
+    Rejected = 4,
+}
+
+/// When records are tried again, and when they are given up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RetryPolicy {
+    /// Attempts after which a record is given up; 0 for never.
+    pub(crate) max_attempts: u32,
+    /// Pause after the first failure. It doubles with each further one.
+    pub(crate) first_pause: Duration,
+    pub(crate) max_pause: Duration,
+}
+
+/// Why a delivered record is not done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Failed,
+    /// No further attempt can succeed.
+    Rejected,
+    /// To be delivered again after this time, without using an attempt.
+    Postponed(Duration),
+}
+
+const VERSION: u8 = 1;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+impl Attempts {
+    /// The stored form.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = vec![VERSION, self.status as u8];
+        bytes.extend(self.count.to_be_bytes());
+        bytes.extend(self.failures.to_be_bytes());
+        bytes.extend(self.due_millis().to_be_bytes());
+        bytes
+    }
+
+    /// Reads what [`to_bytes`](Self::to_bytes) returned; `None` for anything else.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let ([VERSION, status], rest) = bytes.split_first_chunk()? else { return None };
+        let (count, rest) = rest.split_first_chunk()?;
+        let (failures, due) = rest.split_first_chunk()?;
+
+        Some(Self {
+            count: u32::from_be_bytes(*count),
+            failures: u32::from_be_bytes(*failures),
+            status: Status::from_number((*status).into())?,
+            due: from_millis(u64::from_be_bytes(due.try_into().ok()?)),
+        })
+    }
+
+    /// The attempts of a record of which only the number of deliveries is known. The latest one has no answer.
+    pub(crate) fn from_deliveries(count: u32) -> Self {
+        let status = match count {
+            0 => Status::New,
+            1 => Status::Unanswered,
+            _ => Status::LastUnanswered,
+        };
+        Self { count, failures: count.saturating_sub(1), status, due: Time::ZERO }
+    }
+
+    /// The value for [`Entry::tries`](crate::Entry::tries), which is 0 only for a new record.
+    pub(crate) fn tries(&self) -> u32 {
+        if self.is_new() { 0 } else { self.count.max(1) }
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// The number of the next attempt.
+    pub(crate) fn next_number(&self) -> u32 {
+        self.count.saturating_add(1)
+    }
+
+    pub(crate) fn due(&self) -> Time {
+        self.due
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.status == Status::New
+    }
+
+    /// The state while the next attempt has no answer.
+    pub(crate) fn started(self, policy: &RetryPolicy) -> Self {
+        let status = if self.is_last_chance(policy) { Status::LastUnanswered } else { Status::Unanswered };
+        Self { count: self.next_number(), status, due: Time::ZERO, ..self }
+    }
+
+    /// The state after the next attempt has ended with `outcome`.
+    pub(crate) fn ended(self, outcome: Outcome, now: Time, policy: &RetryPolicy) -> Self {
+        let status = match outcome {
+            Outcome::Postponed(delay) => return Self { status: Status::Waiting, due: now + delay, ..self },
+            Outcome::Failed => Status::Waiting,
+            Outcome::Rejected => Status::Rejected,
+        };
+        let pause = policy.first_pause.saturating_mul(1 << self.failures.min(30)).min(policy.max_pause);
+
+        Self {
+            count: self.next_number(),
+            failures: self.failures.saturating_add(1),
+            status,
+            due: now + pause,
+        }
+    }
+
+    /// Whether a crash in the next attempt ends the record.
+    pub(crate) fn is_last_chance(&self, policy: &RetryPolicy) -> bool {
+        matches!(self.status, Status::Unanswered | Status::LastUnanswered)
+            && policy.max_attempts > 0
+            && self.next_number() >= policy.max_attempts
+    }
+
+    /// Why the record is given up, as far as the stored state tells; `None` if it gets another attempt.
+    pub(crate) fn give_up_reason(&self, policy: &RetryPolicy) -> Option<&'static str> {
+        match self.status {
+            _ if policy.max_attempts == 0 => None,
+            Status::LastUnanswered if self.count >= policy.max_attempts => {
+                Some("each consumer that received it ended without an answer")
+            }
+            Status::Rejected => Some("an earlier consumer rejected it"),
+            _ if self.failures >= policy.max_attempts => {
+                Some("its last attempt failed in an earlier consumer")
+            }
+            _ => None,
+        }
+    }
+
+    /// Converts the due time from a clock that shows `from` to one that shows `to`.
+    pub(crate) fn on_other_clock(self, from: Time, to: Time) -> Self {
+        let due = if self.due > from { to + self.due.since(from) } else { Time::ZERO };
+        Self { due, ..self }
+    }
+
+    /// Rounded up, so that no attempt comes early.
+    pub(super) fn due_millis(&self) -> u64 {
+        self.due.as_nanos().div_ceil(NANOS_PER_MILLI)
+    }
+}
+
+impl Status {
+    pub(super) fn from_number(number: u64) -> Option<Self> {
+        let all = [Self::New, Self::Waiting, Self::Unanswered, Self::LastUnanswered, Self::Rejected];
+        all.into_iter().find(|status| *status as u64 == number)
+    }
+}
+
+pub(super) fn from_millis(millis: u64) -> Time {
+    Time::from_nanos(millis.saturating_mul(NANOS_PER_MILLI))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn policy(max_attempts: u32) -> RetryPolicy {
+        RetryPolicy { max_attempts, first_pause: 5 * SECOND, max_pause: 86_400 * SECOND }
+    }
+
+    /// The schedule for webhooks in the README.
+    #[test]
+    fn pauses_double_from_seconds_to_a_day() {
+        let policy = policy(17);
+        let mut attempts = Attempts::default().ended(Outcome::Failed, Time::ZERO, &policy);
+        let mut pauses = Vec::new();
+        while attempts.give_up_reason(&policy).is_none() {
+            pauses.push(attempts.due.since(Time::ZERO).as_secs());
+            attempts = attempts.ended(Outcome::Failed, Time::ZERO, &policy);
+        }
+
+        assert_eq!(
+            (attempts.count, &pauses[..3], &pauses[14..]),
+            (17, &[5, 10, 20][..], &[81_920, 86_400][..])
+        );
+        assert_eq!(pauses.iter().sum::<u64>() / 3_600, 69);
+    }
+
+    #[test]
+    fn a_crash_ends_a_record_only_in_an_attempt_that_was_known_to_be_its_last() {
+        for (max_attempts, expected) in [(1, 2), (2, 2), (5, 5)] {
+            let policy = policy(max_attempts);
+            let mut attempts = Attempts::from_deliveries(1);
+            while attempts.give_up_reason(&policy).is_none() {
+                attempts = attempts.started(&policy);
+            }
+            assert_eq!(attempts.count, expected);
+        }
+    }
+
+    #[test]
+    fn a_crash_is_no_failure() {
+        let policy = policy(2);
+        let once = Attempts::from_deliveries(1).ended(Outcome::Failed, Time::ZERO, &policy);
+        assert_eq!((once.give_up_reason(&policy), once.due), (None, Time::ZERO + 5 * SECOND));
+        assert!(once.ended(Outcome::Failed, Time::ZERO, &policy).give_up_reason(&policy).is_some());
+    }
+
+    #[test]
+    fn the_stored_form_is_read_and_never_due_earlier() {
+        let attempts = Attempts::from_deliveries(3).ended(Outcome::Rejected, Time::from_nanos(1), &policy(9));
+        let bytes = attempts.to_bytes();
+        assert_eq!(Attempts::from_bytes(&bytes), Some(Attempts { due: from_millis(20_001), ..attempts }));
+        assert!((0..bytes.len()).all(|length| Attempts::from_bytes(&bytes[..length]).is_none()));
+    }
+}

@@ -1,0 +1,147 @@
+//! Entries on their way to another attempt: they wait for their time, then for the attempt to be stored, then for a handler.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+};
+
+use clock::Time;
+
+use super::{QueuedEntry, extract};
+use crate::algorithm::attempts::RetryPolicy;
+
+const FIRST_BATCH: usize = 32;
+const MAX_BATCH: usize = 1_024;
+
+pub(super) struct Retries {
+    policy: RetryPolicy,
+    /// Entries in a pause, by its end and by arrival.
+    paused: BTreeMap<(Time, u64), QueuedEntry>,
+    arrivals: u64,
+    due: VecDeque<QueuedEntry>,
+    /// Due entries that another crash would end. One of them is in progress at a time, so that a crash ends no other.
+    last_chances: VecDeque<QueuedEntry>,
+    is_last_chance_in_progress: bool,
+    /// Entries whose next attempt is being stored. It is stored before it starts, because the entry may crash its consumer.
+    starting: VecDeque<QueuedEntry>,
+    /// Entries whose next attempt is stored.
+    ready: VecDeque<QueuedEntry>,
+    /// How many attempts are stored at once. It grows with each success.
+    batch: usize,
+}
+
+impl Retries {
+    pub(super) fn new(policy: RetryPolicy) -> Self {
+        Self {
+            policy,
+            paused: BTreeMap::new(),
+            arrivals: 0,
+            due: VecDeque::new(),
+            last_chances: VecDeque::new(),
+            is_last_chance_in_progress: false,
+            starting: VecDeque::new(),
+            ready: VecDeque::new(),
+            batch: FIRST_BATCH,
+        }
+    }
+
+    pub(super) fn push(&mut self, item: QueuedEntry) {
+        if item.attempts.due() > Time::ZERO {
+            self.arrivals += 1;
+            self.paused.insert((item.attempts.due(), self.arrivals), item);
+        } else {
+            self.push_due(item);
+        }
+    }
+
+    fn push_due(&mut self, item: QueuedEntry) {
+        if item.attempts.is_last_chance(&self.policy) {
+            self.last_chances.push_back(item);
+        } else {
+            self.due.push_back(item);
+        }
+    }
+
+    /// Ends the pauses that are over.
+    pub(super) fn tick(&mut self, now: Time) {
+        while let Some(entry) = self.paused.first_entry()
+            && entry.key().0 <= now
+        {
+            let item = entry.remove();
+            self.push_due(item);
+        }
+    }
+
+    /// When the next pause ends.
+    pub(super) fn next_due(&self) -> Option<Time> {
+        self.paused.first_key_value().map(|((due, _), _)| *due)
+    }
+
+    /// The number of entries that are not in a pause.
+    pub(super) fn due_count(&self) -> usize {
+        self.due.len() + self.last_chances.len() + self.starting.len() + self.ready.len()
+    }
+
+    /// A batch starts when handlers have taken the previous one. This limits the attempts that a crash counts although no handler got them.
+    pub(super) fn can_start(&self) -> bool {
+        let has_last_chance = !self.last_chances.is_empty() && !self.is_last_chance_in_progress;
+        (has_last_chance || !self.due.is_empty()) && self.starting.is_empty() && self.ready.is_empty()
+    }
+
+    /// The entries whose next attempt has to be stored now.
+    pub(super) fn start(&mut self) -> &VecDeque<QueuedEntry> {
+        if self.can_start() {
+            if !self.is_last_chance_in_progress
+                && let Some(item) = self.last_chances.pop_front()
+            {
+                self.is_last_chance_in_progress = true;
+                self.starting.push_back(item);
+            }
+            let count = self.batch.min(self.due.len());
+            self.starting.extend(self.due.drain(..count));
+        }
+        &self.starting
+    }
+
+    /// Notes that the attempts of the last [`start`](Self::start) are stored.
+    pub(super) fn stored(&mut self) {
+        if self.starting.len() >= self.batch {
+            self.batch = (self.batch * 2).min(MAX_BATCH);
+        }
+        self.ready.append(&mut self.starting);
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(super) fn pop_ready(&mut self) -> Option<QueuedEntry> {
+        self.ready.pop_front()
+    }
+
+    /// Notes that the attempt of an entry is over.
+    pub(super) fn ended(&mut self, item: &QueuedEntry) {
+        if item.attempts.is_last_chance(&self.policy) {
+            self.is_last_chance_in_progress = false;
+        }
+    }
+
+    /// Removes the matching entries. Returns those whose next attempt may be stored, and the others.
+    pub(super) fn remove(
+        &mut self,
+        is_removed: impl Fn(&QueuedEntry) -> bool,
+    ) -> (VecDeque<QueuedEntry>, VecDeque<QueuedEntry>) {
+        let mut started = extract(&mut self.ready, &is_removed);
+        started.extend(extract(&mut self.starting, &is_removed));
+        started.iter().for_each(|item| self.ended(item));
+
+        let (paused, kept): (BTreeMap<_, _>, _) =
+            mem::take(&mut self.paused).into_iter().partition(|(_, item)| is_removed(item));
+        self.paused = kept;
+
+        let mut others = extract(&mut self.due, &is_removed);
+        others.extend(extract(&mut self.last_chances, &is_removed));
+        others.extend(paused.into_values());
+        (started, others)
+    }
+}

@@ -1,0 +1,220 @@
+//! The part of the stored progress that release 0.1.0 does not have: attempts with their times, and done entries beyond its bitmap.
+//!
+//! It is a sequence of LEB128 numbers: the version; whether a consumer was at work; the end of the delivered entries; the runs of done
+//! entries; the unit of due times; and the runs of entries with equal attempts. A run begins with its distance from the previous one.
+
+use super::Progress;
+use crate::algorithm::attempts::{Attempts, Status, from_millis};
+
+const VERSION: u64 = 1;
+/// The most bytes of everything but the runs.
+const HEADER: usize = 32;
+/// Units of due times in milliseconds. With a larger one, more neighbours have equal attempts and share a run.
+const UNITS: [u64; 3] = [1, 1_000, 60_000];
+/// Limits on what is stored, so that damaged data cannot take all memory when it is read.
+const MAX_SPAN: u64 = 1 << 30;
+const MAX_ATTEMPTS: usize = 1 << 22;
+
+/// Neighbouring entries with equal attempts.
+#[derive(Clone, Copy)]
+struct AttemptRun {
+    first: u64,
+    length: u64,
+    attempts: Attempts,
+    /// The due time in units, rounded up.
+    due: u64,
+}
+
+impl Progress {
+    /// Encodes the attempts, and the done entries from word `first_word` on, in at most `max_bytes`. What does not fit is left out.
+    pub(super) fn encode_extension(&self, first_word: usize, max_bytes: usize) -> Vec<u8> {
+        let room = max_bytes.saturating_sub(HEADER);
+        let mut done = self.done_runs(first_word, usize::MAX);
+        let mut done_bytes = encode_done(self.base, &done);
+
+        // A repeated record is worse than an early retry, so done entries get most of the room.
+        let attempt_bytes = self.encode_attempts(room.saturating_sub(done_bytes.len()).max(room / 3));
+        while !done.is_empty() && done_bytes.len() + attempt_bytes.len() > room {
+            done.truncate(done.len() * 7 / 8);
+            done_bytes = encode_done(self.base, &done);
+        }
+
+        let mut bytes = Vec::new();
+        put(&mut bytes, VERSION);
+        put(&mut bytes, u64::from(!self.is_idle()));
+        put(&mut bytes, self.known.saturating_sub(self.base));
+        bytes.extend(done_bytes);
+        bytes.extend(attempt_bytes);
+        bytes
+    }
+
+    /// Adds what [`encode_extension`](Self::encode_extension) returned, and tells whether a consumer was at work. `None` for anything else.
+    pub(super) fn decode_extension(&mut self, base: u64, mut bytes: &[u8]) -> Option<bool> {
+        let bytes = &mut bytes;
+        if get(bytes)? != VERSION {
+            return None;
+        }
+        let was_at_work = get(bytes)? == 1;
+        self.known = base.checked_add(get(bytes)?)?;
+
+        let mut end = base;
+        for _ in 0..get(bytes)? {
+            let run = get_run(bytes, base, &mut end)?;
+            run.for_each(|number| _ = self.finish(number));
+        }
+
+        let unit = get(bytes)?;
+        let mut end = base;
+        let mut due = 0_u64;
+        for _ in 0..get(bytes)? {
+            let run = get_run(bytes, base, &mut end)?;
+            let count = u32::try_from(get(bytes)?).ok()?;
+            let packed = get(bytes)?;
+            let failures = u32::try_from(packed >> 3).ok()?;
+            let status = Status::from_number(packed & 7)?;
+            due = due.wrapping_add_signed(from_zigzag(get(bytes)?));
+
+            if self.attempts.len() as u64 + (run.end - run.start) > 2 * MAX_ATTEMPTS as u64 {
+                return None;
+            }
+            let attempts = Attempts { count, failures, status, due: from_millis(due.saturating_mul(unit)) };
+            run.for_each(|number| self.set_attempts(number, attempts));
+        }
+        Some(was_at_work)
+    }
+
+    /// The start and the end of each run of done entries in `count` words from `first_word` on.
+    pub(super) fn done_runs(&self, first_word: usize, count: usize) -> Vec<(u64, u64)> {
+        let words = self.words.iter().enumerate().take((MAX_SPAN / 64) as usize);
+        let mut runs: Vec<(u64, u64)> = Vec::new();
+
+        for (index, word) in words.skip(first_word).take(count) {
+            let mut rest = *word;
+            while rest != 0 {
+                let offset = rest.trailing_zeros();
+                let length = (rest >> offset).trailing_ones();
+                rest &= u64::MAX.checked_shl(offset + length).unwrap_or(0);
+
+                let start = self.base + index as u64 * 64 + u64::from(offset);
+                match runs.last_mut() {
+                    Some((_, end)) if *end == start => *end += u64::from(length),
+                    _ => runs.push((start, start + u64::from(length))),
+                }
+            }
+        }
+        runs
+    }
+
+    /// Encodes the attempts with the finest unit that fits. If none does, some are left out.
+    fn encode_attempts(&self, max_bytes: usize) -> Vec<u8> {
+        let mut runs = Vec::new();
+        let mut bytes = Vec::new();
+        for unit in UNITS {
+            runs = self.attempt_runs(unit);
+            bytes = encode_attempt_runs(self.base, unit, &runs);
+            if bytes.len() <= max_bytes {
+                return bytes;
+            }
+        }
+
+        // Attempts without an answer are kept first: without them, a record could crash its consumers for ever.
+        runs.sort_by_key(|run| run.attempts.status == Status::Waiting);
+        while !runs.is_empty() && bytes.len() > max_bytes {
+            runs.truncate((runs.len() * 7 / 8).min(max_bytes));
+            let mut kept = runs.clone();
+            kept.sort_unstable_by_key(|run| run.first);
+            bytes = encode_attempt_runs(self.base, UNITS[UNITS.len() - 1], &kept);
+        }
+        bytes
+    }
+
+    fn attempt_runs(&self, unit: u64) -> Vec<AttemptRun> {
+        let stored = self.attempts.range(self.base..self.base.saturating_add(MAX_SPAN)).take(MAX_ATTEMPTS);
+        let mut runs: Vec<AttemptRun> = Vec::new();
+
+        for (&first, &attempts) in stored {
+            let next = AttemptRun { first, length: 1, attempts, due: attempts.due_millis().div_ceil(unit) };
+            match runs.last_mut() {
+                Some(run) if run.first + run.length == first && run.fields() == next.fields() => {
+                    run.length += 1;
+                }
+                _ => runs.push(next),
+            }
+        }
+        runs
+    }
+}
+
+impl AttemptRun {
+    fn fields(&self) -> (u32, u32, Status, u64) {
+        (self.attempts.count, self.attempts.failures, self.attempts.status, self.due)
+    }
+}
+
+fn encode_done(base: u64, runs: &[(u64, u64)]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put(&mut bytes, runs.len() as u64);
+
+    let mut previous_end = base;
+    for &(start, end) in runs {
+        put(&mut bytes, start - previous_end);
+        put(&mut bytes, end - start);
+        previous_end = end;
+    }
+    bytes
+}
+
+fn encode_attempt_runs(base: u64, unit: u64, runs: &[AttemptRun]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put(&mut bytes, unit);
+    put(&mut bytes, runs.len() as u64);
+
+    let mut previous_end = base;
+    let mut previous_due = 0;
+    for run in runs {
+        put(&mut bytes, run.first - previous_end);
+        put(&mut bytes, run.length);
+        put(&mut bytes, run.attempts.count.into());
+        put(&mut bytes, u64::from(run.attempts.failures) << 3 | run.attempts.status as u64);
+        put(&mut bytes, to_zigzag(run.due.wrapping_sub(previous_due).cast_signed()));
+        previous_end = run.first + run.length;
+        previous_due = run.due;
+    }
+    bytes
+}
+
+/// Reads the run that follows `end`, and moves `end` behind it.
+fn get_run(bytes: &mut &[u8], base: u64, end: &mut u64) -> Option<std::ops::Range<u64>> {
+    let start = end.checked_add(get(bytes)?)?;
+    *end = start.checked_add(get(bytes)?)?;
+    (*end - base <= MAX_SPAN).then_some(start..*end)
+}
+
+fn put(bytes: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        bytes.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
+}
+
+fn get(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let (byte, rest) = bytes.split_first()?;
+        *bytes = rest;
+        number |= u64::from(byte & 0x7f) << shift;
+        if *byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+fn to_zigzag(number: i64) -> u64 {
+    (number << 1 ^ number >> 63).cast_unsigned()
+}
+
+fn from_zigzag(number: u64) -> i64 {
+    (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
+}

@@ -1,0 +1,237 @@
+//! What operators do with dead letters: list them, send them back, discard them.
+
+use backends::{Error, ErrorKind, Result};
+
+use super::{Origin, PREFIX, addressed_to, reader::Reader};
+use crate::{DynStream, Place, Record, Stream};
+
+/// The most letters that are moved before their acknowledgements are stored.
+const BATCH: usize = 256;
+
+/// The dead letters of a stream.
+///
+/// A letter is kept until it is [sent back](Self::redrive) or [discarded](Self::discard), whatever other groups read it. Letters of other
+/// streams in the same place are left alone. One call works on the letters at a time; others wait for it, for up to 30 s.
+///
+/// ```
+/// use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> streams::Result<()> {
+/// let (orders, dead) = (Memory::new("orders"), Memory::new("orders.dead"));
+/// # orders.append_one(Record::new("paid")).await?;
+/// # let billing = Consumer::join(&orders, "billing", Options::new().dead_letters(dead.clone())).await?;
+/// # billing.reject(&billing.take(1).await?[0], "no such customer");
+/// # billing.close().await?;
+/// let letters = DeadLetters::new(&dead, &orders);
+/// for letter in letters.list(100, |_| true).await? {
+///     println!("{} failed in {}: {}", letter.id, letter.origin.group, letter.origin.reason);
+/// }
+///
+/// let moved = letters.redrive(|letter| letter.origin.group == "billing").await?;
+/// assert_eq!(moved.back, 1);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct DeadLetters<'a> {
+    letters: &'a dyn DynStream,
+    stream: &'a dyn DynStream,
+}
+
+/// A record that a group has given up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// Its place among the dead letters, which does not change.
+    pub id: Place,
+    /// Where it failed, and why.
+    pub origin: Origin,
+    /// The record as it was appended.
+    pub record: Record,
+}
+
+/// The result of [`redrive`] and [`DeadLetters::redrive`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Redriven {
+    /// Records that were moved back to their stream.
+    pub back: u64,
+    /// Records of other streams. They stay among the dead letters.
+    pub others: u64,
+}
+
+type Filter<'a> = &'a mut (dyn FnMut(&DeadLetter) -> bool + Send);
+
+/// Sends all dead letters of `stream` back, each to the group that gave it up. [`DeadLetters`] lists them, and sends back some.
+///
+/// # Errors
+///
+/// The errors of [`DeadLetters::redrive`].
+///
+/// # Cancel safety
+///
+/// A dropped call has moved back any number of letters. Some of these may remain among the dead letters as well.
+pub async fn redrive(dead_letters: &impl Stream, stream: &impl Stream) -> Result<Redriven> {
+    DeadLetters::new(dead_letters, stream).redrive(|_| true).await
+}
+
+impl<'a> DeadLetters<'a> {
+    /// The letters that consumers of `stream` have written to `dead_letters`.
+    pub fn new(dead_letters: &'a impl Stream, stream: &'a impl Stream) -> Self {
+        Self { letters: dead_letters, stream }
+    }
+
+    /// Returns up to `limit` letters for which `filter` returns `true`, sorted by id. They stay where they are.
+    ///
+    /// # Errors
+    ///
+    /// `Conflict` if another call works on the letters for too long, otherwise the errors of their stream.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe. After a dropped call, the next one waits for up to 10 s.
+    pub async fn list(
+        &self,
+        limit: usize,
+        mut filter: impl FnMut(&DeadLetter) -> bool + Send,
+    ) -> Result<Vec<DeadLetter>> {
+        let mut reader = Reader::open(self.letters).await?;
+        let listed = self.list_from(&mut reader, limit, &mut filter).await;
+        reader.close(listed).await
+    }
+
+    /// Sends back the letters for which `filter` returns `true`. Call it when the cause of the failures is fixed.
+    ///
+    /// Each record is appended to its stream again, for the group that gave it up: other groups skip it. Its attempts start anew. The call
+    /// ends with the letters that were there when it began.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`list`](Self::list) and of appending. `Invalid` if the group of a letter was removed; the other letters are sent back.
+    /// Letters that were not appended stay where they are; after an error of the backend, those that were may be moved twice.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has moved back any number of letters. Some of these may remain among the dead letters as well.
+    pub async fn redrive(&self, mut filter: impl FnMut(&DeadLetter) -> bool + Send) -> Result<Redriven> {
+        let mut reader = Reader::open(self.letters).await?;
+        let redriven = self.redrive_from(&mut reader, &mut filter).await;
+        reader.close(redriven).await
+    }
+
+    /// Deletes the letters for which `filter` returns `true`, and returns their number.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`list`](Self::list).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has deleted any number of the letters.
+    pub async fn discard(&self, mut filter: impl FnMut(&DeadLetter) -> bool + Send) -> Result<u64> {
+        let mut reader = Reader::open(self.letters).await?;
+        let discarded = self.discard_from(&mut reader, &mut filter).await;
+        reader.close(discarded).await
+    }
+
+    async fn list_from(
+        &self,
+        reader: &mut Reader<'_>,
+        limit: usize,
+        filter: Filter<'_>,
+    ) -> Result<Vec<DeadLetter>> {
+        let mut letters = Vec::new();
+        while letters.len() < limit
+            && let Some(page) = self.next_page(reader, filter).await?
+        {
+            letters.extend(page.selected);
+        }
+
+        letters.sort_unstable_by_key(|letter| letter.id);
+        letters.truncate(limit);
+        Ok(letters)
+    }
+
+    async fn discard_from(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<u64> {
+        let mut count = 0;
+        while let Some(page) = self.next_page(reader, filter).await? {
+            count += page.selected.len() as u64;
+            reader.remove(page.selected.iter().map(|letter| letter.id).collect()).await?;
+        }
+        Ok(count)
+    }
+
+    async fn redrive_from(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<Redriven> {
+        let mut redriven = Redriven::default();
+        let mut removed_group = None;
+
+        while let Some(Page { mut selected, others }) = self.next_page(reader, filter).await? {
+            redriven.others += others;
+            if let Some(groups) = self.groups().await? {
+                // Every group would skip such a record, and it would be lost.
+                let orphans = selected.extract_if(.., |letter| !groups.contains(&letter.origin.group));
+                removed_group = orphans.last().map(|letter| letter.origin.group).or(removed_group);
+            }
+            for batch in selected.chunks(BATCH) {
+                self.send_back(reader, batch).await?;
+                redriven.back += batch.len() as u64;
+            }
+        }
+
+        let Some(group) = removed_group else { return Ok(redriven) };
+        let text = format!(
+            "the stream {} has no group {group}: its letters stay, and {} others were sent back",
+            self.stream.name(),
+            redriven.back
+        );
+        Err(Error::new(ErrorKind::Invalid, self.stream.capability().backend, "redrive", text))
+    }
+
+    /// Appends the records of letters to their stream, and removes the letters of those that were appended.
+    async fn send_back(&self, reader: &mut Reader<'_>, letters: &[DeadLetter]) -> Result<()> {
+        let records =
+            letters.iter().map(|letter| addressed_to(letter.record.clone(), &letter.origin)).collect();
+        let results = self.stream.append(records).await;
+
+        let appended = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
+        let ids = appended.map(|(letter, _)| letter.id).collect();
+        reader.remove(ids).await?;
+        results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    /// The names of the groups; `None` if the backend does not tell them, or keeps records for a time instead of for groups.
+    async fn groups(&self) -> Result<Option<Vec<String>>> {
+        if !self.stream.capability().leases {
+            return Ok(None);
+        }
+        match self.stream.groups().await {
+            Ok(groups) => Ok(Some(groups.into_iter().map(|group| group.name).collect())),
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn next_page(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<Option<Page>> {
+        let Some(entries) = reader.next_page().await? else { return Ok(None) };
+        let mut page = Page { selected: Vec::new(), others: 0 };
+
+        for entry in entries {
+            match Origin::of(&entry.record).filter(|origin| origin.stream == self.stream.name()) {
+                Some(origin) => {
+                    let letter =
+                        DeadLetter { id: entry.place, origin, record: entry.record.without_headers(PREFIX) };
+                    page.selected.extend(filter(&letter).then_some(letter));
+                }
+                None => page.others += 1,
+            }
+        }
+        Ok(Some(page))
+    }
+}
+
+struct Page {
+    selected: Vec<DeadLetter>,
+    /// The number of records that are not letters of this stream.
+    others: u64,
+}

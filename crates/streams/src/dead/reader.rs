@@ -1,0 +1,164 @@
+//! Reads the dead letters as the only member of their group. A letter that is not acknowledged stays as it is.
+
+use std::time::Duration;
+
+use backends::{Error, ErrorKind, Result, Retry};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::GROUP;
+use crate::{Ask, DynStream, Entry, Member, Place};
+
+const LEASE: Duration = Duration::from_secs(10);
+/// How long to wait for another reader, and for a backend that fails.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Some backends count more records than there are. If none comes for this long, all are read.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits of a page, in entries and bytes.
+const PAGE_ENTRIES: usize = 16_384;
+const PAGE_BYTES: usize = 64 << 20;
+const FETCH_ENTRIES: usize = 1_024;
+
+pub(super) struct Reader<'a> {
+    stream: &'a dyn DynStream,
+    member: Box<dyn Member>,
+    next_heartbeat: Instant,
+    /// The number of entries when the reader was opened.
+    total: u64,
+    read: u64,
+    removed: u64,
+    is_at_end: bool,
+}
+
+impl<'a> Reader<'a> {
+    /// Joins the group, and waits until it owns all partitions.
+    pub(super) async fn open(stream: &'a dyn DynStream) -> Result<Self> {
+        let member = stream.join(GROUP, LEASE).await?;
+        let mut reader = Self {
+            stream,
+            member,
+            next_heartbeat: Instant::now(),
+            total: 0,
+            read: 0,
+            removed: 0,
+            is_at_end: false,
+        };
+
+        match reader.acquire().await {
+            Ok(()) => Ok(reader),
+            Err(error) => reader.close(Err(error)).await,
+        }
+    }
+
+    async fn acquire(&mut self) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let owned = self.heartbeat().await?;
+            if owned >= self.stream.capability().partitions as usize {
+                self.total = self.stream.waiting(GROUP).await?;
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(self.conflict());
+            }
+
+            if owned > 0 {
+                // Two readers have a part each, and would wait for each other.
+                self.member.leave().await?;
+                self.member = self.stream.join(GROUP, LEASE).await?;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The next entries; `None` at the end. Letters that arrive because those of a page were sent back do not keep the reader going.
+    pub(super) async fn next_page(&mut self) -> Result<Option<Vec<Entry>>> {
+        if self.is_at_end || self.read >= self.total {
+            return Ok(None);
+        }
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut end = self.total;
+        let mut last_entry = Instant::now();
+
+        while !self.is_at_end && page.len() < PAGE_ENTRIES && bytes < PAGE_BYTES {
+            let entries = self.exchange(Ask { room: FETCH_ENTRIES, ..Ask::default() }).await?;
+            if entries.is_empty() {
+                let _ = timeout(POLL_INTERVAL, self.member.wait()).await;
+                self.is_at_end = last_entry.elapsed() >= IDLE_TIMEOUT;
+                continue;
+            }
+            last_entry = Instant::now();
+            self.read += entries.len() as u64;
+            bytes += entries.iter().map(|entry| entry.record.size()).sum::<usize>();
+            page.extend(entries);
+
+            if self.read >= end {
+                // New letters of one partition may have been counted in place of old ones of another.
+                end = self.removed + self.stream.waiting(GROUP).await?;
+                self.is_at_end = self.read >= end;
+            }
+        }
+        Ok(Some(page))
+    }
+
+    /// Acknowledges letters, and waits until that is stored.
+    pub(super) async fn remove(&mut self, ids: Vec<Place>) -> Result<()> {
+        self.removed += ids.len() as u64;
+        self.exchange(Ask { done: ids, flush: true, ..Ask::default() }).await.map(drop)
+    }
+
+    /// Leaves the group, and returns `result` unless that fails.
+    pub(super) async fn close<T>(mut self, result: Result<T>) -> Result<T> {
+        let left = self.member.leave().await;
+        result.and_then(|value| left.map(|()| value))
+    }
+
+    /// Repeats a request until all of it is done, and keeps the lease meanwhile.
+    async fn exchange(&mut self, mut request: Ask) -> Result<Vec<Entry>> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let partitions = self.stream.capability().partitions as usize;
+            if Instant::now() >= self.next_heartbeat && self.heartbeat().await? < partitions {
+                return Err(self.conflict());
+            }
+
+            let error = match self.member.exchange(&request).await {
+                Ok(fetched) if fetched.unsettled.is_empty() => return Ok(fetched.entries),
+                Ok(fetched) => {
+                    request.done = fetched.unsettled;
+                    let text = "the removal of some letters could not be stored";
+                    Error::new(ErrorKind::Unavailable, self.stream.capability().backend, "ack", text)
+                }
+                Err(error) => error,
+            };
+            pause_or_fail(error, deadline).await?;
+        }
+    }
+
+    /// Renews the lease, and returns the number of partitions. None is given up, so another reader has to wait.
+    async fn heartbeat(&mut self) -> Result<usize> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            self.next_heartbeat = Instant::now() + LEASE / 10;
+            match self.member.beat(&[]).await {
+                Ok(assignment) => return Ok(assignment.partitions.len()),
+                Err(error) => pause_or_fail(error, deadline).await?,
+            }
+        }
+    }
+
+    fn conflict(&self) -> Error {
+        let text = format!("another consumer of the group {GROUP} works on {}", self.stream.name());
+        Error::new(ErrorKind::Conflict, self.stream.capability().backend, "take", text)
+    }
+}
+
+/// Pauses before a call is repeated, or returns its error if that is of no use.
+async fn pause_or_fail(error: Error, deadline: Instant) -> Result<()> {
+    if error.retry() == Retry::Never || Instant::now() >= deadline {
+        return Err(error);
+    }
+    sleep(POLL_INTERVAL).await;
+    Ok(())
+}

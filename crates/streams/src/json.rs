@@ -1,0 +1,52 @@
+//! Payloads as JSON. Feature `json`.
+
+use backends::{Error, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::{Delivery, Record};
+
+impl Record {
+    /// A record whose payload is `value` as JSON. Feature `json`.
+    ///
+    /// ```
+    /// use streams::{Consumer, Memory, Options, Record, Stream};
+    ///
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Paid {
+    ///     cents: u64,
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> streams::Result<()> {
+    /// let orders = Memory::new("orders");
+    /// orders.append_one(Record::json(&Paid { cents: 990 })?.with_key("order-7")).await?;
+    ///
+    /// let billing = Consumer::join(&orders, "billing", Options::new()).await?;
+    /// let paid: Paid = billing.take(1).await?[0].json()?;
+    /// assert_eq!(paid.cents, 990);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if JSON cannot hold the value, such as a map whose keys are structs.
+    pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
+        match serde_json::to_vec(value) {
+            Ok(payload) => Ok(Self::new(payload)),
+            Err(error) => Err(Error::never(format_args!("the value cannot be written as json: {error}"))),
+        }
+    }
+}
+
+impl Delivery {
+    /// Reads the payload as JSON. Feature `json`.
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if the payload is not JSON of this type. A handler that returns this error sends the record to the dead letters at once.
+    pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
+        serde_json::from_slice(self.payload())
+            .map_err(|error| Error::never(format_args!("the payload is not the expected json: {error}")))
+    }
+}

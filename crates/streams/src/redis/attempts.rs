@@ -1,0 +1,177 @@
+//! The attempts of pending entries, in one hash for each partition and group.
+//!
+//! A field is the id of an entry, with its [`Attempts`] as the value. A field `released:CONSUMER` says that this consumer gave up the
+//! partition in good order: those of its pending entries that have no field never reached a handler.
+
+use std::collections::{HashMap, HashSet};
+
+use ::redis::{Cmd, Value, cmd};
+
+use super::reply;
+use crate::{Attempts, Position};
+
+const RELEASED: &str = "released:";
+
+/// A member's copy of the hash of a partition that it owns.
+#[derive(Debug)]
+pub(super) struct AttemptHash {
+    key: String,
+    /// The attempts of the entries that the member has received.
+    current: HashMap<Position, Attempts>,
+    /// Entries among them whose attempts are not stored yet.
+    unsaved: HashSet<Position>,
+    /// Fields to delete.
+    obsolete: Vec<String>,
+    inherited: Inherited,
+}
+
+/// What earlier owners of the partition have left in the hash.
+#[derive(Debug)]
+enum Inherited {
+    NotLoaded,
+    Loaded {
+        attempts: HashMap<Position, Attempts>,
+        released: Vec<String>,
+    },
+    /// All of their pending entries are claimed.
+    Claimed,
+}
+
+impl AttemptHash {
+    pub(super) fn new(key: String) -> Self {
+        Self {
+            key,
+            current: HashMap::new(),
+            unsaved: HashSet::new(),
+            obsolete: Vec::new(),
+            inherited: Inherited::NotLoaded,
+        }
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        !matches!(self.inherited, Inherited::NotLoaded)
+    }
+
+    /// Whether pending entries of earlier owners may be left.
+    pub(super) fn is_taking_over(&self) -> bool {
+        !matches!(self.inherited, Inherited::Claimed)
+    }
+
+    /// Reads the hash, and takes back an earlier release by `consumer`, which is about to receive entries again.
+    pub(super) fn load_commands(&self, consumer: &str) -> [Cmd; 2] {
+        [
+            cmd("HGETALL").arg(&self.key).clone(),
+            cmd("HDEL").arg(&self.key).arg(format!("{RELEASED}{consumer}")).clone(),
+        ]
+    }
+
+    /// Takes the reply to `HGETALL`; `None` if it is malformed.
+    pub(super) fn load(&mut self, reply: &Value) -> Option<()> {
+        let Value::Array(fields) = reply else { return None };
+        let mut attempts = HashMap::new();
+        let mut released = Vec::new();
+
+        for pair in fields.chunks(2) {
+            let [field @ Value::BulkString(name), Value::BulkString(value)] = pair else { return None };
+            match name.strip_prefix(RELEASED.as_bytes()) {
+                Some(consumer) => released.push(String::from_utf8_lossy(consumer).into_owned()),
+                // Without a value that this release can read, the server's count of deliveries applies.
+                None => attempts.extend(reply::position(field).zip(Attempts::from_bytes(value))),
+            }
+        }
+        self.inherited = Inherited::Loaded { attempts, released };
+        Some(())
+    }
+
+    /// Takes over an entry that is pending for `consumer` after `deliveries` by the server's count. Returns its `tries`.
+    pub(super) fn inherit(&mut self, position: Position, consumer: &[u8], deliveries: u32) -> u32 {
+        if let Inherited::Loaded { attempts, released } = &mut self.inherited {
+            // The server's count includes an attempt that was taken back. If it is greater still, release 0.1.0 has had the entry since.
+            if let Some(saved) = attempts.remove(&position).filter(|saved| saved.next_number() >= deliveries)
+            {
+                self.current.insert(position, saved);
+            }
+            let is_released = released.iter().any(|name| name.as_bytes() == consumer);
+            if is_released && deliveries <= 1 {
+                return self.tries(position);
+            }
+        }
+
+        if !self.current.contains_key(&position) {
+            self.set(position, Attempts::from_deliveries(deliveries.max(1)));
+        }
+        self.tries(position)
+    }
+
+    /// Notes that all pending entries are claimed. The remaining fields belong to entries that are acknowledged.
+    pub(super) fn finish_takeover(&mut self) {
+        if let Inherited::Loaded { attempts, released } = &self.inherited {
+            self.obsolete.extend(attempts.keys().map(Position::to_string));
+            self.obsolete.extend(released.iter().map(|consumer| format!("{RELEASED}{consumer}")));
+        }
+        self.inherited = Inherited::Claimed;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.current.is_empty()
+    }
+
+    pub(super) fn get(&self, position: Position) -> Option<Attempts> {
+        self.current.get(&position).copied()
+    }
+
+    pub(super) fn tries(&self, position: Position) -> u32 {
+        self.get(position).map_or(0, |attempts| attempts.tries())
+    }
+
+    pub(super) fn set(&mut self, position: Position, attempts: Attempts) {
+        self.current.insert(position, attempts);
+        self.unsaved.insert(position);
+    }
+
+    /// Forgets an entry that is acknowledged.
+    pub(super) fn remove(&mut self, position: Position) {
+        if self.current.remove(&position).is_some() {
+            self.unsaved.remove(&position);
+            self.obsolete.push(position.to_string());
+        }
+    }
+
+    /// Stores the changed attempts, if there are any. Call [`saved`](Self::saved) when it has succeeded.
+    pub(super) fn save_command(&self) -> Option<Cmd> {
+        (!self.unsaved.is_empty()).then(|| self.set_fields())
+    }
+
+    pub(super) fn saved(&mut self) {
+        self.unsaved.clear();
+    }
+
+    /// Stores the changed attempts and the release by `consumer`, both or neither.
+    pub(super) fn release_command(&self, consumer: &str) -> Cmd {
+        let mut command = self.set_fields();
+        command.arg(format!("{RELEASED}{consumer}")).arg("");
+        command
+    }
+
+    /// Deletes the obsolete fields, if there are any. If it fails, the next owner deletes them.
+    pub(super) fn take_delete_command(&mut self) -> Option<Cmd> {
+        if self.obsolete.is_empty() {
+            return None;
+        }
+        let mut command = cmd("HDEL");
+        command.arg(&self.key).arg(&self.obsolete);
+        self.obsolete.clear();
+        Some(command)
+    }
+
+    fn set_fields(&self) -> Cmd {
+        let mut command = cmd("HSET");
+        command.arg(&self.key);
+        for position in &self.unsaved {
+            if let Some(attempts) = self.current.get(position) {
+                command.arg(position.to_string()).arg(attempts.to_bytes());
+            }
+        }
+        command
+    }
+}
