@@ -10,11 +10,13 @@ mod generate;
 mod health;
 mod migration;
 mod programs;
+mod streams;
 
 const GENERATE: &str = "generate";
 const DEMO: &str = "demo";
 const HEALTH: &str = "health";
 const MIGRATION: &str = "migration";
+const STREAMS: &str = "streams";
 
 const HELP: &str = "\
 Examples:
@@ -48,6 +50,7 @@ fn command() -> Command {
                 ),
         )
         .subcommands(programs::subcommands())
+        .subcommand(streams::command(STREAMS))
         .subcommand(health::command(HEALTH))
         .subcommand(migration::command(MIGRATION).after_help(format!(
             "{}{}",
@@ -70,6 +73,7 @@ fn run(matches: &ArgMatches) -> ExitStatus {
             let folder = matches.get_one::<PathBuf>("folder").cloned().unwrap_or_default();
             bench::ended("patterns generate", generate::generate(command(), &folder))
         }
+        Some((STREAMS, matches)) => bench::ended("patterns streams", streams::run(matches)),
         Some((HEALTH, matches)) => bench::ended("patterns health", health::check(matches)),
         Some((MIGRATION, matches)) => bench::ended("patterns migration", migration::print(matches)),
         Some((DEMO, matches)) => bench::ended("patterns demo", demo::drive(matches.get_flag("short"))),

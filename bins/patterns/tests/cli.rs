@@ -8,6 +8,8 @@ use std::{
     thread,
 };
 
+use anyhow::Context;
+use streams::{Backend, Consumer, Delivery, Error, Options, Record, Stream};
 use testkit::{Binary, Scratch};
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
@@ -135,4 +137,56 @@ fn the_health_check_of_a_container_passes_only_if_the_service_says_ok() {
         ["/healthz", "/readyz", "/healthz"]
     );
     PATTERNS.refuses("health https://127.0.0.1/", 1, "http://");
+}
+
+/// Leaves a stream in a folder whose group `mails` has given up three records.
+async fn write_dead_letters(folder: &str) -> anyhow::Result<()> {
+    let backend = Backend::open(folder).await?;
+    let orders = streams::open(&backend, "orders").await?;
+    orders.append(["ann", "bob", "cy"].map(|name| Record::new("paid").with_key(name)).into()).await;
+    Consumer::join(&orders, "billing", Options::new()).await?.close().await?;
+
+    let options = Options::new().dead_letters(streams::open(&backend, "orders.dead").await?);
+    let mails = Consumer::join(&orders, "mails", options).await?;
+    let stop = async {
+        while mails.stats().dead < 3 {
+            tokio::task::yield_now().await;
+        }
+    };
+    let refuse = async |order: Delivery| Err(Error::never("no\nmailbox")).context(order.place().position.1);
+    Ok(mails.run_until(stop, refuse).await?)
+}
+
+#[test]
+fn an_operator_lists_sends_back_and_deletes_dead_letters() {
+    let scratch = Scratch::new().unwrap();
+    let folder = scratch.path().to_str().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(write_dead_letters(folder)).unwrap();
+    drop(runtime);
+
+    let command = |arguments: &str| format!("streams --backend {folder} {arguments}");
+    let run = |arguments: &str| {
+        let ended = PATTERNS.run(&command(arguments));
+        assert_eq!(ended.code, Some(0), "{arguments}: {}", ended.stderr);
+        ended.stdout
+    };
+    assert_eq!(run("groups orders"), "GROUP    LAG  CONSUMERS\nbilling  3    0\nmails    0    0\n");
+    let listed = run("dead orders --limit 2");
+    assert!(
+        listed.contains("0/0-1  mails  0/0-1  1         bob  1: no mailbox (invalid)\nThere are more"),
+        "{listed}"
+    );
+
+    PATTERNS.refuses(&command("drop orders"), 2, "--all");
+    PATTERNS.refuses(&command("drop orders --id 7"), 2, "not a place");
+    PATTERNS.refuses(&command("drop orders --id 0/0-7"), 1, "0 of 1");
+    assert_eq!(run("drop orders --group billing"), "deleted: 0\n");
+    assert_eq!(run("drop orders --id 0/0-0"), "deleted: 1\n");
+    assert_eq!(run("redrive orders --reason 2:"), "sent back: 1\n");
+
+    let left: serde_json::Value = serde_json::from_str(&run("dead orders --json")).unwrap();
+    assert_eq!((left["key"].as_str(), left["payload"].as_str()), (Some("bob"), Some("paid")));
+    assert_eq!(run("redrive orders --all"), "sent back: 1\n");
+    assert!(run("groups orders").contains("mails    2"));
 }
