@@ -1,6 +1,7 @@
 //! The cache.
 
 use std::{
+    borrow::Cow,
     fmt,
     sync::{
         Arc,
@@ -115,6 +116,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             if !self.0.filter.is_off() && self.0.denied(key).await {
                 return self.0.still_open("get").map(|()| None);
             }
+            let canonical = self.0.source.canonical_key(key);
+            let key = canonical.as_ref().unwrap_or(key);
             if !self.0.pending.holds(key) {
                 match self.0.store.get(key).await {
                     Ok(Some(entry)) => return Ok(self.0.serve(key, entry)),
@@ -173,6 +176,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let again = |_| Err(Error::new(closed.kind(), closed.backend(), "get_many", CLOSED));
             return keys.iter().map(again).collect();
         }
+        let keys = &*self.0.canonical_keys(keys);
         let held: Vec<bool> = keys.iter().map(|key| self.0.pending.holds(key)).collect();
         let entries = self.0.store.get_many(keys).await;
         let mut values = Vec::with_capacity(keys.len());
@@ -370,6 +374,17 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.refresh(key, entry.fresh_until);
         }
         entry.value
+    }
+
+    /// Returns the keys under which the rows of `keys` are cached.
+    fn canonical_keys<'a>(&self, keys: &'a [K]) -> Cow<'a, [K]> {
+        let mut canonical = Cow::Borrowed(keys);
+        for (index, key) in keys.iter().enumerate() {
+            if let Some(key) = self.source.canonical_key(key) {
+                canonical.to_mut()[index] = key;
+            }
+        }
+        canonical
     }
 
     /// Returns whether the filter denies `key`.

@@ -1,8 +1,8 @@
 //! A source of rows in PostgreSQL. Feature `postgres`.
 
 use std::{
-    collections::BTreeMap,
-    fmt::{Display, Write},
+    any::{Any, TypeId},
+    fmt::Display,
     marker::PhantomData,
 };
 
@@ -11,11 +11,17 @@ use backends::{
     tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
 };
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value as Json;
+use serde_json::{Map, Value as Json};
 
 use crate::{Floor, Reads, Row, Source, SourceError, Version};
 
 mod changes;
+mod key;
+mod row;
+mod snapshot;
+mod table;
+
+use table::{Origin, Table};
 
 const BACKEND: &str = "postgres";
 
@@ -31,6 +37,7 @@ BEGIN
 END $$;
 ",
     include_str!("postgres/changes1.sql"),
+    include_str!("postgres/changes2.sql"),
 ];
 
 /// A source of the rows of an existing table, as values of a type that serde reads and writes. Its fields have the names of columns.
@@ -40,7 +47,7 @@ END $$;
 ///
 /// ```sql
 /// ALTER TABLE users ADD COLUMN row_version bigint NOT NULL DEFAULT 1;
-/// CREATE TRIGGER row_version BEFORE INSERT OR UPDATE ON users
+/// CREATE OR REPLACE TRIGGER row_version BEFORE INSERT OR UPDATE ON users
 ///     FOR EACH ROW EXECUTE FUNCTION patterns.row_version1();
 /// ```
 ///
@@ -62,52 +69,49 @@ END $$;
 /// # }
 /// ```
 ///
-/// A write changes the columns that the value has, and no others. If another program writes a row, a cached entry stays until it expires, unless
-/// [`Cache::follow_changes`](crate::Cache::follow_changes) runs.
+/// If another program writes a row, a cached entry stays until it expires, unless [`Cache::follow_changes`](crate::Cache::follow_changes) runs.
+///
+/// # Columns
+///
+/// A write changes the columns that the value has, and no others. It leaves out generated columns and `row_version`, and does not change a
+/// column that is `GENERATED ALWAYS AS IDENTITY`. A new row needs a value or a default for each column that is `NOT NULL`.
+///
+/// Values have the form of `to_json`. A `bytea` is a `Vec<u8>`, an array of bytes, or a string such as `\x0102`.
+///
+/// # Keys
+///
+/// A key is the text that it displays as. One that is too long or too large for its column has no row.
+///
+/// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For other types, and for collations
+/// that ignore case, a `String` key is `Invalid` unless it is spelled as `to_json` spells the key of the row. A key type of your own has to
+/// display equal keys as the same text.
 pub struct PostgresSource<K, V> {
     postgres: Postgres,
-    table: String,
-    /// The columns in quotes, by their names.
-    columns: BTreeMap<String, String>,
-    key: String,
-    /// `WHERE` with the key as text, cast to the type of its column, so that an index is used.
-    condition: String,
+    /// The table as the user has named it.
+    name: String,
+    table: Table,
     types: PhantomData<fn(&K) -> V>,
 }
 
 impl<K, V> PostgresSource<K, V> {
-    /// Uses `table`, with its schema if it is not in the search path, and its column `key`, which has to be unique. Both names are those in SQL
-    /// statements: do not take them from a request.
+    /// Uses `table`, with its schema if it is not in the search path, and its column `key`. `table` is written as in SQL statements, and
+    /// `key` without quotes. The columns are read once: open the source again to write a column that was added later.
+    ///
+    /// `table` may be a view that includes `row_version`. Its key and its trigger cannot be checked here; a call for a key with several rows
+    /// fails.
     ///
     /// # Errors
     ///
-    /// `Config` if the table, its column `key` or its column `row_version` does not exist; the errors of the connection.
+    /// `Config` if the table or its column `key` does not exist, if `key` alone is not unique, or if the column `row_version` or its trigger
+    /// is missing. The message has the statement that adds it. Also the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// Cancel-safe.
     pub async fn open(postgres: Postgres, table: &str, key: &str) -> Result<Self> {
         postgres.migrate("cache", STEPS).await?;
-        let sql = "SELECT attname::text, quote_ident(attname), format_type(atttypid, atttypmod) FROM pg_catalog.pg_attribute
-             WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped AND attgenerated = ''";
-        let rows = postgres.query("open", sql, &[(&table, Type::TEXT)]).await.map_err(Error::of_read)?;
-        let (mut columns, mut condition) = (BTreeMap::new(), None);
-        for row in &rows {
-            let (name, quoted): (String, String) = (column("open", row, 0)?, column("open", row, 1)?);
-            if name == key {
-                condition = Some(format!("WHERE {quoted} = $1::text::{}", column::<&str>("open", row, 2)?));
-            }
-            columns.insert(name, quoted);
-        }
-        let bad = |text: String| Error::new(ErrorKind::Config, BACKEND, "open", text);
-        let condition =
-            condition.ok_or_else(|| bad(format!("there is no table {table} with a column {key}")))?;
-        if columns.remove("row_version").is_none() {
-            return Err(bad(format!(
-                "{table} has no column row_version: create it by PostgresSource::versions"
-            )));
-        }
-        Ok(Self { postgres, table: table.into(), columns, key: key.into(), condition, types: PhantomData })
+        let inspected = Table::inspect(&postgres, table, key).await?;
+        Ok(Self { postgres, name: table.into(), table: inspected, types: PhantomData })
     }
 
     /// The SQL that creates the sequence of versions and the function of the trigger in `schema`, by default `patterns`, for your own
@@ -122,20 +126,34 @@ impl<K, V> PostgresSource<K, V> {
     #[must_use]
     pub fn versions(schema: &str, table: &str) -> String {
         format!(
-            "ALTER TABLE {table} ADD COLUMN row_version bigint NOT NULL DEFAULT 1;\n\
-             CREATE TRIGGER row_version BEFORE INSERT OR UPDATE ON {table}\n    \
-             FOR EACH ROW EXECUTE FUNCTION {schema}.row_version1();\n"
+            "{}\n{}\n",
+            table::add_versions(table),
+            table::add_version_trigger(&quote_schema(schema), table)
         )
     }
 
-    /// The SQL that adds the trigger for [`Cache::follow_changes`](crate::Cache::follow_changes) to a table, after [`versions`](Self::versions).
-    /// `key` is the column of the key. Each write of a row then writes a small row of `row_changes1`, too.
+    /// The statement that adds the triggers for [`Cache::follow_changes`](crate::Cache::follow_changes) to a table, after
+    /// [`versions`](Self::versions). `key` is the column of the key. Each write of a row then writes a small row of `row_changes1`, too, and
+    /// `TRUNCATE` writes one for each row that it removes, for which its user needs `SELECT` on the table.
+    ///
+    /// It may be executed again. Do so after adding a partition that may be truncated by itself. Dropping or detaching a partition is not
+    /// noticed.
     #[must_use]
     pub fn changes(schema: &str, table: &str, key: &str) -> String {
+        let schema = quote_schema(schema);
+        let relation = format!("'{}'::regclass", table.replace('\'', "''"));
+        let key = format!("'{}'", key.replace('\'', "''"));
+
         format!(
-            "CREATE TRIGGER row_changed AFTER INSERT OR UPDATE OR DELETE ON {table}\n    \
-             FOR EACH ROW EXECUTE FUNCTION {schema}.row_changed1('{}');\n",
-            key.replace('\'', "''")
+            "DO $changes$ DECLARE _table regclass; BEGIN
+    CREATE OR REPLACE TRIGGER row_changed AFTER INSERT OR UPDATE OR DELETE ON {table}
+        FOR EACH ROW EXECUTE FUNCTION {schema}.row_changed1({key});
+    FOR _table IN SELECT {relation} UNION SELECT relid FROM pg_partition_tree({relation}) LOOP
+        EXECUTE format('CREATE OR REPLACE TRIGGER rows_truncated BEFORE TRUNCATE ON %s
+            EXECUTE FUNCTION {schema}.rows_truncated1(%L)', _table, {key});
+    END LOOP;
+END $changes$;
+"
         )
     }
 
@@ -153,11 +171,58 @@ impl<K, V> PostgresSource<K, V> {
         self.postgres.close().await;
     }
 
+    /// Refuses a spelling that would give a row a second entry, which no write of the row invalidates.
+    async fn check_spelling(&self, op: &'static str, key: &str) -> Result<()> {
+        let rows = self.postgres.query(op, &self.table.select_spelling(), &[(&key, Type::TEXT)]).await;
+        let rows = rows.map_err(Error::of_read)?;
+        let stored: &str = column(op, rows.first().ok_or_else(|| Error::unlike(BACKEND, op))?, 0)?;
+
+        let cached_as = |key: &str| self.table.key_type.respell(key).unwrap_or_else(|| key.to_owned());
+        if cached_as(stored) == cached_as(key) {
+            return Ok(());
+        }
+        Err(invalid(op, format!("the key {key:?} has to be spelled {stored:?}, as in {}", self.name)))
+    }
+
+    /// The columns that a write of `value` sets.
+    fn fields(&self, key: &str, value: &impl Serialize) -> Result<Map<String, Json>> {
+        let value = serde_json::to_value(value).map_err(|error| invalid("store", error.to_string()))?;
+        let Json::Object(given) = value else {
+            return Err(invalid("store", "a row is a struct with a field for each column".into()));
+        };
+
+        let mut fields = Map::new();
+        for (name, value) in given {
+            let Some(column) = self.table.columns.get(&name) else {
+                return Err(invalid("store", format!("{} has no column {name}", self.name)));
+            };
+            match column.origin {
+                Origin::Database => {}
+                Origin::Identity { .. } if value.is_null() => {}
+                Origin::Writer | Origin::Identity { .. } => {
+                    let misfit =
+                        || invalid("store", format!("the field {name} does not suit the type of its column"));
+                    let value = row::encode(value, column.content).ok_or_else(misfit)?;
+                    fields.insert(name, value);
+                }
+            }
+        }
+
+        fields.insert(self.table.key.clone(), key.into());
+        Ok(fields)
+    }
+
     /// Writes a row, and returns the floor.
     async fn write(&self, sql: &str, values: &[Value<'_>], is_delete: bool) -> Result<Floor, SourceError> {
         match self.postgres.query("store", sql, values).await {
             Ok(rows) => {
-                let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "store"))?;
+                let Some(row) = rows.first() else {
+                    let text = format!(
+                        "{} took no row: the key does not fit its column, or a trigger skipped it",
+                        self.name
+                    );
+                    return Err(invalid("store", text).into());
+                };
                 let version = version(column("store", row, 0)?)?;
                 // The number after a delete belongs to no row.
                 Ok(if is_delete { Floor::at(version) } else { Floor::below(version) })
@@ -172,66 +237,83 @@ impl<K, V> PostgresSource<K, V> {
     }
 }
 
+impl<K: Display + 'static, V> PostgresSource<K, V> {
+    /// The key as statements take it, or `None` if no row can have it.
+    async fn literal(&self, op: &'static str, text: String) -> Result<Option<String>> {
+        let key_type = self.table.key_type;
+        let Some(literal) = key_type.literal(&text) else { return Ok(None) };
+
+        // A value of another type has one spelling, whichever that is.
+        if TypeId::of::<K>() == TypeId::of::<String>() && key_type.has_unknown_spellings(&literal) {
+            self.check_spelling(op, &literal).await?;
+        }
+        Ok(Some(literal.into_owned()))
+    }
+}
+
 impl<K, V> Source<K, V> for PostgresSource<K, V>
 where
     K: Display + Send + Sync + 'static,
     V: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     fn reads(&self) -> Reads {
-        Reads::Latest
+        if self.table.is_on_standby { Reads::MayLag } else { Reads::Latest }
     }
 
     fn table(&self) -> Option<String> {
-        Some(self.table.clone())
+        Some(self.name.clone())
+    }
+
+    fn canonical_key(&self, key: &K) -> Option<K> {
+        let text: &String = (key as &dyn Any).downcast_ref()?;
+        let canonical: Box<dyn Any> = Box::new(self.table.key_type.respell(text)?);
+        canonical.downcast().ok().map(|key| *key)
     }
 
     async fn load(&self, key: &K) -> Result<Row<V>> {
-        let sql = format!("SELECT row_version, to_json(t)::text FROM {} t {}", self.table, self.condition);
-        let rows = self.postgres.query("load", &sql, &[(&key.to_string(), Type::TEXT)]).await;
-        let rows = rows.map_err(Error::of_read)?;
-        let Some(row) = rows.first() else { return Ok(Row::ABSENT) };
-        let value = serde_json::from_str(column("load", row, 1)?).map_err(|error| {
-            let text = format!("a row of {} does not suit the type: {error}", self.table);
-            Error::new(ErrorKind::Corrupt, BACKEND, "load", text)
-        })?;
-        Ok(Row::new(value, version(column("load", row, 0)?)?))
+        let Some(key) = self.literal("load", key.to_string()).await? else { return Ok(Row::ABSENT) };
+        let rows = self.postgres.query("load", &self.table.select(), &[(&key, Type::TEXT)]).await;
+
+        let corrupt = |text: String| Error::new(ErrorKind::Corrupt, BACKEND, "load", text);
+        match &rows.map_err(Error::of_read)?[..] {
+            [] => Ok(Row::ABSENT),
+            [row] => {
+                let value = row::decode(column("load", row, 1)?, &self.table.columns);
+                let value = value.map_err(|error| {
+                    corrupt(format!("a row of {} does not suit the type: {error}", self.name))
+                })?;
+                Ok(Row::new(value, version(column("load", row, 0)?)?))
+            }
+            _ => Err(corrupt(format!("{} has several rows with one key", self.name))),
+        }
     }
 
     async fn store(&self, key: &K, value: Option<&V>) -> Result<Floor, SourceError> {
-        let (key, table) = (key.to_string(), &self.table);
-        let Some(value) = value else {
-            let sql = format!(
-                "WITH gone AS (DELETE FROM {table} {} RETURNING 1)
-                 SELECT nextval('patterns.row_versions1') FROM (SELECT count(*) FROM gone) gone",
-                self.condition
-            );
-            return self.write(&sql, &[(&key, Type::TEXT)], true).await;
-        };
-        let invalid = |text: String| Error::new(ErrorKind::Invalid, BACKEND, "store", text);
-        let value = serde_json::to_value(value).map_err(|error| invalid(error.to_string()))?;
-        let Json::Object(mut fields) = value else {
-            return Err(invalid("a row is a struct with a field for each column".into()).into());
-        };
-        fields.insert(self.key.clone(), Json::String(key));
-        // The trigger replaces the version. An identity column could not be set to the value that it has.
-        let (mut names, mut changes) = (String::new(), "row_version = 0".to_owned());
-        for name in fields.keys() {
-            let quoted = self.columns.get(name);
-            let quoted = quoted.ok_or_else(|| invalid(format!("{table} has no column {name}")))?;
-            let comma = if names.is_empty() { "" } else { ", " };
-            // Writing to a string cannot fail.
-            let _ = write!(names, "{comma}{quoted}");
-            if *name != self.key {
-                let _ = write!(changes, ", {quoted} = EXCLUDED.{quoted}");
+        match (self.literal("store", key.to_string()).await?, value) {
+            (Some(key), Some(value)) => {
+                let fields = self.fields(&key, value)?;
+                let sql = self.table.upsert(|name| fields.contains_key(name));
+                let json = Json::Object(fields).to_string();
+                self.write(&sql, &[(&key, Type::TEXT), (&json, Type::TEXT)], false).await
             }
+            (Some(key), None) => self.write(&self.table.delete(), &[(&key, Type::TEXT)], true).await,
+            (None, Some(_)) => {
+                Err(invalid("store", format!("the key does not fit its column in {}", self.name)).into())
+            }
+            (None, None) => Ok(Floor::UNKNOWN),
         }
-        let sql = format!(
-            "INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {names} FROM json_populate_record(NULL::{table}, $1::text::json)
-             ON CONFLICT ({}) DO UPDATE SET {changes} RETURNING row_version",
-            self.columns[&self.key]
-        );
-        self.write(&sql, &[(&Json::Object(fields).to_string(), Type::TEXT)], false).await
     }
+}
+
+/// A schema whose name is a keyword needs quotes. Other names are taken as SQL has them.
+fn quote_schema(schema: &str) -> String {
+    let is_plain =
+        schema.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
+    if is_plain && schema != "patterns" { format!("\"{schema}\"") } else { schema.to_owned() }
+}
+
+fn invalid(op: &'static str, text: String) -> Error {
+    Error::new(ErrorKind::Invalid, BACKEND, op, text)
 }
 
 fn version(number: i64) -> Result<Version> {
@@ -241,4 +323,4 @@ fn version(number: i64) -> Result<Version> {
     })
 }
 
-backends::impl_debug!(<K, V> PostgresSource { postgres, table });
+backends::impl_debug!(<K, V> PostgresSource { postgres, name });

@@ -46,6 +46,14 @@ backends::contract! {
             None
         }
 
+        /// Returns the key under which the row of `key` is cached, if that is another one. A database that takes several
+        /// spellings for one key, such as a UUID in either case, returns the same key for all of them, so that a write
+        /// under one spelling invalidates the entry for the others. This is called for every read.
+        fn canonical_key(&self, key: &K) -> Option<K> {
+            let _ = key;
+            None
+        }
+
         /// Returns the type of the source, without smart pointers.
         #[doc(hidden)]
         fn source_type(&self) -> TypeId {

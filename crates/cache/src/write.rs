@@ -25,6 +25,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             }
             _ => None,
         };
+        // The database gets the key as the caller has spelled it.
+        let canonical = self.source.canonical_key(key);
+        let (given_key, key) = (key, canonical.as_ref().unwrap_or(key));
         if self.settings.protocol == Protocol::DeleteFirst {
             // Nothing has been written yet.
             self.remove(key).await.map_err(|failed| match failed {
@@ -33,7 +36,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             })?;
         }
         let unfinished = WriteGuard { inner: self, key, done: false };
-        let stored = self.source.store(key, value).await;
+        let stored = self.source.store(given_key, value).await;
         // If the write may still take effect, it stays in doubt.
         let known = stored.as_ref().map_or_else(|failed| failed.error.retry() != Retry::Ambiguous, |_| true);
         if known && let Some(announced) = announced {
@@ -61,7 +64,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     pub(crate) async fn invalidate(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {
         self.still_open("invalidate").map_err(WriteError::Closed)?;
-        self.invalidate_now(key, floor).await
+        let canonical = self.source.canonical_key(key);
+        self.invalidate_now(canonical.as_ref().unwrap_or(key), floor).await
     }
 
     async fn invalidate_now(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {

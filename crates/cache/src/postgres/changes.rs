@@ -1,21 +1,56 @@
 //! Invalidates entries whose rows other programs write.
 
-use std::{str::FromStr, time::Duration};
+use std::{collections::BTreeMap, error::Error as _, ops::Range, str::FromStr, time::Duration};
 
 use backends::{
     Backoff, Error, ErrorKind, Result,
-    tokio_postgres_0_7::{column, tokio_postgres::types::Type},
+    tokio_postgres_0_7::{
+        Value, column,
+        tokio_postgres::{Error as DriverError, types::Type},
+    },
 };
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 
-use super::{BACKEND, PostgresSource, version};
+use super::{BACKEND, PostgresSource, snapshot::Snapshot, version};
 use crate::{Cache, Floor, Key, Source, Store, WriteError};
 
-const EVERY: Duration = Duration::from_millis(100);
-const BACKOFF: Backoff = Backoff::new(EVERY, Duration::from_secs(5));
-const TRIM_EVERY: Duration = Duration::from_secs(60);
-/// A snapshot in which no transaction is visible.
-const NOTHING: &str = "1:1:";
+const OP: &str = "follow";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(POLL_INTERVAL, Duration::from_secs(5));
+/// How often the triggers are checked, and old changes deleted.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+/// The changes that one statement reads.
+const PAGE: u16 = 2_000;
+/// The changes that one statement deletes.
+const TRIM_BATCH: i64 = 5_000;
+/// The invalidations that one task makes. A page has several tasks, since a store on a server takes a round trip for each.
+const CHUNK: usize = 64;
+
+/// The `oid` under which the changes of the table `$1` are noted.
+const SOURCE: &str = "coalesce(pg_partition_root(to_regclass($1)), to_regclass($1))::oid";
+
+/// How far a follower has come.
+#[derive(Default)]
+struct Progress {
+    /// The changes of these transactions are handled, except for `pending`.
+    seen: Snapshot,
+    pending: Vec<Range<i64>>,
+    /// The last version that is handled of the first pending transaction.
+    after: Option<i64>,
+    /// When the triggers were checked, and the oldest transaction that was not handled then.
+    maintained: Option<(Instant, i64)>,
+    /// Old changes of the transactions below this one are being deleted.
+    trim_below: Option<i64>,
+}
+
+struct Change {
+    transaction: i64,
+    version: i64,
+    key: String,
+}
 
 impl<K, V, T> Cache<K, V, PostgresSource<K, V>, T>
 where
@@ -24,89 +59,268 @@ where
     PostgresSource<K, V>: Source<K, V>,
     T: Store<K, V>,
 {
-    /// Invalidates the entries of rows that other programs write, at most some 100 ms after their commit, until the cache is closed. This also
+    /// Invalidates the entries of rows that other programs write, some 100 ms after their commit, until the cache is closed. This also
     /// finds the writes of a process that ended before it could invalidate. Run it as a task beside the cache.
     ///
-    /// The table needs the trigger of [`PostgresSource::changes`]. Changes are kept for an hour. If no process has called this for longer, or the
-    /// server lost writes in a failover, entries stay until they expire.
+    /// The table needs the triggers of [`PostgresSource::changes`]. Changes are handled in order, so those after a bulk write wait for it.
+    /// They are kept for an hour. If no process has called this for longer, or the server lost writes in a failover, entries stay until
+    /// they expire.
     ///
     /// ```no_run
     /// # use cache::{Cache, Memory, PostgresSource};
     /// # async fn f(users: PostgresSource<i64, String>) -> Result<(), Box<dyn std::error::Error>> {
     /// let cache = Cache::builder(users, Memory::builder().capacity(100_000).build()?).build()?;
     /// let follower = cache.clone();
-    /// tokio::spawn(async move { follower.follow_changes().await });
+    /// tokio::spawn(async move {
+    ///     if let Err(error) = follower.follow_changes().await {
+    ///         eprintln!("entries may be stale: {error}");
+    ///     }
+    /// });
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
     ///
-    /// `Corrupt` if a key of the table is not a valid key of the cache. It continues after errors of the connection.
+    /// `Config` if the table lacks the trigger, or the user may not read the changes; `Corrupt` if a key of the table is not a valid key
+    /// of the cache. It continues after errors of the connection, of the store, and of deleting old changes. The feature `tracing` logs
+    /// all of them.
     ///
     /// # Cancel safety
     ///
     /// Cancel-safe.
     pub async fn follow_changes(&self) -> Result<()> {
-        let (mut seen, mut backoff) = (NOTHING.to_owned(), BACKOFF);
-        let (mut trimmed, mut trim_below) = (Instant::now(), NOTHING.to_owned());
-        loop {
-            match self.source().changes_since(&seen).await {
-                Ok((now, changes)) => {
-                    for (key, floor) in changes {
-                        let corrupt = |_| {
-                            let text = format!("{key:?} is not a valid key of the cache");
-                            Error::new(ErrorKind::Corrupt, BACKEND, "follow", text)
-                        };
-                        // The cache repeats invalidations that fail.
-                        if let Err(WriteError::Closed(_)) =
-                            self.invalidate(&key.parse().map_err(corrupt)?, floor).await
-                        {
-                            return Ok(());
-                        }
-                    }
-                    (seen, backoff) = (now, BACKOFF);
+        let mut progress = Progress::default();
+        let mut backoff = BACKOFF;
+
+        while !self.0.is_closed() {
+            match self.follow_page(&mut progress).await {
+                Ok(()) => backoff = BACKOFF,
+                Err(error) if error.kind() == ErrorKind::Closed => break,
+                Err(error) if is_permanent(&error) => {
+                    self.warn("changes are no longer followed", &error);
+                    return Err(error);
                 }
-                Err(error) if error.kind() == ErrorKind::Closed => return Ok(()),
-                Err(_) => sleep(backoff.pause()).await,
+                Err(error) => {
+                    self.warn("changes cannot be followed now", &error);
+                    sleep(backoff.pause()).await;
+                }
             }
-            if trimmed.elapsed() >= TRIM_EVERY {
-                // Other followers have had a minute to see these.
-                let _ = self.source().trim(&trim_below).await;
-                (trimmed, trim_below) = (Instant::now(), seen.clone());
-            }
-            sleep(EVERY).await;
-            if self.0.is_closed() {
-                return Ok(());
+
+            if progress.pending.is_empty() {
+                sleep(POLL_INTERVAL).await;
             }
         }
+        Ok(())
+    }
+
+    /// Handles the next changes. After an error, the next call handles the same ones.
+    async fn follow_page(&self, progress: &mut Progress) -> Result<()> {
+        self.maintain(progress).await?;
+
+        if progress.pending.is_empty() {
+            progress.advance_to(self.source().snapshot().await?);
+        }
+        if progress.pending.is_empty() {
+            return Ok(());
+        }
+
+        let changes = self.source().read_changes(progress).await?;
+        self.invalidate_all(&changes).await?;
+        progress.pass(&changes);
+        Ok(())
+    }
+
+    async fn invalidate_all(&self, changes: &[Change]) -> Result<()> {
+        // A row that is written often is invalidated once.
+        let mut latest: BTreeMap<&str, &Change> = BTreeMap::new();
+        for change in changes {
+            let entry = latest.entry(&change.key).or_insert(change);
+            if entry.version < change.version {
+                *entry = change;
+            }
+        }
+        let latest: Vec<&Change> = latest.into_values().collect();
+
+        let mut tasks = JoinSet::new();
+        for chunk in latest.chunks(CHUNK) {
+            let keys = chunk.iter().map(|change| self.key_and_floor(change)).collect::<Result<Vec<_>>>()?;
+            let cache = self.clone();
+            tasks.spawn(async move {
+                for (key, floor) in keys {
+                    // The cache repeats the invalidations that it has queued.
+                    if let Err(
+                        WriteError::Closed(error) | WriteError::NotInvalidated { error, queued: false },
+                    ) = cache.invalidate(&key, floor).await
+                    {
+                        return Err(error);
+                    }
+                }
+                Ok(())
+            });
+        }
+
+        while let Some(ended) = tasks.join_next().await {
+            let interrupted =
+                |_| Error::new(ErrorKind::Unavailable, BACKEND, OP, "an invalidation did not end");
+            ended.map_err(interrupted)??;
+        }
+        Ok(())
+    }
+
+    fn key_and_floor(&self, change: &Change) -> Result<(K, Floor)> {
+        let literal = self.source().table.key_type.literal(&change.key);
+        let Some(key) = literal.and_then(|literal| literal.parse().ok()) else {
+            let text = format!("{:?} is not a valid key of the cache", change.key);
+            return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));
+        };
+        Ok((key, Floor::below(version(change.version)?)))
+    }
+
+    /// Checks the triggers and deletes old changes, if that is due.
+    async fn maintain(&self, progress: &mut Progress) -> Result<()> {
+        let source = self.source();
+
+        if progress.maintained.is_none_or(|(at, _)| at.elapsed() >= MAINTENANCE_INTERVAL) {
+            let [notes_rows, notes_truncation] = source.triggers().await?;
+            if !notes_rows {
+                return Err(source.missing_trigger("writes"));
+            }
+            if !notes_truncation && progress.maintained.is_none() {
+                self.warn("entries outlive a TRUNCATE", &source.missing_trigger("TRUNCATE"));
+            }
+
+            // Other followers have had a whole interval to see these.
+            progress.trim_below =
+                progress.maintained.map(|(_, oldest)| oldest).filter(|_| !source.table.is_on_standby);
+            progress.maintained = Some((Instant::now(), progress.oldest_unhandled()));
+        }
+
+        if let Some(below) = progress.trim_below.take() {
+            match source.trim(below).await {
+                Ok(deleted) => progress.trim_below = (deleted > 0).then_some(below),
+                Err(error) => self.warn("old changes are not deleted", &error),
+            }
+        }
+        Ok(())
+    }
+
+    fn warn(&self, consequence: &str, error: &Error) {
+        #[cfg(feature = "tracing")]
+        tracing::warn!(cache = &*self.0.name, %error, "{consequence}");
+        #[cfg(not(feature = "tracing"))]
+        let _ = (self, consequence, error);
+    }
+}
+
+impl Progress {
+    fn advance_to(&mut self, now: Snapshot) {
+        // After a failover to a replica that lagged, numbers of transactions are given out again.
+        if now.end < self.seen.end {
+            self.seen = Snapshot::default();
+        }
+        self.pending = now.ended_since(&self.seen);
+        self.after = None;
+        self.seen = now;
+    }
+
+    /// Moves behind a page of changes.
+    fn pass(&mut self, changes: &[Change]) {
+        let Some(last) = changes.last().filter(|_| changes.len() >= PAGE.into()) else {
+            return self.pending.clear();
+        };
+
+        self.pending.retain(|range| range.end > last.transaction);
+        if let Some(first) = self.pending.first_mut() {
+            first.start = last.transaction;
+        }
+        self.after = Some(last.version);
+    }
+
+    fn oldest_unhandled(&self) -> i64 {
+        let oldest_running = self.seen.oldest_running();
+        self.pending.first().map_or(oldest_running, |range| range.start.min(oldest_running))
     }
 }
 
 impl<K, V> PostgresSource<K, V> {
-    /// The keys of rows that were written after the snapshot `seen`, and the new snapshot. Transactions that commit late are in the next one.
-    async fn changes_since(&self, seen: &str) -> Result<(String, Vec<(String, Floor)>)> {
-        let sql = "SELECT pg_current_snapshot()::text, c.key, c.version FROM (VALUES (1)) always LEFT JOIN (
-                SELECT key, max(version) AS version FROM patterns.row_changes1
-                WHERE source = to_regclass($1) AND change >= pg_snapshot_xmin($2::text::pg_snapshot)
-                    AND NOT pg_visible_in_snapshot(change, $2::text::pg_snapshot)
-                GROUP BY key
-             ) c ON true";
-        let rows =
-            self.postgres.query("follow", sql, &[(&self.table, Type::TEXT), (&seen, Type::TEXT)]).await;
-        let (mut now, mut changes) = (seen.to_owned(), Vec::new());
-        for row in rows.map_err(Error::of_read)? {
-            now = column("follow", &row, 0)?;
-            if let Some(key) = column::<Option<String>>("follow", &row, 1)? {
-                changes.push((key, Floor::below(version(column("follow", &row, 2)?)?)));
-            }
-        }
-        Ok((now, changes))
+    async fn snapshot(&self) -> Result<Snapshot> {
+        let sql = "SELECT pg_current_snapshot()::text, pg_is_in_recovery()";
+        let rows = self.postgres.query(OP, sql, &[]).await?;
+        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, OP))?;
+        Snapshot::parse(column(OP, row, 0)?, column(OP, row, 1)?).ok_or_else(|| Error::unlike(BACKEND, OP))
     }
 
-    async fn trim(&self, seen: &str) -> Result<()> {
-        let sql = "DELETE FROM patterns.row_changes1 WHERE source = to_regclass($1)
-             AND change < pg_snapshot_xmin($2::text::pg_snapshot) AND at < now() - interval '1 hour'";
-        self.postgres.query("trim", sql, &[(&self.table, Type::TEXT), (&seen, Type::TEXT)]).await.map(drop)
+    async fn read_changes(&self, progress: &Progress) -> Result<Vec<Change>> {
+        let (starts, ends): (Vec<i64>, Vec<i64>) =
+            progress.pending.iter().map(|range| (range.start, range.end)).unzip();
+        let after = progress.after.unwrap_or(-1);
+        let sql = format!(
+            "SELECT change, version, key FROM patterns.row_changes_in1({SOURCE}, $2, $3, $4, {PAGE})"
+        );
+        let values: [Value<'_>; 4] = [
+            (&self.table.name, Type::TEXT),
+            (&starts, Type::INT8_ARRAY),
+            (&ends, Type::INT8_ARRAY),
+            (&after, Type::INT8),
+        ];
+
+        let mut changes = Vec::new();
+        for row in self.postgres.query(OP, &sql, &values).await? {
+            changes.push(Change {
+                transaction: column(OP, &row, 0)?,
+                version: column(OP, &row, 1)?,
+                key: column(OP, &row, 2)?,
+            });
+        }
+        Ok(changes)
+    }
+
+    /// Whether triggers note the keys of written rows, and those of truncated ones.
+    async fn triggers(&self) -> Result<[bool; 2]> {
+        let sql = "SELECT coalesce(bool_or(tgfoid = 'patterns.row_changed1'::regproc), false),
+                coalesce(bool_or(tgfoid = 'patterns.rows_truncated1'::regproc), false)
+            FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgenabled IN ('O', 'A')
+                AND tgargs = convert_to($2, getdatabaseencoding()) || decode('00', 'hex')";
+        let rows = self
+            .postgres
+            .query(OP, sql, &[(&self.table.name, Type::TEXT), (&self.table.key, Type::TEXT)])
+            .await?;
+        let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, OP))?;
+        Ok([column(OP, row, 0)?, column(OP, row, 1)?])
+    }
+
+    fn missing_trigger(&self, event: &str) -> Error {
+        let remedy = Self::changes(&self.table.our_schema, &self.name, &self.table.key);
+        let remedy = remedy.lines().map(str::trim).collect::<Vec<_>>().join(" ");
+        let text = format!("no trigger notes {event} in {}; run: {remedy}", self.name);
+        Error::new(ErrorKind::Config, BACKEND, OP, text)
+    }
+
+    /// Deletes some of the changes that are older than an hour, and returns their number.
+    async fn trim(&self, below: i64) -> Result<i64> {
+        let sql = format!(
+            "WITH gone AS (
+                DELETE FROM patterns.row_changes1 WHERE at < now() - interval '1 hour' AND ctid = ANY (ARRAY(
+                    SELECT ctid FROM patterns.row_changes1 WHERE source = {SOURCE} AND change < $2::text::xid8
+                    ORDER BY change, version LIMIT {TRIM_BATCH}
+                )) RETURNING 1
+             )
+             SELECT count(*) FROM gone"
+        );
+        let rows = self
+            .postgres
+            .query("trim", &sql, &[(&self.table.name, Type::TEXT), (&below, Type::INT8)])
+            .await?;
+        rows.first().map_or(Ok(0), |row| column("trim", row, 0))
+    }
+}
+
+/// Whether only a change of the database or of the program can end an error. A refused login is not such an error: passwords are rotated.
+fn is_permanent(error: &Error) -> bool {
+    match error.source().and_then(|source| source.downcast_ref::<DriverError>()) {
+        // A missing right, table, function or schema.
+        Some(driver) => driver.code().is_some_and(|code| matches!(code.code().get(..2), Some("42" | "3F"))),
+        None => error.backend() == BACKEND && matches!(error.kind(), ErrorKind::Config | ErrorKind::Corrupt),
     }
 }

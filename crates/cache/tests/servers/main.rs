@@ -24,6 +24,8 @@ fn main() -> ExitCode {
     trials.add("lua", lua::trials());
     #[cfg(feature = "postgres")]
     trials.add("postgres", postgres::trials());
+    #[cfg(feature = "postgres")]
+    trials.add("postgres", postgres::tables::trials());
     trials.add("open", open::trials());
     #[cfg(feature = "json")]
     trials.add("simple", simple::trials());

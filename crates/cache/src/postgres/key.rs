@@ -1,0 +1,89 @@
+//! Keys as text. The database takes several spellings for the same key, and the cache must have one entry for all of them.
+
+use std::borrow::Cow;
+
+/// How the values of a key column are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyType {
+    /// Each key has one spelling.
+    Text,
+    /// `char(n)`: trailing spaces do not count.
+    Padded,
+    /// `citext`
+    CaseInsensitive,
+    Integer,
+    Uuid,
+    /// Only the database knows which spellings are equal.
+    Other,
+}
+
+impl KeyType {
+    /// By the name of a type that is not a domain.
+    pub(super) fn of(name: &str) -> Self {
+        match name {
+            "text" | "varchar" => Self::Text,
+            "bpchar" => Self::Padded,
+            "citext" => Self::CaseInsensitive,
+            "int2" | "int4" | "int8" => Self::Integer,
+            "uuid" => Self::Uuid,
+            _ => Self::Other,
+        }
+    }
+
+    /// The key as it is written to the table, or `None` if no row can have it.
+    pub(super) fn literal(self, key: &str) -> Option<Cow<'_, str>> {
+        match self {
+            _ if key.contains('\0') => None,
+            Self::Text | Self::CaseInsensitive | Self::Other => Some(key.into()),
+            Self::Padded => Some(key.trim_end_matches(' ').into()),
+            Self::Integer => integer(key),
+            Self::Uuid => uuid(key),
+        }
+    }
+
+    /// The spelling under which the key is cached, if it is not `key` itself.
+    pub(super) fn respell(self, key: &str) -> Option<String> {
+        match self {
+            Self::Text | Self::Other => None,
+            Self::CaseInsensitive => {
+                key.bytes().any(|byte| byte.is_ascii_uppercase()).then(|| key.to_ascii_lowercase())
+            }
+            _ => self.literal(key).filter(|literal| literal != key).map(Cow::into_owned),
+        }
+    }
+
+    /// Whether `key` may have spellings that [`respell`](Self::respell) does not know.
+    pub(super) fn has_unknown_spellings(self, key: &str) -> bool {
+        // The locale of the database decides about the case of other letters.
+        self == Self::Other || (self == Self::CaseInsensitive && !key.is_ascii())
+    }
+}
+
+fn integer(key: &str) -> Option<Cow<'_, str>> {
+    let number: i64 = key.trim_ascii().parse().ok()?;
+    let is_plain = !key.starts_with('0') && key.bytes().all(|byte| byte.is_ascii_digit());
+    Some(if is_plain { key.into() } else { number.to_string().into() })
+}
+
+fn uuid(key: &str) -> Option<Cow<'_, str>> {
+    let is_plain = key.len() == 36
+        && key.bytes().enumerate().all(|(index, byte)| match index {
+            8 | 13 | 18 | 23 => byte == b'-',
+            _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
+        });
+    if is_plain {
+        return Some(key.into());
+    }
+
+    let inner = key.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(key);
+    let mut digits = inner.replace('-', "").to_ascii_lowercase();
+    let has_whole_groups = inner.split('-').all(|group| !group.is_empty() && group.len() % 4 == 0);
+    if !has_whole_groups || digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+
+    for index in [20, 16, 12, 8] {
+        digits.insert(index, '-');
+    }
+    Some(digits.into())
+}

@@ -1,0 +1,169 @@
+//! Rows as JSON. PostgreSQL writes `bytea` as the string `\x0102`, and serde writes bytes as the array `[1,2]`.
+
+use std::{
+    collections::{BTreeMap, btree_map},
+    fmt::Write,
+};
+
+use serde::{
+    Deserializer,
+    de::{
+        DeserializeOwned, DeserializeSeed, Error as _, IntoDeserializer, MapAccess, Visitor,
+        value::{MapAccessDeserializer, SeqDeserializer},
+    },
+    forward_to_deserialize_any,
+};
+use serde_json::{Error, Value as Json, value::RawValue};
+
+use super::table::{Column, Content};
+
+/// Reads the output of `to_json`.
+pub(super) fn decode<V: DeserializeOwned>(
+    json: &str,
+    columns: &BTreeMap<String, Column>,
+) -> Result<V, Error> {
+    if !columns.values().any(Column::is_binary) {
+        return serde_json::from_str(json);
+    }
+
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
+    V::deserialize(Fields { fields: fields.into_iter(), columns, next: None })
+}
+
+/// The value of a field as `json_to_record` has to get it. Returns `None` if the column would store its JSON text instead.
+pub(super) fn encode(value: Json, content: Content) -> Option<Json> {
+    match (content, value) {
+        (Content::Bytes, Json::Array(numbers)) => {
+            let mut text = "\\x".to_owned();
+            for number in numbers {
+                write!(text, "{:02x}", u8::try_from(number.as_u64()?).ok()?).ok()?;
+            }
+            Some(Json::String(text))
+        }
+        (Content::ArrayOfBytes, Json::Array(elements)) => {
+            elements.into_iter().map(|element| encode(element, Content::Bytes)).collect()
+        }
+        (Content::Bytes, Json::Bool(_) | Json::Number(_) | Json::Object(_))
+        | (Content::Text, Json::Array(_) | Json::Object(_)) => None,
+        (_, value) => Some(value),
+    }
+}
+
+/// The columns of a row.
+struct Fields<'a> {
+    fields: btree_map::IntoIter<String, &'a RawValue>,
+    columns: &'a BTreeMap<String, Column>,
+    /// The value of the last name, and whether it is binary.
+    next: Option<(&'a RawValue, bool)>,
+}
+
+impl<'a> MapAccess<'a> for Fields<'a> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        let Some((name, value)) = self.fields.next() else { return Ok(None) };
+        self.next = Some((value, self.columns.get(&name).is_some_and(Column::is_binary)));
+        seed.deserialize(name.into_deserializer()).map(Some)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        match self.next.take() {
+            Some((value, true)) => seed.deserialize(Bytea(serde_json::from_str(value.get())?)),
+            Some((value, false)) => seed.deserialize(value),
+            None => Err(Error::custom("a value was read before its name")),
+        }
+    }
+}
+
+impl<'a> Deserializer<'a> for Fields<'a> {
+    type Error = Error;
+
+    fn deserialize_any<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
+        MapAccessDeserializer::new(self).deserialize_any(visitor)
+    }
+
+    fn deserialize_option<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
+        visitor.visit_some(self)
+    }
+
+    fn deserialize_newtype_struct<T: Visitor<'a>>(self, _: &str, visitor: T) -> Result<T::Value, Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    forward_to_deserialize_any! {
+        <W: Visitor<'a>>
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map
+        struct enum identifier ignored_any
+    }
+}
+
+/// A value of `bytea` or `bytea[]`. A type that asks for bytes or for a sequence gets the bytes, and a string gets `\x0102`.
+struct Bytea(Json);
+
+impl Bytea {
+    /// Returns `None` for `NULL` and for an array.
+    fn bytes(&self) -> Result<Option<Vec<u8>>, Error> {
+        let Json::String(text) = &self.0 else { return Ok(None) };
+        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+        let bytes =
+            text.strip_prefix("\\x").and_then(|digits| digits.as_bytes().chunks(2).map(byte).collect());
+        bytes.map(Some).ok_or_else(|| Error::custom("bytes are not hexadecimal: set bytea_output = hex"))
+    }
+}
+
+impl<'a> Deserializer<'a> for Bytea {
+    type Error = Error;
+
+    fn deserialize_any<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
+        match self.0 {
+            Json::Array(elements) => {
+                SeqDeserializer::new(elements.into_iter().map(Self)).deserialize_any(visitor)
+            }
+            value => value.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_byte_buf<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
+        match self.bytes()? {
+            Some(bytes) => visitor.visit_byte_buf(bytes),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_bytes<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
+        self.deserialize_byte_buf(visitor)
+    }
+
+    fn deserialize_seq<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
+        match self.bytes()? {
+            Some(bytes) => SeqDeserializer::new(bytes.into_iter()).deserialize_any(visitor),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_tuple<T: Visitor<'a>>(self, _: usize, visitor: T) -> Result<T::Value, Error> {
+        self.deserialize_seq(visitor)
+    }
+
+    fn deserialize_option<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
+        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+    }
+
+    fn deserialize_newtype_struct<T: Visitor<'a>>(self, _: &str, visitor: T) -> Result<T::Value, Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    forward_to_deserialize_any! {
+        <W: Visitor<'a>>
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string unit unit_struct tuple_struct map struct enum identifier
+        ignored_any
+    }
+}
+
+impl IntoDeserializer<'_, Error> for Bytea {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}

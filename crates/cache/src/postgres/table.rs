@@ -1,0 +1,284 @@
+//! What the catalogue says about a table, and the statements for its rows.
+
+use std::collections::BTreeMap;
+
+use backends::{
+    Error, ErrorKind, Postgres, Result,
+    tokio_postgres_0_7::{
+        column,
+        tokio_postgres::{Row, types::Type},
+    },
+};
+
+use super::{BACKEND, key::KeyType};
+
+const OP: &str = "open";
+const VERSION: &str = "row_version";
+
+/// `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
+const RELATION: &str = "
+SELECT c.oid, n.nspname::text, c.relname::text, c.relkind IN ('r', 'p'), pg_is_in_recovery(),
+    (SELECT pronamespace::regnamespace::text FROM pg_proc WHERE oid = 'patterns.row_version1'::regproc),
+    EXISTS (
+        SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgfoid = 'patterns.row_version1'::regproc AND tgenabled IN ('O', 'A')
+            AND tgtype & 23 = 23 AND tgqual IS NULL AND cardinality(tgattr::int2[]) = 0
+    )
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = to_regclass($1)";
+
+/// Each column with the type below its domains. The last value is NULL unless the column alone is unique.
+const COLUMNS: &str = "
+WITH RECURSIVE types (attnum, oid) AS (
+    SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped
+    UNION ALL
+    SELECT attnum, typbasetype FROM types JOIN pg_type USING (oid) WHERE typtype = 'd'
+)
+SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), format_type(t.oid, -1), t.typname::text, t.typcategory::text,
+    a.attgenerated <> '', a.attidentity::text,
+    coalesce((SELECT collisdeterministic FROM pg_collation WHERE oid = a.attcollation), true),
+    (SELECT bool_and(indimmediate) FROM pg_index
+     WHERE indrelid = $1 AND indisunique AND indisvalid AND indnkeyatts = 1 AND indkey[0] = a.attnum AND indpred IS NULL)
+FROM types JOIN pg_type t ON t.oid = types.oid AND t.typtype <> 'd' JOIN pg_attribute a ON a.attrelid = $1 AND a.attnum = types.attnum";
+
+/// A table or a view. In its statements, `$1` is the key as text.
+pub(super) struct Table {
+    /// With its schema, in quotes.
+    pub(super) name: String,
+    /// The schema of our functions, as SQL has it.
+    pub(super) our_schema: String,
+    pub(super) is_on_standby: bool,
+    pub(super) columns: BTreeMap<String, Column>,
+    pub(super) key: String,
+    pub(super) key_type: KeyType,
+    /// The key as a value. A cast to the type of the column itself would cut or round it to the key of another row.
+    parameter: String,
+    /// Whether `ON CONFLICT` can be used, which a deferrable constraint rules out.
+    has_arbiter: bool,
+}
+
+pub(super) struct Column {
+    /// The type with its modifiers, as in `CREATE TABLE`.
+    declared_type: String,
+    base_type: String,
+    key_type: KeyType,
+    pub(super) content: Content,
+    pub(super) origin: Origin,
+    /// Whether its unique constraints are checked at once. `None` if it has none.
+    is_immediate: Option<bool>,
+}
+
+/// The types for which JSON needs care.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Content {
+    Bytes,
+    ArrayOfBytes,
+    Text,
+    Other,
+}
+
+/// Who sets a column.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Writer,
+    /// The database, unless an insert has a value. `is_fixed`: no update may set it.
+    Identity {
+        is_fixed: bool,
+    },
+    Database,
+}
+
+impl Table {
+    /// Reads the catalogue, and refuses a table whose rows could not be served correctly.
+    pub(super) async fn inspect(postgres: &Postgres, name: &str, key: &str) -> Result<Self> {
+        let relations = postgres.query(OP, RELATION, &[(&name, Type::TEXT)]).await.map_err(Error::of_read)?;
+        let relation = relations.first().ok_or_else(|| refusal(format!("there is no table {name}")))?;
+        let oid: u32 = column(OP, relation, 0)?;
+        let our_schema: String = column(OP, relation, 5)?;
+        let has_trigger: bool = column(OP, relation, 6)?;
+        // A view has neither indexes nor triggers of its own.
+        let is_table: bool = column(OP, relation, 3)?;
+
+        let mut columns = BTreeMap::new();
+        for row in postgres.query(OP, COLUMNS, &[(&oid, Type::OID)]).await.map_err(Error::of_read)? {
+            columns.insert(column::<String>(OP, &row, 0)?, Column::read(&row)?);
+        }
+
+        let Some(key_column) = columns.get(key).filter(|column| column.origin != Origin::Database) else {
+            return Err(refusal(format!("{name} has no column {key} that can be written")));
+        };
+        if is_table && key_column.is_immediate.is_none() {
+            let remedy = format!("CREATE UNIQUE INDEX ON {name} ({})", quote(key));
+            return Err(refusal(format!(
+                "{key} alone is not unique in {name}; choose another key, or run: {remedy}"
+            )));
+        }
+        check_versions(name, &our_schema, columns.get(VERSION), has_trigger || !is_table)?;
+
+        // An integer that is too large for its column matches no row.
+        let key_type = key_column.key_type;
+        let cast = if key_type == KeyType::Integer { "bigint" } else { &key_column.base_type };
+        Ok(Self {
+            name: format!("{}.{}", quote(column(OP, relation, 1)?), quote(column(OP, relation, 2)?)),
+            our_schema,
+            is_on_standby: column(OP, relation, 4)?,
+            key: key.to_owned(),
+            key_type,
+            parameter: format!("$1::text::{cast}"),
+            has_arbiter: key_column.is_immediate != Some(false),
+            columns,
+        })
+    }
+
+    /// Returns version and JSON of the row, or of two if the key is not unique.
+    pub(super) fn select(&self) -> String {
+        let Self { name, parameter, .. } = self;
+        format!(
+            "SELECT t.{VERSION}, to_json(t.*)::text FROM {name} t WHERE t.{} = {parameter} LIMIT 2",
+            quote(&self.key)
+        )
+    }
+
+    /// Returns the key as the row has it or would have it, in the form that the trigger notes.
+    pub(super) fn select_spelling(&self) -> String {
+        format!("SELECT to_jsonb(coalesce({}, {})) #>> '{{}}'", self.stored_key(), self.parameter)
+    }
+
+    /// Returns a version that is above that of the deleted row.
+    pub(super) fn delete(&self) -> String {
+        format!(
+            "WITH gone AS (DELETE FROM {} t WHERE t.{} = {} RETURNING 1)
+             SELECT nextval('patterns.row_versions1') FROM (SELECT count(*) FROM gone) gone",
+            self.name,
+            quote(&self.key),
+            self.stored_key()
+        )
+    }
+
+    /// Writes the columns of these names, which include the key, from the JSON object `$2`. Returns the new version, or no row if the
+    /// key does not fit into its column.
+    ///
+    /// The update comes first, since an insert checks `NOT NULL` of the other columns even if it ends as an update.
+    pub(super) fn upsert(&self, has_column: impl Fn(&str) -> bool) -> String {
+        let mut definitions = Vec::new();
+        let mut inserted = Vec::new();
+        // The trigger replaces the version.
+        let mut updates = vec![format!("{VERSION} = t.{VERSION}")];
+        let mut conflict_updates = updates.clone();
+
+        for (name, column) in self.columns.iter().filter(|(name, _)| has_column(name)) {
+            let quoted = quote(name);
+            definitions.push(format!("{quoted} {}", column.declared_type));
+            if *name != self.key && column.origin != (Origin::Identity { is_fixed: true }) {
+                updates.push(format!("{quoted} = given.{quoted}"));
+                conflict_updates.push(format!("{quoted} = EXCLUDED.{quoted}"));
+            }
+            inserted.push(quoted);
+        }
+
+        let Self { name, parameter, .. } = self;
+        let key = quote(&self.key);
+        let stored_key = self.stored_key();
+        let [definitions, inserted, updates, conflict_updates] =
+            [definitions, inserted, updates, conflict_updates].map(|list| list.join(", "));
+        let on_conflict = match self.has_arbiter {
+            true => format!("ON CONFLICT ({key}) DO UPDATE SET {conflict_updates}"),
+            false => String::new(),
+        };
+
+        format!(
+            "WITH given AS (SELECT * FROM json_to_record($2::text::json) AS given ({definitions})),
+             updated AS (UPDATE {name} t SET {updates} FROM given WHERE t.{key} = {stored_key} RETURNING t.{VERSION}),
+             inserted AS (
+                 INSERT INTO {name} AS t ({inserted}) OVERRIDING SYSTEM VALUE SELECT {inserted} FROM given
+                 WHERE given.{key} = {parameter} AND NOT EXISTS (SELECT FROM updated)
+                 {on_conflict} RETURNING t.{VERSION}
+             )
+             TABLE updated UNION ALL TABLE inserted"
+        )
+    }
+
+    /// The key of the row. It fails if there are several: no index proves that in a view, or across tables that inherit.
+    fn stored_key(&self) -> String {
+        let key = quote(&self.key);
+        format!("(SELECT s.{key} FROM {} s WHERE s.{key} = {})", self.name, self.parameter)
+    }
+}
+
+impl Column {
+    fn read(row: &Row) -> Result<Self> {
+        let type_name: &str = column(OP, row, 3)?;
+        let category: &str = column(OP, row, 4)?;
+        let content = match (type_name, category) {
+            ("bytea", _) => Content::Bytes,
+            ("_bytea", _) => Content::ArrayOfBytes,
+            (_, "S") => Content::Text,
+            _ => Content::Other,
+        };
+
+        let base_type: &str = column(OP, row, 2)?;
+        let has_exact_collation: bool = column(OP, row, 7)?;
+        let key_type = match category {
+            _ if !has_exact_collation => KeyType::Other,
+            "E" => KeyType::Text,
+            // Outside the search path, `=` compares it as text.
+            _ if type_name == "citext" && base_type != type_name => KeyType::Other,
+            _ => KeyType::of(type_name),
+        };
+
+        let is_generated = column::<bool>(OP, row, 5)? || column::<&str>(OP, row, 0)? == VERSION;
+        let origin = match column::<&str>(OP, row, 6)? {
+            _ if is_generated => Origin::Database,
+            "" => Origin::Writer,
+            identity => Origin::Identity { is_fixed: identity == "a" },
+        };
+
+        Ok(Self {
+            declared_type: column(OP, row, 1)?,
+            base_type: base_type.to_owned(),
+            key_type,
+            content,
+            origin,
+            is_immediate: column(OP, row, 8)?,
+        })
+    }
+
+    pub(super) fn is_binary(&self) -> bool {
+        matches!(self.content, Content::Bytes | Content::ArrayOfBytes)
+    }
+}
+
+/// The statement that adds the column of versions.
+pub(super) fn add_versions(table: &str) -> String {
+    format!("ALTER TABLE {table} ADD COLUMN {VERSION} bigint NOT NULL DEFAULT 1;")
+}
+
+/// The statement that adds the trigger which sets versions.
+pub(super) fn add_version_trigger(schema: &str, table: &str) -> String {
+    format!(
+        "CREATE OR REPLACE TRIGGER {VERSION} BEFORE INSERT OR UPDATE ON {table} FOR EACH ROW EXECUTE FUNCTION {schema}.row_version1();"
+    )
+}
+
+fn check_versions(table: &str, schema: &str, versions: Option<&Column>, has_trigger: bool) -> Result<()> {
+    let trigger = add_version_trigger(schema, table);
+    let text = match versions {
+        None => format!("{table} has no column {VERSION}; run: {} {trigger}", add_versions(table)),
+        Some(_) if !has_trigger => format!(
+            "no trigger of the cache sets {VERSION} in {table}; if another program uses this column, rename it, otherwise run: {trigger}"
+        ),
+        Some(column) if column.base_type != "bigint" => {
+            format!(
+                "{VERSION} in {table} is not a bigint; run: ALTER TABLE {table} ALTER {VERSION} TYPE bigint;"
+            )
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(refusal(text))
+}
+
+fn refusal(text: String) -> Error {
+    Error::new(ErrorKind::Config, BACKEND, OP, text)
+}
+
+fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
