@@ -5,13 +5,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use backends::{BoxFuture, Config, Redis};
 use bench::{Fact, Usage};
 
-/// Parses the URL of `flag`.
+/// Parses the URL of `flag`. For PostgreSQL, the `PG*` variables fill in what it leaves out.
 ///
 /// # Errors
 ///
 /// Returns an error if the URL is malformed.
 pub fn config(flag: &str, url: &str) -> Result<Config, Usage> {
-    Config::parse(url).map_err(|error| Usage(format!("{flag}: {error}")))
+    Config::parse_with_env(url, env).map_err(|error| Usage(format!("{flag}: {error}")))
+}
+
+/// Looks up an environment variable. Bytes that are not UTF-8 are replaced, so that such a value is refused rather than ignored.
+#[must_use]
+pub fn env(name: &str) -> Option<String> {
+    std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
 /// The memory of each Redis node, as reported by the node.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{
-    Postgres,
+    ErrorKind, Postgres,
     tokio_postgres_0_7::{Value, tokio_postgres::types::Type},
 };
 use bench::{Ceiling, ExitStatus, Rng};
@@ -27,10 +27,10 @@ pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
     status
 }
 
-/// Rows of the size of an event, each inserted separately.
+/// Rows of the size of an event, each in a statement of its own.
 struct Rows {
     postgres: Postgres,
-    insert: String,
+    statement: String,
 }
 
 impl Part for Rows {
@@ -42,15 +42,28 @@ impl Part for Rows {
 
     async fn op(&self, key: &i64) -> bool {
         let values: [Value<'_>; 2] = [(key, Type::INT8), (&&[b'x'; 32][..], Type::BYTEA)];
-        self.postgres.query("bare", &self.insert, &values).await.is_ok()
+        self.postgres.query("bare", &self.statement, &values).await.is_ok()
     }
 }
 
 fn ceiling(setting: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow::Result<Ceiling> {
     let table = format!("patterns.\"{name}\"");
     let run = |sql: String| setting.runtime.block_on(postgres.query("bare", &sql, &[]));
-    run(format!("CREATE TABLE {table} (key bigint PRIMARY KEY, row bytea)"))?;
-    let rows = Rows { postgres: postgres.clone(), insert: format!("INSERT INTO {table} VALUES ($1, $2)") };
+
+    match run(format!("CREATE TABLE {table} (key bigint PRIMARY KEY, row bytea)")) {
+        // The rights of a service do not include `CREATE`.
+        Err(error) if error.kind() == ErrorKind::Config => {
+            let rows = Rows { postgres: postgres.clone(), statement: "SELECT $1, $2".into() };
+            return binkit::alone(
+                &setting.config,
+                "bare SELECT on the same server, as the user may not create a table",
+                rows,
+            );
+        }
+        created => created?,
+    };
+
+    let rows = Rows { postgres: postgres.clone(), statement: format!("INSERT INTO {table} VALUES ($1, $2)") };
     let ceiling = binkit::alone(&setting.config, "bare INSERT on the same server", rows);
     run(format!("DROP TABLE {table}"))?;
     ceiling

@@ -9,6 +9,7 @@ Examples:
   patterns migration --schema shop saga streams     of two of them, in another schema: URLs have ?schema=shop then
 
 The SQL can be executed again, and adds what a later release needs. Both releases work with its tables, so apply it before you deploy.
+It needs the right to create the schema, or to create tables in it if it exists.
 
 ";
 
@@ -63,8 +64,10 @@ pub(crate) fn print(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
 /// Checks the name of a schema as a URL does.
 #[cfg(feature = "postgres")]
 fn check(schema: &str) -> Result<(), String> {
-    let url = format!("postgres://127.0.0.1?schema={schema}");
-    backends::Config::parse(&url).map(drop).map_err(|error| format!("--schema: {error}"))
+    let quoted = schema.replace('\\', "\\\\").replace('\'', "\\'");
+    backends::Config::parse(&format!("schema='{quoted}'"))
+        .map(drop)
+        .map_err(|error| format!("--schema: {error}"))
 }
 
 #[cfg(not(feature = "postgres"))]

@@ -121,7 +121,9 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
 
 /// Returns the text to print.
 async fn execute(arguments: &Arguments) -> anyhow::Result<String> {
-    let backend = Backend::open(&arguments.backend).await.context("--backend")?;
+    let backend = Backend::open_with_env(&arguments.backend, |name| std::env::var(name).ok())
+        .await
+        .context("--backend")?;
     let selection = match &arguments.action {
         Action::Groups { stream, json } => {
             let groups = open(&backend, stream, arguments.partitions).await?.groups().await?;

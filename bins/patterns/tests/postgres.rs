@@ -32,6 +32,9 @@ async fn run(program: &str) -> Result<(), Failed> {
     let server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
     let owner = Postgres::connect(&Config::parse(&server.url())?).await?;
     prepare(&*owner.connection().await?).await?;
+    commands_work(&server)?;
+    a_keyword_is_a_schema(&server).await?;
+
     let app =
         Postgres::connect(&Config::parse(&format!("postgres://app@{}/postgres", server.addr()))?).await?;
     let denied = app.query("create", "CREATE TABLE patterns.other ()", &[]).await;
@@ -81,6 +84,35 @@ async fn run(program: &str) -> Result<(), Failed> {
     let engine = Engine::new(Saga::new([step("charge", charge, no_undo)]), (), log.clone())?;
     assert!(matches!(engine.execute("order-1", 0).await?, Ended::Completed(_)));
     log.forget(u64::MAX, 10).await?;
+    Ok(())
+}
+
+fn commands_work(server: &PostgresServer) -> Result<(), Failed> {
+    let flags = format!(
+        "cqrs --backend postgres --url 'host=127.0.0.1 port={} dbname=postgres' --requests 20 --quiet",
+        server.addr().port()
+    );
+
+    let ended = PATTERNS.command(&flags).env("PGUSER", "app").output()?;
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+
+    // The server has no certificate.
+    let ended = PATTERNS.command(&flags).env("PGSSLMODE", "require").output()?;
+    let message = String::from_utf8_lossy(&ended.stderr);
+    assert!(!ended.status.success() && message.contains("does not support tls"), "{message}");
+    Ok(())
+}
+
+/// The owner of the schema has no right to create schemas.
+async fn a_keyword_is_a_schema(server: &PostgresServer) -> Result<(), Failed> {
+    server.sql(r#"CREATE ROLE shop LOGIN; CREATE SCHEMA "order" AUTHORIZATION shop"#)?;
+    let url = format!("postgres://shop@{}/postgres?schema=order", server.addr());
+    let postgres = Postgres::connect(&Config::parse(&url)?).await?;
+    postgres.connection().await?.batch_execute(&PATTERNS.run("migration --schema order").stdout).await?;
+
+    let orders = PostgresStream::open(postgres, "orders").await?;
+    orders.append_one(Record::new("paid")).await?;
+    assert_eq!(server.sql(r#"SELECT count(*) FROM "order".streams1"#)?.trim(), "1");
     Ok(())
 }
 

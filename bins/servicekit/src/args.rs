@@ -114,9 +114,11 @@ impl ServiceArgs {
                 None => text,
             };
             service.check(url)?;
-            return Backend::open(url).await.map_err(|error| match error.kind() {
-                backends::ErrorKind::Config => Usage(format!("--backend: {error}")).into(),
-                _ => error.into(),
+            return Backend::open_with_env(url, binkit::servers::env).await.map_err(|error| {
+                match error.kind() {
+                    backends::ErrorKind::Config => Usage(format!("--backend: {error}")).into(),
+                    _ => error.into(),
+                }
             });
         }
         // The path may have spaces, which separate storages in a text.

@@ -24,6 +24,8 @@ pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
 /// Opens the links with this name on the server of `--url`.
 pub(crate) async fn open(url: &str, name: &str) -> anyhow::Result<Arc<dyn DynStore>> {
     prepare("--url", url).await?;
-    let backend = Backend::open(url).await.map_err(|error| Usage(format!("--url: {error}")))?;
+    let backend = Backend::open_with_env(url, binkit::servers::env)
+        .await
+        .map_err(|error| Usage(format!("--url: {error}")))?;
     Ok(url_shortener::open(&backend, name).await?)
 }

@@ -1,5 +1,5 @@
 use std::{
-    fmt, fs, io,
+    env, fmt, fs, io,
     io::Read,
     ops::Deref,
     os::unix::process::CommandExt,
@@ -62,6 +62,12 @@ impl Binary {
                 command.args(part.split_whitespace());
             }
         }
+
+        // The `PG*` variables of a developer would lead to another server.
+        for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+            command.env_remove(name);
+        }
+
         heed_interrupts(&mut command);
         command
     }
