@@ -10,6 +10,7 @@ use backends::conformance::{done, kind_of};
 use crate::{Algorithm, Answer, Ask, BoxFuture, Capability, Decision, DynStore, Limit, Quota, Result};
 
 mod every;
+mod releases;
 mod single;
 
 /// Advances the time that a store sees.
@@ -34,7 +35,7 @@ backends::conformance_case!(Fixture, Capability);
 /// Every case.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    every::cases().into_iter().chain(single::cases()).collect()
+    every::cases().into_iter().chain(single::cases()).chain(releases::cases()).collect()
 }
 
 backends::impl_debug!(Fixture { store, prefix });

@@ -1,10 +1,17 @@
 //! The byte encoding of a key's state, for stores that do not interpret it.
 //!
-//! A version, followed by a letter and big-endian numbers for each state. Several limits on one key are a list.
+//! A version, followed by a letter and big-endian numbers for each state. Several limits on one key are a list, and so are the slots of a
+//! named limit.
 
 use crate::{
-    BucketState, LimitState, State as _, fixed_window::WindowState, limit::AnyState,
-    sliding_window_counter::CounterState, sliding_window_log::LogState,
+    BucketState, LimitState, State as _,
+    fixed_window::WindowState,
+    limit::{
+        AnyState,
+        stored::{PartId, Slot},
+    },
+    sliding_window_counter::CounterState,
+    sliding_window_log::LogState,
 };
 
 const VERSION: u8 = 1;
@@ -46,6 +53,14 @@ fn put(out: &mut Vec<u8>, state: &AnyState) {
             numbers(b'a', &[states.len() as u64]);
             states.iter().for_each(|state| put(out, state));
         }
+        AnyState::Slots(slots) => {
+            numbers(b'p', &[slots.len() as u64]);
+            for Slot { id, state } in slots {
+                out.extend(id.period.to_be_bytes());
+                out.extend(id.variant.to_be_bytes());
+                put(out, state);
+            }
+        }
     }
 }
 
@@ -79,8 +94,17 @@ fn take(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
             let states = (0..count).map(|_| take(bytes, depth - 1));
             AnyState::All(states.collect::<Option<_>>()?)
         }
+        b'p' if depth > 0 => {
+            let count = usize::try_from(number(bytes)?).ok().filter(|count| *count <= bytes.len())?;
+            AnyState::Slots((0..count).map(|_| slot(bytes)).collect::<Option<_>>()?)
+        }
         _ => return None,
     })
+}
+
+fn slot(bytes: &mut &[u8]) -> Option<Slot> {
+    let id = PartId { period: number(bytes)?, variant: number(bytes)? };
+    Some(Slot { id, state: take(bytes, 0)? })
 }
 
 fn number(bytes: &mut &[u8]) -> Option<u64> {
@@ -99,7 +123,7 @@ mod tests {
             .map(|algorithm| Limit::new(algorithm, "9999/7s".parse().unwrap()).unwrap())
             .collect();
         let all = Limit::all_of(limits.iter().cloned()).unwrap();
-        for limit in limits.iter().chain([&all]) {
+        for limit in limits.iter().chain([&all, &all.clone().named("api")]) {
             let mut state = LimitState::default();
             for step in 0..40_u32 {
                 let bytes = encode(&state);
@@ -107,7 +131,8 @@ mod tests {
                 for cut in 0..bytes.len() {
                     assert_eq!(decode(&bytes[..cut]), None);
                 }
-                limit.take(&mut state, 1_700_000_000_000_000 + u64::from(step) * 300_001, 1 + step * 20);
+                let now = 1_700_000_000_000_000 + u64::from(step) * 300_001;
+                limit.change_stored(&mut state, now, |state| limit.take(state, now, 1 + step * 20));
             }
         }
     }

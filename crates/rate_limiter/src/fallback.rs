@@ -13,7 +13,9 @@ use backends::{Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
 use parking_lot::Mutex;
 
-use crate::{Answer, Ask, Capability, Decision, Limit, Memory, Quota, QuotaError, Store, rule::span};
+use crate::{
+    Answer, Ask, Capability, Decision, Limit, Memory, Quota, QuotaError, Store, rule::span, telemetry,
+};
 
 const BACKEND: &str = "fallback";
 /// Pause between two attempts to reach an unavailable store, at first and at most.
@@ -36,8 +38,9 @@ pub enum OnStoreError {
 
 /// A store that answers even while the store behind it does not.
 ///
-/// With [`OnStoreError::Local`], there is no burst when the store is back, even if it has lost its state: until everything that was
-/// granted locally would have flowed in again, a request must be allowed both locally and by the store.
+/// With [`OnStoreError::Local`], there is no burst when the store is back, even if it has lost its state. A key that has used a third of
+/// its local share is refused a third of its quota, until the local tokens have flowed in again. Other keys have their whole quota. With
+/// several parts, the one with the fewest tokens left counts.
 pub struct Fallback<S, C = PreciseClock> {
     store: S,
     clock: C,
@@ -136,8 +139,8 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
 /// Where a request is decided.
 enum DecidedBy {
     Store,
-    /// By the store and locally. Both must allow it.
-    Both(Limit),
+    /// By the store, less what was granted under this local share.
+    StoreAfterOutage(Limit),
     Here,
 }
 
@@ -179,7 +182,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         if last_down == 0 || now > last_down.saturating_add(time_to_forget(limit)) {
             return Ok(DecidedBy::Store);
         }
-        Ok(DecidedBy::Both(self.share(limit, fraction)?))
+        Ok(DecidedBy::StoreAfterOutage(self.share(limit, fraction)?))
     }
 
     async fn ask_store(&self, key: &[u8], limit: &Limit, ask: Ask) -> Option<Result<Answer>> {
@@ -224,18 +227,49 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
     fn count_here(&self) {
         self.decided_here.fetch_add(1, Ordering::Relaxed);
-        #[cfg(feature = "metrics")]
-        {
-            use backends::telemetry::{BACKEND, OP};
-            let policy = match self.on_error {
-                OnStoreError::Allow => "allow",
-                OnStoreError::Deny => "deny",
-                OnStoreError::Local { .. } => "local",
-            };
-            let labels = [(BACKEND, self.store.capability().backend), (OP, "acquire"), ("policy", policy)];
-            backends::telemetry::metrics::counter!("patterns.rate_limiter.decided_here", &labels)
-                .increment(1);
+        let policy = match self.on_error {
+            OnStoreError::Allow => "allow",
+            OnStoreError::Deny => "deny",
+            OnStoreError::Local { .. } => "local",
+        };
+        telemetry::decided_here(self.store.capability().backend, policy);
+    }
+
+    /// Corrects an answer of the store, which does not know what was granted while it was down. If `key` has used a third of its local
+    /// `share`, other processes have probably granted as much, so it must leave a third of `limit` in the store.
+    async fn hold_back(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        share: &Limit,
+        ask: Ask,
+        answer: Answer,
+    ) -> Result<Answer> {
+        let Decision::Allowed { delay, remaining, reset_after } = answer.decision else { return Ok(answer) };
+        let unused = match self.local.try_ask(key, share, Ask::Peek(1))?.decision {
+            Decision::Allowed { remaining, .. } => remaining + 1,
+            _ => 0,
+        };
+        let used = burst(share).saturating_sub(unused);
+        let held = (u128::from(burst(limit)) * u128::from(used)).div_ceil(burst(share).into()) as u64;
+
+        let excess = u32::try_from(held.saturating_sub(remaining)).unwrap_or(u32::MAX);
+        let is_allowed = excess == 0 || matches!(ask, Ask::TakeUpTo(_)) && excess < answer.taken;
+        let taken = if is_allowed { answer.taken - excess } else { 0 };
+        if taken < answer.taken {
+            // If this fails, the key has fewer tokens than it should, never more.
+            let _ = self.refund(key, limit, answer.taken - taken, answer.at).await;
         }
+
+        let decision = if is_allowed {
+            Decision::Allowed { delay, remaining: remaining.saturating_sub(held), reset_after }
+        } else {
+            // Less is held back once the local share has another token.
+            let next = Ask::Peek(u32::try_from(unused + 1).unwrap_or(u32::MAX));
+            let retry_after = self.local.try_ask(key, share, next)?.decision.retry_after();
+            Decision::Denied { retry_after: retry_after.unwrap_or(FIRST_PAUSE) }
+        };
+        Ok(Answer { decision, taken, at: answer.at })
     }
 
     /// The part of `limit` that this process enforces.
@@ -280,25 +314,10 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
                     return answer;
                 }
             }
-            DecidedBy::Both(share) => {
-                let here = self.local.try_ask(key, &share, ask)?;
-                if !here.decision.is_allowed() {
-                    return Ok(here);
+            DecidedBy::StoreAfterOutage(share) => {
+                if let Some(answer) = self.ask_store(key, limit, ask).await {
+                    return self.hold_back(key, limit, &share, ask, answer?).await;
                 }
-                let ask = match ask {
-                    Ask::TakeUpTo(_) => Ask::TakeUpTo(here.taken),
-                    ask => ask,
-                };
-                let there = self.ask_store(key, limit, ask).await;
-                let Some(there) = there else {
-                    self.count_here();
-                    return Ok(here);
-                };
-                let taken = there.as_ref().map_or(0, |answer| answer.taken);
-                if taken < here.taken {
-                    self.local.try_refund(key, &share, here.taken - taken, here.at)?;
-                }
-                return there;
             }
         }
         self.decide_here(key, limit, ask)
@@ -328,6 +347,11 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
 /// Whether the error is caused by the store rather than the request.
 fn is_down(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Overloaded)
+}
+
+/// The most tokens that `limit` grants at once.
+fn burst(limit: &Limit) -> u64 {
+    limit.parts().map(|part| part.quota().burst()).min().unwrap_or(1)
 }
 
 /// Microseconds after which tokens taken under `limit` no longer count.

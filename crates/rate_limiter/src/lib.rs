@@ -22,6 +22,7 @@ mod encoding;
 pub mod fallback;
 pub mod fixed_window;
 pub mod gcra;
+mod keyed;
 pub mod leaky_bucket;
 #[cfg(feature = "lease")]
 pub mod lease;
@@ -34,6 +35,7 @@ mod postgres;
 mod quota;
 #[cfg(feature = "redis")]
 pub mod redis;
+mod reexports;
 mod reservation;
 #[cfg(feature = "http")]
 mod response;
@@ -59,18 +61,16 @@ pub use crate::redis::RedisStore;
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlStore;
 pub use algorithm::{Algorithm, UnknownAlgorithm};
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
-#[cfg(feature = "metrics")]
-pub use backends::telemetry::metrics;
-pub use backends::{Error, ErrorKind, Result, Retry};
 pub use bucket::BucketState;
 pub use decision::Decision;
 pub use direct::Direct;
+pub use keyed::{KeyedLimiter, SharedLimiter};
 pub use limit::{Limit, LimitState, Part};
 pub use limiter::RateLimiter;
 pub use memory::{Memory, MemoryBuilder, OnFull, Stats};
 pub use open::open;
 pub use quota::{ParseQuotaError, Quota, QuotaError};
+pub use reexports::*;
 pub use reservation::{Refusal, Reservation};
 pub use rule::{Rule, State};
 pub use store::{Answer, Ask, AskMany, BoxFuture, Capability, DynStore, Store};

@@ -11,6 +11,8 @@ use crate::{
     token_bucket::TokenBucket,
 };
 
+pub(crate) mod stored;
+
 /// A quota and the algorithm that enforces it, or several of these on one key, each of which must allow a request.
 ///
 /// A limit is itself a [`Rule`], chosen at run time.
@@ -34,7 +36,11 @@ pub struct Limit(Parts, Option<Name>, Option<Arc<str>>);
 
 /// Separates the state of a limit from that of other limits on the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Name(u64);
+pub(crate) struct Name {
+    hash: u64,
+    /// Whether it is derived from the parts of the limit, so that all limits of this name are equal.
+    is_derived: bool,
+}
 
 impl Name {
     /// FNV-1a with a final mixing step: the same on every machine and in every release.
@@ -44,7 +50,7 @@ impl Name {
             hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
         hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Self((hash ^ (hash >> 29)).max(1))
+        Self { hash: (hash ^ (hash >> 29)).max(1), is_derived: false }
     }
 }
 
@@ -93,6 +99,8 @@ pub(crate) enum AnyState {
     Counter(CounterState),
     Log(Box<LogState>),
     All(Box<[AnyState]>),
+    /// The state of a named limit on a server.
+    Slots(Box<[stored::Slot]>),
 }
 
 impl Limit {
@@ -138,7 +146,14 @@ impl Limit {
     }
 
     /// Names the state of this limit. Limits of the same name share the state of a key, in all processes; limits of different names do
-    /// not. The state is kept when the quota changes, also between releases. Metrics have the name as their label `name`.
+    /// not. Metrics have the name as their label `name`.
+    ///
+    /// On Redis and PostgreSQL, releases with different limits of one name can run side by side, and no key gets more than both allow
+    /// together. Each part has its own state, which it keeps when its tokens change, and when other parts are added, removed or moved. A
+    /// part with a new algorithm starts with a full quota; one with a new period keeps what still counts.
+    ///
+    /// In memory and in CQL, the state is kept when the quota changes, and reset when an algorithm or the number of parts does. Limits of
+    /// one name that are in use at the same time must have the same algorithms and periods there.
     ///
     /// Without a name, or with an empty one, a [`Store`](crate::Store) keeps the state under the key alone.
     ///
@@ -150,23 +165,35 @@ impl Limit {
     /// ```
     #[must_use]
     pub fn named(self, name: &str) -> Self {
-        let hash = if name.is_empty() { Name(0) } else { Name::of(&[b"named", name.as_bytes()]) };
+        let none = Name { hash: 0, is_derived: false };
+        let hash = if name.is_empty() { none } else { Name::of(&[b"named", name.as_bytes()]) };
         Self(self.0, Some(hash), Some(name.into()))
     }
 
     /// Sets a name if there is none: that of `other`, or one derived from the quotas.
     pub(crate) fn or_named_as(self, other: Option<&Self>) -> Self {
-        let made = || {
-            let parts: Vec<String> =
-                self.parts().map(|part| format!("{} {}", part.algorithm(), part.quota())).collect();
-            Name::of(&parts.iter().map(String::as_bytes).collect::<Vec<_>>())
-        };
         if self.1.is_some() {
             return self;
         }
         let other = other.and_then(|other| Some((other.1?, other.2.clone())));
-        let (name, text) = other.unwrap_or_else(|| (made(), None));
+        let (name, text) = other.unwrap_or_else(|| (self.derived_name(), None));
         Self(self.0, Some(name), text)
+    }
+
+    /// Prepares this limit to replace `former`, whose name it takes if it has none.
+    pub(crate) fn replacing(self, former: &Self) -> Self {
+        let mut limit = self.or_named_as(Some(former));
+        let derived = limit.derived_name();
+        if let Some(name) = &mut limit.1 {
+            name.is_derived = name.hash == derived.hash;
+        }
+        limit
+    }
+
+    fn derived_name(&self) -> Name {
+        let parts: Vec<String> =
+            self.parts().map(|part| format!("{} {}", part.algorithm(), part.quota())).collect();
+        Name { is_derived: true, ..Name::of(&parts.iter().map(String::as_bytes).collect::<Vec<_>>()) }
     }
 
     /// The name as it was given; empty if there is none.
@@ -179,7 +206,7 @@ impl Limit {
     #[inline]
     pub(crate) const fn name(&self) -> u64 {
         match self.1 {
-            Some(Name(name)) => name,
+            Some(name) => name.hash,
             None => 0,
         }
     }
@@ -527,6 +554,7 @@ impl AnyState {
             Self::Counter(state) => state.fresh_at(),
             Self::Log(state) => state.fresh_at(),
             Self::All(states) => states.iter().map(Self::fresh_at).max().unwrap_or(0),
+            Self::Slots(slots) => slots.iter().map(|slot| slot.state.fresh_at()).max().unwrap_or(0),
         }
     }
 }

@@ -78,11 +78,11 @@ impl<S> RateLimiter<S> {
         self.shadow.as_ref().map_or(0, |shadow| shadow.denied.load(Ordering::Relaxed))
     }
 
-    /// Replaces the limit. Keys keep their state.
+    /// Replaces the limit. Keys keep their state, as those of a [named](Limit::named) limit do.
     ///
     /// If several threads share the limiter, keep it behind a lock or swap an `Arc`.
     pub fn set_limit(&mut self, limit: Limit) {
-        self.limit = limit.or_named_as(Some(&self.limit));
+        self.limit = limit.replacing(&self.limit);
         self.decisions = Decisions::default();
     }
 
@@ -209,6 +209,15 @@ impl<S: Store> RateLimiter<S> {
         result
     }
 
+    /// The same as [`acquire`](Self::acquire) under another limit.
+    #[cfg(feature = "tower")]
+    pub(crate) async fn acquire_under(&self, key: &[u8], limit: &Limit, cost: u32) -> Result<Decision> {
+        let backend = self.store.capability().backend;
+        let result = telemetry::observe(backend, self.store.ask(key, limit, Ask::Take(cost))).await;
+        self.decisions.answered(backend, &self.limit, &result);
+        Ok(self.overlook(result?.decision))
+    }
+
     /// Properties that differ between backends.
     pub fn capability(&self) -> Capability {
         self.store.capability()
@@ -304,7 +313,17 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        let decision = self.store.try_acquire(key, &self.limit, cost)?;
+        self.try_acquire_under(key, &self.limit, cost)
+    }
+
+    /// The same under any limit.
+    #[inline(always)]
+    pub(crate) fn try_acquire_under<Q>(&self, key: &Q, limit: &Limit, cost: u32) -> Result<Decision>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        let decision = self.store.try_acquire(key, limit, cost)?;
         self.decisions.count(BACKEND, &self.limit, decision);
         Ok(self.overlook(decision))
     }

@@ -88,7 +88,7 @@ fn escape(name: &str) -> String {
 #[cfg(all(test, feature = "scylla"))]
 mod tests {
     fn table(name: &str) -> String {
-        super::table(backends::Name::new(name).unwrap())
+        super::table(backends::conformance::done(backends::Name::new(name)))
     }
 
     #[test]

@@ -144,8 +144,13 @@ impl PostgresStore {
 
     async fn change(&self, key: &[u8], limit: &Limit, change: Change) -> Result<Answer> {
         let (answer, answered) = oneshot::channel();
-        let pending =
-            Pending { key: (key.to_vec(), limit.name()), limit: limit.clone(), change, attempts: 0, answer };
+        let pending = Pending {
+            key: (key.to_vec(), limit.stored_name()),
+            limit: limit.clone(),
+            change,
+            attempts: 0,
+            answer,
+        };
         match self.0.queue.push(pending, MOST_WAITING) {
             Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(&self.0).run(worker)),
             Ok(None) => {}
@@ -160,7 +165,7 @@ impl PostgresStore {
 
 impl Store for PostgresStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND).server_clock()
+        Capability::new(BACKEND).server_clock().rolling_updates()
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
@@ -193,8 +198,8 @@ impl Pending {
     fn apply(&self, states: &mut BTreeMap<Key, KeyState>) -> Option<Answer> {
         let key = states.get_mut(&self.key)?;
         let before = key.state.clone();
-        self.limit.mend(&mut key.state, key.now);
-        let answer = self.change.apply(&self.limit, &mut key.state, key.now);
+        let change = |state: &mut LimitState| self.change.apply(&self.limit, state, key.now);
+        let answer = self.limit.change_stored(&mut key.state, key.now, change);
         key.is_changed |= key.state != before;
         Some(answer)
     }
@@ -268,6 +273,27 @@ impl Inner {
         }
         let found = states.into_iter().map(|(key, state)| Some((key, state?)));
         found.collect::<Option<_>>().ok_or_else(|| Error::unlike(BACKEND, "acquire"))
+    }
+
+    /// The same, but a named limit without a state begins with the one that release 0.1.0 has stored. That row stays as it is.
+    async fn read_or_take_over(
+        &self,
+        keys: BTreeSet<Key>,
+        jobs: &[Pending],
+    ) -> Result<BTreeMap<Key, KeyState>> {
+        let named = jobs.iter().filter(|job| job.limit.has_slots() && keys.contains(&job.key));
+        let former: BTreeMap<&Key, Key> =
+            named.map(|job| (&job.key, (job.key.0.clone(), job.limit.name()))).collect();
+        let mut states = self.read(keys.iter().chain(former.values()).cloned().collect()).await?;
+
+        for (key, former) in &former {
+            let state = states.get(former).map(|former| former.state.clone()).unwrap_or_default();
+            if let Some(own) = states.get_mut(*key).filter(|own| own.before.is_none()) {
+                own.state = state;
+            }
+        }
+        states.retain(|key, _| keys.contains(key));
+        Ok(states)
     }
 
     /// Writes the changed states, and returns the keys that another process has changed meanwhile.
@@ -348,7 +374,7 @@ impl Inner {
         let open: BTreeSet<Key> =
             jobs.iter().map(|job| &job.key).filter(|key| !states.contains_key(*key)).cloned().collect();
         if !open.is_empty() {
-            let mut read = match self.read(open).await {
+            let mut read = match self.read_or_take_over(open, &jobs).await {
                 Ok(read) => read,
                 Err(error) => return fail(jobs, &error),
             };

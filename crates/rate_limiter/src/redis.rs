@@ -7,10 +7,10 @@
 //! |---|---|
 //! | stored | one value for each key and limit, with a format version; it expires when the quota is full again |
 //! | several limits on one server | have separate states; see [`Limit::named`] |
-//! | state of a release without named limits | is taken over by the first request |
+//! | state of an earlier release | is taken over by the first request; keys with other values are neither copied nor changed |
 //! | a denied request | writes nothing, so nothing is replicated or logged |
 //! | cluster | one key per decision, so one slot, even if the key contains braces |
-//! | many decisions in one call | on a single server, 64 of them share a call of a script, which takes less than half of its processor time |
+//! | many decisions in one call | on a single server, 64 of them share a call of a script, which takes less than half of its processor time. Once a minute, 32 temporary keys tell a single server from a proxy over several, such as twemproxy |
 //! | a script that the server does not know | is sent again with the request, transparently for callers |
 //! | failover | loses what the new master had not received; [`Builder::wait`] reports what replicas have received |
 //!
@@ -25,10 +25,14 @@ use backends::{
     redis_1::{Batch, KeyedCommand, RedisConnection, Reply, Wait, is_unknown_script},
 };
 
-use self::script::{Request, Script};
+use self::{
+    proxy::Probe,
+    script::{Request, Source, Sources},
+};
 use crate::{Answer, Ask, AskMany, Capability, Decision, Limit, Store};
 
 mod many;
+mod proxy;
 pub mod script;
 
 /// A store on Redis, Valkey, or a cluster of either.
@@ -49,8 +53,8 @@ pub struct RedisStore {
     prefix: Box<[u8]>,
     wait: Option<(Wait, TooFew)>,
     now: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
-    hashes: [String; Script::ALL.len()],
-    hashes_for_many: [String; Script::ALL.len()],
+    scripts: Sources,
+    probe: Probe,
 }
 
 /// Settings of a [`RedisStore`].
@@ -90,6 +94,8 @@ impl Builder {
 
     /// Makes each decision wait until `replicas` have received it, for up to `timeout`. If fewer have, `too_few` applies. These decisions
     /// use separate connections.
+    ///
+    /// In a call for many keys, 64 of them share a wait on a single server. On a cluster, they wait one after the other.
     #[must_use]
     pub fn wait(self, replicas: u32, timeout: Duration, too_few: TooFew) -> Self {
         Self { wait: Some((Wait::for_replicas(replicas, timeout), too_few)), ..self }
@@ -105,14 +111,13 @@ impl Builder {
     /// Builds a store on `redis`.
     #[must_use]
     pub fn build(self, redis: Redis) -> RedisStore {
-        let hash = |text| ::redis::Script::new(text).get_hash().to_owned();
         RedisStore {
             redis,
             prefix: self.prefix,
             wait: self.wait,
             now: self.now,
-            hashes: Script::ALL.map(|script| hash(script.text())),
-            hashes_for_many: Script::ALL.map(|script| hash(script.text_for_many())),
+            scripts: Sources::new(),
+            probe: Probe::default(),
         }
     }
 }
@@ -154,26 +159,63 @@ impl RedisStore {
     }
 
     async fn ask_waiting(&self, key: &[u8], limit: &Limit, ask: Ask, wait: Wait) -> Result<Acknowledged> {
-        let (script, arguments) = (Script::of(limit), self.arguments(limit, Request::Ask(ask))?);
-        let key = self.name(key, limit);
+        let arguments = self.arguments(limit, Request::Ask(ask))?;
+        let keys = [self.name(key, limit)];
+        let (reply, replicas) =
+            self.run_waiting(self.scripts.for_one(limit), &keys, &arguments, wait).await?;
+        Ok(Acknowledged { answer: script::answer(&reply)?, replicas })
+    }
+
+    /// Runs a script and waits. Returns its reply, and how many replicas have received its writes.
+    async fn run_waiting(
+        &self,
+        script: &Source,
+        keys: &[Vec<u8>],
+        arguments: &[u64],
+        wait: Wait,
+    ) -> Result<(Vec<i64>, u32)> {
         let command = |name, script: &str| {
             let mut command = ::redis::cmd(name);
-            command.arg(script).arg(1).arg(&key).arg(&arguments);
+            command.arg(script).arg(keys.len()).arg(keys).arg(arguments);
             command
         };
-        let by_hash = command("EVALSHA", &self.hashes[script as usize]);
-        let acknowledged = match self.redis.durable("acquire", &by_hash, wait).await {
+        let acknowledged = match self.redis.durable("acquire", &command("EVALSHA", &script.hash), wait).await
+        {
             Err(error) if is_unknown_script(&error) => {
-                self.redis.durable("acquire", &command("EVAL", script.text()), wait).await?
+                self.redis.durable("acquire", &command("EVAL", script.text), wait).await?
             }
             result => result?,
         };
-        let answer = script::answer(&integers(&acknowledged.value)?)?;
-        Ok(Acknowledged { answer, replicas: acknowledged.replicas })
+        Ok((integers(&acknowledged.value)?, acknowledged.replicas))
+    }
+
+    /// Applies [`Builder::wait`] to an answer that `replicas` have acknowledged.
+    fn require_replicas(&self, answer: Answer, replicas: u32) -> Result<Answer> {
+        let Some((wait, too_few)) = self.wait else { return Ok(answer) };
+        if replicas >= wait.replicas() || answer.taken == 0 {
+            return Ok(answer);
+        }
+        match too_few {
+            TooFew::Allow => Ok(answer),
+            TooFew::Deny => {
+                let decision = Decision::Denied { retry_after: wait.timeout() };
+                Ok(Answer { decision, taken: 0, ..answer })
+            }
+            TooFew::Fail => {
+                let message = format!("{replicas} replicas of {} have acknowledged", wait.replicas());
+                let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), "acquire", message);
+                Err(error.with_retry(backends::Retry::Ambiguous))
+            }
+        }
     }
 
     fn arguments(&self, limit: &Limit, request: Request) -> Result<Vec<u64>> {
-        let mut arguments = script::arguments(limit, request, self.now.as_ref().map(|now| now()))?;
+        let now = self.now.as_ref().map(|now| now());
+        let mut arguments = if limit.has_slots() {
+            script::arguments_with_ids(limit, request, now, limit.part_ids())?
+        } else {
+            script::arguments(limit, request, now)?
+        };
         if limit.name() != 0 {
             arguments[0] += 10 * (self.prefix.len() as u64 + 1);
         }
@@ -182,13 +224,13 @@ impl RedisStore {
 
     /// The name under which the state of `key` is stored.
     fn name(&self, key: &[u8], limit: &Limit) -> Vec<u8> {
-        let mut name = Vec::with_capacity(2 * self.prefix.len() + key.len() + 18);
+        let mut name = Vec::with_capacity(2 * self.prefix.len() + key.len() + 19);
         self.write_name(&mut name, key, limit);
         name
     }
 
-    /// Writes `rl:{rl:alice}`, followed by the name of the limit in hexadecimal digits. Without a name it writes `rl:alice`, which is the
-    /// format of releases without named limits. Both are in the same slot of a cluster.
+    /// Writes `rl:{rl:alice}`, followed by the name of the limit in hexadecimal digits, and by `+` if it has slots. Without a name it
+    /// writes `rl:alice`, which is the format of releases without named limits. All are in the same slot of a cluster.
     fn write_name(&self, name: &mut Vec<u8>, key: &[u8], limit: &Limit) {
         name.clear();
         name.extend_from_slice(&self.prefix);
@@ -203,6 +245,9 @@ impl RedisStore {
         let digits =
             (0..16).rev().map(|place| b"0123456789abcdef"[(limit.name() >> (4 * place) & 15) as usize]);
         name.extend(digits);
+        if limit.has_slots() {
+            name.push(b'+');
+        }
     }
 
     async fn run<T>(
@@ -213,7 +258,7 @@ impl RedisStore {
         request: Request,
         read: fn(&[i64]) -> Result<T>,
     ) -> Result<T> {
-        let (script, arguments) = (Script::of(limit), self.arguments(limit, request)?);
+        let (script, arguments) = (self.scripts.for_one(limit), self.arguments(limit, request)?);
         let connection = self.redis.connection()?;
         let key = self.name(key, limit);
         let send = async |command: KeyedCommand| {
@@ -221,8 +266,8 @@ impl RedisStore {
             batch.push_keyed(&command, &key);
             connection.send(op, &batch).await.pop().ok_or_else(unlike)?
         };
-        let reply = match send(call("EVALSHA", &self.hashes[script as usize], &arguments)).await {
-            Err(error) if is_unknown_script(&error) => send(call("EVAL", script.text(), &arguments)).await,
+        let reply = match send(call("EVALSHA", &script.hash, &arguments)).await {
+            Err(error) if is_unknown_script(&error) => send(call("EVAL", script.text, &arguments)).await,
             reply => reply,
         };
         parse(&reply?, read)
@@ -269,29 +314,15 @@ fn unlike() -> Error {
 
 impl Store for RedisStore {
     fn capability(&self) -> Capability {
-        Capability::new(self.redis.backend()).server_clock()
+        Capability::new(self.redis.backend()).server_clock().rolling_updates()
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
-        let Some((wait, too_few)) = self.wait else {
+        let Some((wait, _)) = self.wait else {
             return self.run("acquire", key, limit, Request::Ask(ask), script::answer).await;
         };
         let Acknowledged { answer, replicas } = self.ask_waiting(key, limit, ask, wait).await?;
-        if replicas >= wait.replicas() || answer.taken == 0 {
-            return Ok(answer);
-        }
-        match too_few {
-            TooFew::Allow => Ok(answer),
-            TooFew::Deny => {
-                let decision = Decision::Denied { retry_after: wait.timeout() };
-                Ok(Answer { decision, taken: 0, ..answer })
-            }
-            TooFew::Fail => {
-                let message = format!("{replicas} replicas of {} have acknowledged", wait.replicas());
-                let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), "acquire", message);
-                Err(error.with_retry(backends::Retry::Ambiguous))
-            }
-        }
+        self.require_replicas(answer, replicas)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -313,15 +344,32 @@ impl AskMany for RedisStore {
         let Ok(connection) = self.redis.connection() else {
             return asks.iter().map(|_| Err(closed(self.redis.backend()))).collect();
         };
-        if self.redis.backend() == "redis-cluster" {
-            self.ask_each(&connection, limit, asks).await
-        } else {
-            many::ask(self, &connection, limit, asks).await
+        let shares_calls =
+            asks.len() > 1 && !self.is_cluster() && self.probe.is_one_server(&connection, &self.prefix).await;
+
+        match (self.wait, shares_calls) {
+            (None, true) => many::ask(self, &connection, limit, asks).await,
+            (None, false) => self.ask_each(&connection, limit, asks).await,
+            (Some((wait, _)), true) => many::ask_waiting(self, limit, asks, wait).await,
+            (Some(_), false) => self.ask_in_turn(limit, asks).await,
         }
     }
 }
 
 impl RedisStore {
+    fn is_cluster(&self) -> bool {
+        self.redis.backend() == "redis-cluster"
+    }
+
+    /// Makes one round trip per request.
+    async fn ask_in_turn(&self, limit: &Limit, asks: &[(&[u8], Ask)]) -> Vec<Result<Answer>> {
+        let mut answers = Vec::with_capacity(asks.len());
+        for (key, ask) in asks {
+            answers.push(self.ask(key, limit, *ask).await);
+        }
+        answers
+    }
+
     /// Makes one call per request, all in one round trip.
     async fn ask_each(
         &self,
@@ -329,7 +377,7 @@ impl RedisStore {
         limit: &Limit,
         asks: &[(&[u8], Ask)],
     ) -> Vec<Result<Answer>> {
-        let hash = &self.hashes[Script::of(limit) as usize];
+        let hash = &self.scripts.for_one(limit).hash;
         let (mut batch, mut sent) = (Batch::with_capacity(asks.len()), Vec::with_capacity(asks.len()));
         let mut refused = Vec::new();
         // Most requests in a batch are alike.
@@ -368,7 +416,8 @@ impl RedisStore {
         sent: &[(&[u8], Ask)],
     ) -> Vec<Result<Reply>> {
         let mut replies = connection.send("acquire", batch).await;
-        let mut by_text = 0;
+        // One server gets the script with the first request. A proxy may close the connection at `SCRIPT LOAD`.
+        let mut by_text = usize::from(!self.is_cluster());
         loop {
             let unknown: Vec<usize> = (0..replies.len())
                 .filter(|place| replies[*place].as_ref().is_err_and(is_unknown_script))
@@ -378,7 +427,7 @@ impl RedisStore {
             }
             if by_text == 0 {
                 // Load the script on every master at once, rather than sending the text with each request.
-                load(connection, Script::of(limit).text()).await;
+                load(connection, self.scripts.for_one(limit).text).await;
             }
             // A node that has just become a master, or is about to, receives the script with a request. The number of these requests
             // grows, so that the loop ends even if the scripts are flushed meanwhile.
@@ -387,7 +436,10 @@ impl RedisStore {
             for (key, ask) in first.iter().map(|place| sent[*place]) {
                 // These arguments were valid the first time.
                 let arguments = self.arguments(limit, Request::Ask(ask)).unwrap_or_default();
-                texts.push_keyed(&call("EVAL", Script::of(limit).text(), &arguments), &self.name(key, limit));
+                texts.push_keyed(
+                    &call("EVAL", self.scripts.for_one(limit).text, &arguments),
+                    &self.name(key, limit),
+                );
             }
             for (places, batch) in [(first, texts), (rest, batch.select(rest))] {
                 for (place, reply) in places.iter().zip(connection.send("acquire", &batch).await) {

@@ -28,6 +28,13 @@ pub struct LogState {
     fresh_at: u64,
 }
 
+impl LogState {
+    /// The sum of the tokens of all entries.
+    pub(crate) const fn taken(&self) -> u64 {
+        self.taken
+    }
+}
+
 /// The time and number of some taken tokens, in one word to halve the memory and the cache misses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Entry(u64);

@@ -159,6 +159,8 @@ backends::capability! {
         pub server_clock: bool = false,
         /// Taken tokens stay taken after a restart of the process.
         pub durable: bool = false,
+        /// Releases with different limits of one [name](Limit::named) can run side by side.
+        pub rolling_updates: bool = false,
         /// How many keys an atomic decision may include. Requests on more keys are reserved one by one, and given back if one is refused.
         pub keys_per_decision: usize = const 1,
         /// The maximum number of keys; `None` if it is limited only by memory.

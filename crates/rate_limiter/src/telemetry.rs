@@ -2,7 +2,7 @@
 //!
 //! The counter `patterns.rate_limiter.decisions` and the span `patterns.rate_limiter.acquire` have the labels of [`backends::telemetry`].
 //! A fallback counts `patterns.rate_limiter.store_errors`, and `patterns.rate_limiter.decided_here` with its policy as an additional
-//! label. Without the features, this module compiles to nothing.
+//! label; so does the tower layer the latter. Without the features, this module compiles to nothing.
 
 use backends::Result;
 
@@ -54,6 +54,18 @@ const DECISIONS: &str = "patterns.rate_limiter.decisions";
 fn labels<'a>(backend: &'a str, limit: &'a Limit, outcome: &'a str) -> [(&'static str, &'a str); 4] {
     use backends::telemetry::{BACKEND, NAME, OP, OUTCOME};
     [(BACKEND, backend), (OP, "acquire"), (OUTCOME, outcome), (NAME, limit.label())]
+}
+
+/// Counts a request that was decided by `policy`, because the store on `backend` has failed.
+#[cfg(any(feature = "fallback", feature = "tower"))]
+pub(crate) fn decided_here(backend: &'static str, policy: &'static str) {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::telemetry::{BACKEND, OP, metrics};
+        let labels = [(BACKEND, backend), (OP, "acquire"), ("policy", policy)];
+        metrics::counter!("patterns.rate_limiter.decided_here", &labels).increment(1);
+    }
+    let _ = (backend, policy);
 }
 
 /// Covers a call of `acquire` on `backend` by a span.

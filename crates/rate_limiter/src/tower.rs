@@ -43,7 +43,8 @@
 //! # Keys
 //!
 //! A [`KeyFn`] or a closure returns the key of a request. [`ClientIp`] uses the address of the client, also behind listed proxies.
-//! [`cost`](RateLimitBuilder::cost) and [`tier_by`](RateLimitBuilder::tier_by) also depend on the request. Clones of the layer, and all
+//! [`cost`](RateLimitBuilder::cost) and [`tier_by`](RateLimitBuilder::tier_by) also depend on the request, and so does
+//! [`plan_by`](RateLimitBuilder::plan_by), for limits that are known only at run time. Clones of the layer, and all
 //! services that it creates, share the limiters, so the quota covers all connections of a server.
 //!
 //! # Responses
@@ -56,6 +57,9 @@
 //! | no key | 403 | | | [`OnNoKey`] |
 //! | the store failed | from the service | | | [`OnStoreError`]: 503 |
 //! | costs nothing | from the service | | | |
+//!
+//! If the store fails, requests go ahead without a limit by default. The layer then logs a warning every 10 seconds, and counts them in
+//! [`Counts::store_failed`] and in the metric `patterns.rate_limiter.decided_here`.
 //!
 //! The fields follow [`DRAFT`]: structured fields (RFC 9651), and problem details (RFC 9457) with the type `quota-exceeded`. Errors of the
 //! service pass unchanged.
@@ -100,7 +104,8 @@ pub use self::{
     denial::{Denial, OnDenied, ProblemJson},
     fields::QuotaUnit,
     future::ResponseFuture,
-    key::{KeyFn, WithCost, WithTier},
+    key::{KeyFn, WithCost, WithPlan, WithTier},
+    plan::Plan,
     service::RateLimit,
 };
 use self::{counts::Counters, fields::Policies};
@@ -116,6 +121,7 @@ mod fields;
 mod forwarded;
 mod future;
 mod key;
+mod plan;
 mod service;
 
 /// The version of the specification that the fields follow. They may change with the next version.
@@ -163,6 +169,7 @@ pub(crate) struct Inner<L, F, R> {
     tiers: Box<[Tier<L>]>,
     key: F,
     on_denied: R,
+    unit: QuotaUnit,
     on_no_key: OnNoKey,
     on_store_error: OnStoreError,
     send_fields: SendFields,
@@ -206,6 +213,12 @@ impl<L, F, R> Inner<L, F, R> {
     fn tier(&self, name: Option<&str>) -> usize {
         let Some(name) = name else { return 0 };
         self.tiers.iter().position(|tier| *tier.name == *name).unwrap_or(0)
+    }
+
+    /// The policies of a request: those of its plan, or else of its tier.
+    #[inline]
+    fn policies<'a>(&'a self, tier: usize, plan: Option<&'a Plan>) -> &'a Policies {
+        plan.map_or(&self.tiers[tier].policies, |plan| plan.policies(self.unit))
     }
 }
 

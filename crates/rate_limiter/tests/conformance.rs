@@ -38,7 +38,7 @@ fn redis() -> Setup<Case> {
 fn redis() -> Setup<Case> {
     use rate_limiter::redis::RedisStore;
 
-    let capability = rate_limiter::Capability::new("redis").server_clock();
+    let capability = rate_limiter::Capability::new("redis").server_clock().rolling_updates();
     Setup::compiled(|case: &Case, url| {
         // Each case controls its own time: the scripts are the released ones, with another source of time.
         let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
@@ -65,7 +65,7 @@ fn postgres() -> Setup<Case> {
 fn postgres() -> Setup<Case> {
     use rate_limiter::PostgresStore;
 
-    let capability = rate_limiter::Capability::new("postgres").server_clock();
+    let capability = rate_limiter::Capability::new("postgres").server_clock().rolling_updates();
     Setup::compiled(|case: &Case, url| {
         let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
         let config = backends::Config::parse(url)?;

@@ -3,12 +3,12 @@
 
 use backends::{
     Result, Retry,
-    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, is_unknown_script},
+    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, Wait, is_unknown_script},
 };
 
 use super::{
     RedisStore, integers, load,
-    script::{self, Request, Script},
+    script::{self, Request, Source},
     unlike,
 };
 use crate::{Answer, Ask, Limit};
@@ -26,13 +26,12 @@ pub(super) async fn ask(
     limit: &Limit,
     asks: &[(&[u8], Ask)],
 ) -> Vec<Result<Answer>> {
-    let calls: Vec<Alike<'_>> =
-        asks.chunk_by(|(_, ask), (_, next)| ask == next).flat_map(|alike| alike.chunks(KEYS)).collect();
+    let calls = calls(asks);
     let Ok(batch) = encode(store, limit, &calls) else {
         // Some of the requests are not valid.
         return store.ask_each(connection, limit, asks).await;
     };
-    let replies = send(connection, Script::of(limit), &batch).await;
+    let replies = send(connection, store.scripts.for_many(limit), &batch).await;
     let mut answers = Vec::with_capacity(asks.len());
     let mut unanswered = Vec::new();
     for (alike, reply) in calls.into_iter().zip(replies) {
@@ -56,8 +55,54 @@ pub(super) async fn ask(
     answers
 }
 
+/// The same, but each call waits for replicas.
+pub(super) async fn ask_waiting(
+    store: &RedisStore,
+    limit: &Limit,
+    asks: &[(&[u8], Ask)],
+    wait: Wait,
+) -> Vec<Result<Answer>> {
+    let mut answers = Vec::with_capacity(asks.len());
+    for alike in calls(asks) {
+        let first = match call_waiting(store, limit, alike, wait).await {
+            Ok(first) => first,
+            Err(error) if error.retry() == Retry::Never => Vec::new(),
+            Err(error) => alike.iter().map(|_| Err(error.for_another())).collect(),
+        };
+
+        // As above, what the server has refused gets a reply of its own.
+        let rest = store.ask_in_turn(limit, &alike[first.len()..]).await;
+        answers.extend(first.into_iter().chain(rest));
+    }
+    answers
+}
+
+/// Returns the answers up to the first key that the server refuses.
+async fn call_waiting(
+    store: &RedisStore,
+    limit: &Limit,
+    alike: Alike<'_>,
+    wait: Wait,
+) -> Result<Vec<Result<Answer>>> {
+    let Some((_, ask)) = alike.first() else { return Ok(Vec::new()) };
+    let keys: Vec<_> = alike.iter().map(|(key, _)| store.name(key, limit)).collect();
+    let arguments = store.arguments(limit, Request::Ask(*ask))?;
+
+    let (reply, replicas) = store.run_waiting(store.scripts.for_many(limit), &keys, &arguments, wait).await?;
+    Ok(match script::answers(&reply) {
+        Ok(first) if first.len() <= alike.len() => {
+            first.into_iter().map(|answer| store.require_replicas(answer, replicas)).collect()
+        }
+        _ => alike.iter().map(|_| Err(unlike())).collect(),
+    })
+}
+
+fn calls(asks: Alike<'_>) -> Vec<Alike<'_>> {
+    asks.chunk_by(|(_, ask), (_, next)| ask == next).flat_map(|alike| alike.chunks(KEYS)).collect()
+}
+
 fn encode(store: &RedisStore, limit: &Limit, calls: &[Alike<'_>]) -> Result<Batch> {
-    let hash = &store.hashes_for_many[Script::of(limit) as usize];
+    let hash = &store.scripts.for_many(limit).hash;
     let (mut batch, mut name) = (Batch::with_capacity(calls.len()), Vec::new());
     for alike in calls {
         let [(first, ask), others @ ..] = alike else { continue };
@@ -76,12 +121,12 @@ fn encode(store: &RedisStore, limit: &Limit, calls: &[Alike<'_>]) -> Result<Batc
 }
 
 /// Sends the calls. A server that does not know the script receives it.
-async fn send(connection: &RedisConnection, script: Script, batch: &Batch) -> Vec<Result<Reply>> {
+async fn send(connection: &RedisConnection, script: &Source, batch: &Batch) -> Vec<Result<Reply>> {
     let mut replies = connection.send("acquire", batch).await;
     let is_unknown = |place: &usize| replies[*place].as_ref().is_err_and(is_unknown_script);
     let unknown: Vec<usize> = (0..replies.len()).filter(is_unknown).collect();
     if !unknown.is_empty() {
-        load(connection, script.text_for_many()).await;
+        load(connection, script.text).await;
         for (place, reply) in unknown.iter().zip(connection.send("acquire", &batch.select(&unknown)).await) {
             replies[*place] = reply;
         }

@@ -17,11 +17,16 @@
 //! The [scripts for many keys](Script::text_for_many) receive one or more keys, and the same arguments. They reply with one list of
 //! integers, which [`answers`] parses.
 //!
+//! For a [named](Limit::named) limit, [`RedisStore`](super::RedisStore) runs other scripts, which keep a state for each part. They are not public.
+//!
 //! Waiting times of more than 2^53 microseconds (285 years) are reported as 2^53.
 
-use std::time::Duration;
+use std::{iter, time::Duration};
 
-use crate::{Algorithm, Answer, Ask, Decision, Error, ErrorKind, Limit, Part, Result, store::no_cost};
+use crate::{
+    Algorithm, Answer, Ask, Decision, Error, ErrorKind, Limit, Part, Result, limit::stored::PartId,
+    store::no_cost,
+};
 
 /// The error code of a script if the value of the key was written by a newer release.
 pub const NEWER: &str = "RLFORMAT";
@@ -89,6 +94,57 @@ macro_rules! functions {
     };
 }
 
+/// Builds a script for any number of parts, from the number of arguments in the id of a part, and the files around the algorithms.
+macro_rules! parts {
+    ($id_args:literal, $($before:literal)+, $($after:literal)+) => {
+        concat!(lua!("prelude" $($before)+), "local id_args = ", $id_args, "\n", functions!(), lua!($($after)+))
+    };
+}
+
+/// The scripts for a limit with slots, for one key and for many.
+const NAMED: [&str; 2] = [
+    concat!(
+        parts!("2", "log_entries", "one_named" "set" "reply"),
+        "end\n",
+        lua!("parts" "get_named" "all" "set_named" "reply"),
+    ),
+    parts!("2", "numbers" "log_entries", "parts" "each_key" "get_named" "all" "set_named" "next_key"),
+];
+
+/// The text of a script, and the hash by which servers know it.
+pub(super) struct Source {
+    pub(super) text: &'static str,
+    pub(super) hash: String,
+}
+
+/// All scripts of a store, each for one key and for many.
+pub(super) struct Sources {
+    unnamed: [[Source; 2]; Script::ALL.len()],
+    named: [Source; 2],
+}
+
+impl Sources {
+    pub(super) fn new() -> Self {
+        let source = |text| Source { text, hash: ::redis::Script::new(text).get_hash().to_owned() };
+        Self {
+            unnamed: Script::ALL.map(|script| [script.text(), script.text_for_many()].map(source)),
+            named: NAMED.map(source),
+        }
+    }
+
+    pub(super) fn for_one(&self, limit: &Limit) -> &Source {
+        &self.of(limit)[0]
+    }
+
+    pub(super) fn for_many(&self, limit: &Limit) -> &Source {
+        &self.of(limit)[1]
+    }
+
+    fn of(&self, limit: &Limit) -> &[Source; 2] {
+        if limit.has_slots() { &self.named } else { &self.unnamed[Script::of(limit) as usize] }
+    }
+}
+
 impl Script {
     /// All of them.
     pub const ALL: [Self; 5] = [Self::Bucket, Self::Window, Self::Counter, Self::Log, Self::All];
@@ -114,7 +170,7 @@ impl Script {
             Self::Window => one!("12646" "get" "fixed_window" "set" "reply"),
             Self::Counter => one!("12643" "get" "sliding_window_counter" "set" "reply"),
             Self::Log => lua!("prelude" "log_entries" "get_log" "sliding_window_log" "set_log" "reply"),
-            Self::All => concat!(lua!("prelude" "log_entries"), functions!(), lua!("all" "reply"),),
+            Self::All => parts!("0", "log_entries", "parts" "get_all" "all" "set_all" "reply"),
         }
     }
 
@@ -132,11 +188,9 @@ impl Script {
             Self::Log => {
                 lua!("prelude" "numbers" "log_entries" "each_key" "get_log" "sliding_window_log" "set_log" "next_key")
             }
-            Self::All => concat!(
-                lua!("prelude" "numbers" "log_entries"),
-                functions!(),
-                lua!("each_key" "all" "next_key"),
-            ),
+            Self::All => {
+                parts!("0", "numbers" "log_entries", "parts" "each_key" "get_all" "all" "set_all" "next_key")
+            }
         }
     }
 }
@@ -161,6 +215,16 @@ pub enum Request {
 ///
 /// `Invalid` if the cost is zero, `Config` if the limit cannot be counted exactly in Lua.
 pub fn arguments(limit: &Limit, request: Request, now: Option<u64>) -> Result<Vec<u64>> {
+    arguments_with_ids(limit, request, now, iter::empty())
+}
+
+/// The same with the id of each part behind its numbers, as the scripts for a limit with slots need them.
+pub(super) fn arguments_with_ids(
+    limit: &Limit,
+    request: Request,
+    now: Option<u64>,
+    mut ids: impl Iterator<Item = PartId>,
+) -> Result<Vec<u64>> {
     let (op, cost, taken_at) = match request {
         Request::Ask(Ask::Take(cost)) => (1, cost, 0),
         Request::Ask(Ask::TakeUpTo(cost)) => (2, cost, 0),
@@ -174,7 +238,7 @@ pub fn arguments(limit: &Limit, request: Request, now: Option<u64>) -> Result<Ve
     if parts.len() > MOST_PARTS {
         return Err(uncountable(format!("{} quotas on one key: at most {MOST_PARTS}", parts.len())));
     }
-    let mut arguments = Vec::with_capacity(4 + 6 * parts.len());
+    let mut arguments = Vec::with_capacity(4 + 8 * parts.len());
     arguments.extend([op, u64::from(cost), now.unwrap_or(0), taken_at]);
     for part in parts {
         let (numbers, count) = part.numbers();
@@ -195,6 +259,9 @@ pub fn arguments(limit: &Limit, request: Request, now: Option<u64>) -> Result<Ve
         }
         arguments.push(rule);
         arguments.extend(&numbers[..count]);
+        if let Some(id) = ids.next() {
+            arguments.extend([id.period, id.variant]);
+        }
     }
     Ok(arguments)
 }

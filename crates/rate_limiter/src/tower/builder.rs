@@ -4,11 +4,11 @@ use backends::{Error, ErrorKind, Result};
 use http::Request;
 
 use super::{
-    Counters, Inner, OnNoKey, OnStoreError, RateLimitLayer, SendFields, Tier,
+    Counters, Inner, OnNoKey, OnStoreError, Plan, RateLimitLayer, SendFields, Tier,
     decide::Limited,
     denial::ProblemJson,
     fields::{Policies, QuotaUnit, check_name},
-    key::{WithCost, WithTier},
+    key::{WithCost, WithPlan, WithTier},
 };
 
 /// Settings of a [`RateLimitLayer`].
@@ -50,8 +50,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
 
     /// Adds a limiter for the requests of a tier. `name` is also the name of its policy.
     ///
-    /// Each tier has its own quota, algorithm and shadow mode. In memory, a key that changes its tier starts with a full quota. Over a
-    /// store that the tiers share, it keeps its state.
+    /// Each tier has its own quota, algorithm and shadow mode. A key that changes its tier starts with a full quota, unless the tiers
+    /// share a store and their limits have the same [name](crate::Limit::named).
     pub fn tier(mut self, name: impl Into<String>, limiter: impl Into<Arc<L>>) -> Self {
         self.tiers.push((name.into(), limiter.into()));
         self
@@ -63,6 +63,17 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         G: Fn(&Request<B>) -> Option<&'static str>,
     {
         self.with_key(|key| WithTier { key, tier })
+    }
+
+    /// Sets how the [`Plan`] of a request is found, for limits that are known only at run time, such as one for each customer. It
+    /// replaces the limit and the policy of the limiter, whose store and shadow mode still apply. For `None`, the limiter's own limit does.
+    ///
+    /// If the plan is in a database, load it in an earlier layer, and pass it on as an extension of the request.
+    pub fn plan_by<B, G>(self, plan: G) -> RateLimitBuilder<L, WithPlan<F, G>, R>
+    where
+        G: Fn(&Request<B>) -> Option<Plan>,
+    {
+        self.with_key(|key| WithPlan { key, plan })
     }
 
     /// Sets the cost of a request, which is 1 by default. Requests of cost 0 go ahead without a decision.
@@ -123,6 +134,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
                 tiers: self.tiers.into_iter().map(tier).collect(),
                 key: self.key,
                 on_denied: self.on_denied,
+                unit,
                 on_no_key: self.on_no_key,
                 on_store_error: self.on_store_error,
                 send_fields: self.send_fields,

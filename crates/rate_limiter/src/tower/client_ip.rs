@@ -1,4 +1,4 @@
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use backends::{Error, ErrorKind, Result};
 use http::{Extensions, Request};
@@ -21,7 +21,8 @@ const NO_ADDRESS: &str = "the server does not provide the peer address: with axu
 /// that passed it on counts as the client.
 ///
 /// An IPv6 client is identified by its /64 prefix, because a customer usually has all addresses of it. An IPv4 address in IPv6 form is
-/// treated as the IPv4 address.
+/// treated as the IPv4 address, also after NAT64 with the prefix `64:ff9b::/96`. An address in `64:ff9b:1::/48`, the block for local
+/// translators, counts as a whole. If your translator has another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
 ///
 /// ```
 /// use std::net::SocketAddr;
@@ -117,7 +118,19 @@ impl ClientIp {
                 }
             }
         }
-        Some(if client.is_ipv6() { masked(client, self.ipv6_prefix) } else { client })
+        Some(self.identify(client))
+    }
+
+    /// The part of an address that stands for one client.
+    fn identify(&self, address: IpAddr) -> IpAddr {
+        let IpAddr::V6(ipv6) = address else { return address };
+        match ipv6.segments() {
+            // RFC 6052: the last 32 bits are the address of an IPv4 client.
+            [0x64, 0xff9b, 0, 0, 0, 0, ..] => Ipv4Addr::from_bits(ipv6.to_bits() as u32).into(),
+            // RFC 8215: each network chooses where that address is.
+            [0x64, 0xff9b, 1, ..] => address,
+            _ => masked(address, self.ipv6_prefix),
+        }
     }
 
     /// The address of the connection, if it is not a trusted proxy but sent a header that names a client.

@@ -1,6 +1,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::denial::Denial;
+use backends::Error;
+use clock::{Clock as _, WallClock};
+
+use super::{OnStoreError, denial::Denial};
+use crate::telemetry;
+
+/// The minimum time between two warnings about the store, in microseconds.
+const WARNING_INTERVAL: u64 = 10_000_000;
 
 /// Counters of requests that were not simply allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +29,7 @@ pub(super) struct Counters {
     never_fits: AtomicU64,
     no_key: AtomicU64,
     store_failed: AtomicU64,
+    warned_at: AtomicU64,
 }
 
 impl Counters {
@@ -38,6 +46,24 @@ impl Counters {
 
     pub(super) fn store_failed(&self) {
         self.store_failed.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Logs a failure of the store, unless one was logged recently, and adds it to the metric.
+    pub(super) fn report(&self, error: &Error, on_error: OnStoreError) {
+        let (policy, effect) = match on_error {
+            OnStoreError::Allow => ("allow", "go ahead without a limit"),
+            OnStoreError::Deny => ("deny", "are refused"),
+        };
+        telemetry::decided_here(error.backend(), policy);
+
+        let now = WallClock.now().as_micros();
+        let if_due = |at: u64| (now.abs_diff(at) >= WARNING_INTERVAL).then_some(now);
+        if self.warned_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_due).is_err() {
+            return;
+        }
+
+        let requests = self.read().store_failed + 1;
+        tracing::warn!(%error, requests, "the store of a rate limit fails: requests {effect}");
     }
 
     pub(super) fn read(&self) -> Counts {

@@ -1,6 +1,6 @@
-use std::hash::Hash;
+use std::{future::ready, hash::Hash};
 
-use backends::Result;
+use backends::{Error, ErrorKind, Result};
 use clock::Clock;
 
 use crate::{Decision, Limit, Memory, RateLimiter, Store};
@@ -16,6 +16,28 @@ pub trait Decide<K>: Limited {
     ///
     /// A dropped call may or may not have taken its cost, never a part of it.
     fn decide(&self, key: K, cost: u32) -> impl Future<Output = Result<Decision>> + Send;
+
+    /// The same as [`decide_now`](Decide::decide_now) under the limit of a [`Plan`](super::Plan).
+    fn decide_now_under(&self, key: &K, limit: &Limit, cost: u32) -> Option<Result<Decision>> {
+        let _ = (key, limit, cost);
+        None
+    }
+
+    /// The same as [`decide`](Decide::decide) under the limit of a [`Plan`](super::Plan). `Unsupported` by default.
+    fn decide_under(
+        &self,
+        key: K,
+        limit: &Limit,
+        cost: u32,
+    ) -> impl Future<Output = Result<Decision>> + Send {
+        let _ = (key, limit, cost);
+        ready(Err(Error::new(
+            ErrorKind::Unsupported,
+            "any",
+            "acquire",
+            "this limiter has only its own limit",
+        )))
+    }
 }
 
 /// A limiter whose [`Limit`] can be read.
@@ -57,6 +79,10 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
     async fn decide(&self, key: K, cost: u32) -> Result<Decision> {
         self.0.acquire(key, cost).await
     }
+
+    async fn decide_under(&self, key: K, limit: &Limit, cost: u32) -> Result<Decision> {
+        self.0.acquire_under(key.as_ref(), limit, cost).await
+    }
 }
 
 impl<K: Send + 'static, C: Clock> Limited for RateLimiter<Memory<K, Limit, C>> {
@@ -73,5 +99,13 @@ impl<K: Hash + Eq + Clone + Send + 'static, C: Clock> Decide<K> for RateLimiter<
 
     async fn decide(&self, key: K, cost: u32) -> Result<Decision> {
         self.try_acquire(&key, cost)
+    }
+
+    fn decide_now_under(&self, key: &K, limit: &Limit, cost: u32) -> Option<Result<Decision>> {
+        Some(self.try_acquire_under(key, limit, cost))
+    }
+
+    async fn decide_under(&self, key: K, limit: &Limit, cost: u32) -> Result<Decision> {
+        self.try_acquire_under(&key, limit, cost)
     }
 }

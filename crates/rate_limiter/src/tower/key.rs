@@ -1,5 +1,7 @@
 use http::Request;
 
+use super::Plan;
+
 /// Determines the key, the cost and the tier of a request.
 ///
 /// Implemented for closures `Fn(&Request<B>) -> Option<K>`. [`RateLimitBuilder::cost`](super::RateLimitBuilder::cost) and
@@ -29,6 +31,12 @@ pub trait KeyFn<B> {
         let _ = request;
         None
     }
+
+    /// The plan whose limit replaces that of the limiter.
+    fn plan(&self, request: &Request<B>) -> Option<Plan> {
+        let _ = request;
+        None
+    }
 }
 
 impl<F, B, K> KeyFn<B> for F
@@ -43,6 +51,39 @@ where
     }
 }
 
+/// Implements methods of [`KeyFn`] by those of the field `key`.
+macro_rules! forward {
+    (key) => {
+        type Key = F::Key;
+
+        fn key(&self, request: &Request<B>) -> Option<F::Key> {
+            self.key.key(request)
+        }
+
+        fn missing(&self) -> Option<&'static str> {
+            self.key.missing()
+        }
+    };
+    (cost) => {
+        fn cost(&self, request: &Request<B>) -> u32 {
+            self.key.cost(request)
+        }
+    };
+    (tier) => {
+        fn tier(&self, request: &Request<B>) -> Option<&str> {
+            self.key.tier(request)
+        }
+    };
+    (plan) => {
+        fn plan(&self, request: &Request<B>) -> Option<Plan> {
+            self.key.plan(request)
+        }
+    };
+    ($($method:tt),+) => {
+        $(forward!($method);)+
+    };
+}
+
 /// A [`KeyFn`] with a different cost.
 #[derive(Clone)]
 pub struct WithCost<F, G> {
@@ -51,22 +92,10 @@ pub struct WithCost<F, G> {
 }
 
 impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> u32> KeyFn<B> for WithCost<F, G> {
-    type Key = F::Key;
-
-    fn key(&self, request: &Request<B>) -> Option<F::Key> {
-        self.key.key(request)
-    }
-
-    fn missing(&self) -> Option<&'static str> {
-        self.key.missing()
-    }
+    forward!(key, tier, plan);
 
     fn cost(&self, request: &Request<B>) -> u32 {
         (self.cost)(request)
-    }
-
-    fn tier(&self, request: &Request<B>) -> Option<&str> {
-        self.key.tier(request)
     }
 }
 
@@ -78,24 +107,29 @@ pub struct WithTier<F, G> {
 }
 
 impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> Option<&'static str>> KeyFn<B> for WithTier<F, G> {
-    type Key = F::Key;
-
-    fn key(&self, request: &Request<B>) -> Option<F::Key> {
-        self.key.key(request)
-    }
-
-    fn missing(&self) -> Option<&'static str> {
-        self.key.missing()
-    }
-
-    fn cost(&self, request: &Request<B>) -> u32 {
-        self.key.cost(request)
-    }
+    forward!(key, cost, plan);
 
     fn tier(&self, request: &Request<B>) -> Option<&str> {
         (self.tier)(request)
     }
 }
+
+/// A [`KeyFn`] with a different choice of the plan.
+#[derive(Clone)]
+pub struct WithPlan<F, G> {
+    pub(super) key: F,
+    pub(super) plan: G,
+}
+
+impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> Option<Plan>> KeyFn<B> for WithPlan<F, G> {
+    forward!(key, cost, tier);
+
+    fn plan(&self, request: &Request<B>) -> Option<Plan> {
+        (self.plan)(request)
+    }
+}
+
+backends::impl_debug!(<F, G> WithPlan {});
 
 backends::impl_debug!(<F, G> WithCost {});
 

@@ -67,19 +67,32 @@ where
             };
         };
         let tier = shared.tier(shared.key.tier(&request));
+        let plan = shared.key.plan(&request);
+        let policies = shared.policies(tier, plan.as_ref());
         let cost = shared.key.cost(&request);
         if cost == 0 {
-            let fields = shared.fields_of_pass(tier, |_| None);
+            let fields = shared.fields_of_pass(policies, |_| None);
             return self.pass(request, fields);
         }
-        let Some(decided) = shared.tiers[tier].limiter.decide_now(&key, cost) else {
+
+        let limiter = &shared.tiers[tier].limiter;
+        let decided = match &plan {
+            None => limiter.decide_now(&key, cost),
+            Some(plan) => limiter.decide_now_under(&key, plan.limit(), cost),
+        };
+        let Some(decided) = decided else {
             let shared = Arc::clone(&self.shared);
             return self.later(request, async move {
-                let decided = shared.tiers[tier].limiter.decide(key, cost).await;
-                shared.judge(tier, cost, decided)
+                let limiter = &shared.tiers[tier].limiter;
+                let decided = match &plan {
+                    None => limiter.decide(key, cost).await,
+                    Some(plan) => limiter.decide_under(key, plan.limit(), cost).await,
+                };
+                shared.judge(shared.policies(tier, plan.as_ref()), cost, decided)
             });
         };
-        match shared.judge(tier, cost, decided) {
+
+        match shared.judge(policies, cost, decided) {
             Verdict::Pass { delay: Duration::ZERO, fields } => self.pass(request, fields),
             Verdict::Pass { delay, fields } => {
                 self.later(request, async move { Verdict::Pass { delay, fields } })
@@ -129,36 +142,40 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
 
 impl<L, F, R> Inner<L, F, R> {
     #[inline]
-    fn judge<C>(&self, tier: usize, cost: u32, decided: Result<Decision>) -> Verdict<C>
+    fn judge<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
     where
         R: OnDenied<C>,
     {
         match decided {
             Ok(Decision::Allowed { delay, remaining, reset_after }) => {
                 let told = |policies: &Policies| Some(policies.allowed(remaining, reset_after));
-                Verdict::Pass { delay, fields: self.fields_of_pass(tier, told) }
+                Verdict::Pass { delay, fields: self.fields_of_pass(policies, told) }
             }
-            other => self.judge_rare(tier, cost, other),
+            other => self.judge_rare(policies, cost, other),
         }
     }
 
     #[inline]
-    fn fields_of_pass(&self, tier: usize, limit: impl FnOnce(&Policies) -> Option<HeaderValue>) -> Fields {
+    fn fields_of_pass(
+        &self,
+        policies: &Policies,
+        limit: impl FnOnce(&Policies) -> Option<HeaderValue>,
+    ) -> Fields {
         match self.send_fields {
-            SendFields::Always => {
-                let policies = &self.tiers[tier].policies;
-                Fields { policy: Some(policies.header()), limit: limit(policies) }
-            }
+            SendFields::Always => Fields { policy: Some(policies.header()), limit: limit(policies) },
             SendFields::WhenRefused => Fields::default(),
         }
     }
 
     #[cold]
-    fn judge_rare<C>(&self, tier: usize, cost: u32, decided: Result<Decision>) -> Verdict<C>
+    fn judge_rare<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
     where
         R: OnDenied<C>,
     {
-        let policies = &self.tiers[tier].policies;
+        if let Err(error) = &decided {
+            self.counts.report(error, self.on_store_error);
+        }
+
         let fields = |limit| Fields { policy: Some(policies.header()), limit };
         Verdict::Refuse(match decided {
             Ok(Decision::Allowed { delay, .. }) => {
@@ -180,7 +197,7 @@ impl<L, F, R> Inner<L, F, R> {
             Err(error) => match self.on_store_error {
                 OnStoreError::Allow => {
                     self.counts.store_failed();
-                    let fields = self.fields_of_pass(tier, |_| None);
+                    let fields = self.fields_of_pass(policies, |_| None);
                     return Verdict::Pass { delay: Duration::ZERO, fields };
                 }
                 OnStoreError::Deny => self.refuse(&Denial::StoreFailed(&error), fields(None)),

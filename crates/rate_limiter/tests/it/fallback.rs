@@ -79,3 +79,30 @@ async fn what_the_store_denies_costs_nothing_of_the_local_share() {
     switch.is_down.store(true, Ordering::SeqCst);
     assert_eq!(allowed(&fallback, &limit, 20).await, 9, "one of ten was taken here");
 }
+
+#[tokio::test]
+async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
+    // Each of ten processes may have granted as much as this one.
+    for (during, after) in [(0, 100), (1, 90), (7, 30), (10, 0)] {
+        let clock = ManualClock::new();
+        let limit: Limit = "100/day".parse().unwrap();
+        let store = Arc::new(Memory::builder().clock(clock.clone()).build::<Vec<u8>, Limit>().unwrap());
+        let switch = Switch { store, is_down: Arc::new(true.into()) };
+        let on_error = OnStoreError::Local { fraction: 0.1 };
+        let fallback = Fallback::builder(on_error).clock(clock.clone()).build(switch.clone()).unwrap();
+
+        Store::ask(&fallback, b"other", &limit, Ask::Take(1)).await.unwrap();
+        assert_eq!(allowed(&fallback, &limit, during).await, during);
+        switch.is_down.store(false, Ordering::SeqCst);
+        clock.advance(Duration::from_secs(2));
+
+        assert_eq!(allowed(&fallback, &limit, after / 2).await, after / 2);
+        assert_eq!(Store::ask(&fallback, b"k", &limit, Ask::TakeUpTo(200)).await.unwrap().taken, after / 2);
+        assert_eq!(allowed(&fallback, &limit, 5).await, 0);
+        let left = Store::ask(&switch, b"k", &limit, Ask::TakeUpTo(200)).await.unwrap().taken;
+        assert_eq!(left, 100 - after, "what is refused stays in the store");
+
+        clock.advance(Duration::from_secs(86_400));
+        assert_eq!(allowed(&fallback, &limit, 200).await, 100);
+    }
+}

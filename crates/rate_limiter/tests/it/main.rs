@@ -9,6 +9,7 @@ mod direct;
 mod fallback;
 mod full_store;
 mod invalid;
+mod keyed;
 mod known_bugs;
 #[cfg(feature = "lease")]
 mod lease;

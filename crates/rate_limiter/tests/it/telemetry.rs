@@ -66,6 +66,40 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
     );
 }
 
+#[cfg(feature = "tower")]
+#[test]
+fn a_layer_logs_and_counts_what_passes_without_its_store() {
+    use std::sync::{Arc, Mutex};
+
+    use rate_limiter::tower::{OverStore, RateLimitLayer};
+    use tower_layer::Layer as _;
+
+    use crate::tower::{Mock, call, now, request, user};
+
+    let limiter = RateLimiter::new(Memory::<Vec<u8>>::default(), "1/h".parse().unwrap());
+    now(limiter.close()).unwrap();
+    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user).build().unwrap();
+    let mut service = layer.layer(Mock::default());
+
+    let recorder = DebuggingRecorder::new();
+    let scratch = testkit::Scratch::new().unwrap();
+    let log = scratch.path().join("log");
+    let file = Mutex::new(std::fs::File::create(&log).unwrap());
+    tracing::subscriber::with_default(Arc::new(tracing_subscriber::fmt().with_writer(file).finish()), || {
+        metrics::with_local_recorder(&recorder, || {
+            for _ in 0..3 {
+                assert_eq!(call(&mut service, request("ann")).status(), 201);
+            }
+        });
+    });
+
+    let passed = "patterns.rate_limiter.decided_here backend=memory op=acquire policy=allow";
+    assert_eq!(counts(&recorder.snapshotter()).get(passed), Some(&DebugValue::Counter(3)));
+    let log = std::fs::read_to_string(log).unwrap();
+    assert_eq!(log.matches("requests go ahead without a limit").count(), 1, "{log}");
+    assert!(log.contains("WARN") && log.contains("the store was closed"), "{log}");
+}
+
 #[cfg(feature = "fallback")]
 mod without_the_store {
     use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,6 +3,7 @@
 mod client_ip;
 mod fields;
 mod over_http;
+mod plans;
 mod service;
 
 use std::{
@@ -22,7 +23,7 @@ use tower_service::Service;
 
 /// A service that answers at once, unless it is set to be not ready.
 #[derive(Clone, Debug, Default)]
-struct Mock {
+pub(crate) struct Mock {
     calls: Arc<AtomicU64>,
     is_busy: Arc<AtomicBool>,
     fails: bool,
@@ -61,23 +62,23 @@ fn limiter<K: std::hash::Hash + Eq>(limit: Limit) -> (InMemory<K>, ManualClock) 
     (RateLimiter::new(Memory::builder().clock(clock.clone()).build().unwrap(), limit), clock)
 }
 
-fn request(user: &str) -> Request<()> {
+pub(crate) fn request(user: &str) -> Request<()> {
     Request::builder().header("x-user", user).body(()).unwrap()
 }
 
-fn user(request: &Request<()>) -> Option<String> {
+pub(crate) fn user(request: &Request<()>) -> Option<String> {
     Some(request.headers().get("x-user")?.to_str().ok()?.to_owned())
 }
 
 /// The result of a future that completes without waiting.
-fn now<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn now<T>(future: impl Future<Output = T>) -> T {
     match std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => panic!("not ready"),
     }
 }
 
-fn call<S: Service<Request<()>, Response = Response<String>>>(
+pub(crate) fn call<S: Service<Request<()>, Response = Response<String>>>(
     service: &mut S,
     request: Request<()>,
 ) -> Response<String> {

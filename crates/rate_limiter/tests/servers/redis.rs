@@ -5,7 +5,7 @@ use testkit::{Backend, RedisServer, Setup, Suite, Trials};
 #[cfg(all(feature = "redis", feature = "fallback", feature = "tower"))]
 pub(crate) mod faults;
 
-const CASES: [&str; 17] = [
+const CASES: [&str; 20] = [
     "a_killed_server_comes_back_with_what_it_persisted",
     "a_flushed_script_is_not_noticed",
     "many_decisions_at_once_are_exact",
@@ -23,6 +23,9 @@ const CASES: [&str; 17] = [
     "limits_on_one_server_do_not_mix",
     "state_without_a_name_is_taken_over",
     "a_user_with_the_rights_of_a_limiter_needs_no_others",
+    "keys_of_the_service_are_left_alone",
+    "many_decisions_wait_for_replicas",
+    "many_decisions_are_exact_behind_a_proxy",
 ];
 
 pub(crate) fn trials() -> Trials {

@@ -1,57 +1,5 @@
--- Decides on a limit of several parts: takes tokens from all parts, or from none.
---
--- state  "1a"; 1 byte: the number of parts; for each part its state, or "1n" if it has none; then the rings of all sliding
---        window logs, in the order of the parts
-local RULES = { token_bucket, token_bucket, fixed_window, sliding_window_counter, sliding_window_log }
-local LETTERS, ARG_COUNTS = { 98, 98, 102, 99, 108 }, { 6, 6, 3, 4, 3 }
-local LOG, NO_STATE, byte, sub = 108, '1n', string.byte, string.sub
-
--- For each part: the index of its first argument in ARGV, and its algorithm.
-local parts, arg_of, algorithm_of = 0, {}, {}
-local next_arg = 5
-while ARGV[next_arg] do
-  parts = parts + 1
-  local algorithm = ARGV[next_arg] + 0
-  arg_of[parts], algorithm_of[parts] = next_arg, algorithm
-  next_arg = next_arg + ARG_COUNTS[algorithm]
-end
-
-front = call('GETRANGE', key, 0, max(1023, 3 + parts * HEADER))
-if front == '' and adopt() then
-  front = call('GETRANGE', key, 0, max(1023, 3 + parts * HEADER))
-end
-local known = front ~= ''
-if not known then
-  known = call('EXISTS', key) == 1 and ignore_foreign(front)
-elseif #front < 3 or read('>I2', front) ~= 12641 then
-  known = ignore_foreign(front, 97)
-elseif byte(front, 3) ~= parts then
-  known = false
-end
-
--- For each part of the stored state: its offset in `front`, and the letter of its algorithm. For a log, also the offset of
--- its ring in the value of the key, and the length of the ring in bytes.
-local offset_of, letter_of, ring_of, length_of = {}, {}, {}, {}
-if known then
-  local offset, has_log = 4, false
-  for part = 1, parts do
-    local version, letter = byte(front, offset, offset + 1)
-    offset_of[part], letter_of[part], has_log = offset, letter, has_log or letter == LOG
-    offset = offset + (letter == LOG and HEADER or letter == 110 and 2 or 18)
-    if version ~= 49 or #front < offset - 1 then
-      ignore_foreign('1')
-    end
-  end
-  offset_of[parts + 1] = offset
-  local ring = offset - 1
-  for part = 1, has_log and parts or 0 do
-    if letter_of[part] == LOG then
-      ring_of[part], length_of[part] = ring, read('>I4', front, offset_of[part] + 26) * ENTRY
-      ring = ring + length_of[part]
-    end
-  end
-end
-
+-- Decides on a limit of several parts: takes tokens from all parts, or from none. For each part with a state, it reads
+-- `letter_of`, `offset_of` and `ring_of`.
 local function decide(part, part_op, tokens)
   local algorithm = algorithm_of[part]
   local has_state = letter_of[part] == LETTERS[algorithm]
@@ -112,53 +60,16 @@ if status == DENIED and op ~= PEEK then
   end
 end
 
-if changed and op ~= PEEK and status ~= NEVER then
-  -- Rounded up, and increased by 2 ms if the number is not exact, so that the key never expires early.
-  local ttl_millis = ceil(longest_ttl / 1000) + (longest_ttl < EXACT and 0 or 2) + extra_ttl
-  local states, any_state, has_log, same_layout = { '1a' .. string.char(parts) }, false, false, known
-  for part = 1, parts do
-    local state = new_state_of[part]
-    if state == nil then
-      state = known and sub(front, offset_of[part], offset_of[part + 1] - 1) or NO_STATE
-    elseif not state then
-      state = NO_STATE
-    end
-    local letter = byte(state, 2)
-    any_state, has_log = any_state or state ~= NO_STATE, has_log or letter == LOG
-    same_layout = same_layout and letter == letter_of[part] and not new_ring_of[part]
-    states[part + 1] = state
+-- Returns the ring of a log after the decision. `start` and `length` locate the stored one.
+local function ring_after(part, start, length)
+  local ring, new_entries = new_ring_of[part], new_entries_of[part]
+  if ring then
+    return ring
   end
-  if not any_state then
-    call('DEL', key)
-  elseif has_log and same_layout then
-    for part = 1, parts do
-      if new_entries_of[part] then
-        call('SETRANGE', key, ring_of[part] + new_slot_of[part] * ENTRY, new_entries_of[part])
-      end
-    end
-    call('SETRANGE', key, 0, table.concat(states))
-    if status == ALLOWED then
-      call('PEXPIRE', key, ttl_millis)
-    end
-  else
-    for part = 1, has_log and parts or 0 do
-      if byte(states[part + 1], 2) == LOG then
-        local ring, new_entries = new_ring_of[part], new_entries_of[part]
-        if not ring then
-          ring = bytes(ring_of[part], ring_of[part] + length_of[part])
-          if new_entries then
-            local at = new_slot_of[part] * ENTRY
-            ring = sub(ring, 1, at) .. new_entries .. sub(ring, at + #new_entries + 1)
-          end
-        end
-        states[#states + 1] = ring
-      end
-    end
-    if status == ALLOWED then
-      call('SET', key, table.concat(states), 'PX', ttl_millis)
-    else
-      -- A denial does not extend the life of the state.
-      call('SET', key, table.concat(states), 'KEEPTTL')
-    end
+  ring = bytes(start, start + length)
+  if new_entries then
+    local at = new_slot_of[part] * ENTRY
+    ring = sub(ring, 1, at) .. new_entries .. sub(ring, at + #new_entries + 1)
   end
+  return ring
 end

@@ -48,9 +48,18 @@ end
 
 local prefix = floor(op / 10)
 op = op % 10
+-- Returns whether a key holds the state of a limit, rather than nothing or a value of the service. Every state begins with a
+-- number whose first byte is zero.
+local function holds_state(name)
+  local value, find = redis.pcall('GETRANGE', name, 0, 37), string.find
+  return type(value) == 'string' and value ~= '' and (#value == 18 and find(value, '^1[bcf]%z')
+    or #value == 38 and find(value, '^1l%z') or find(value, '^1a.1[bcfl]%z') or find(value, '^1a.1n1[bcfln]')) and true or false
+end
+
 -- Copies the state that a release without names has stored, unless the limit has a state already.
 local function adopt()
-  return prefix > 0 and redis.pcall('COPY', string.sub(key, prefix + 1, -18), key) == 1
+  local former = prefix > 0 and string.sub(key, prefix + 1, -18)
+  return former and holds_state(former) and redis.pcall('COPY', former, key) == 1
 end
 
 -- Returns false for a value of another algorithm, so that the limit starts with a new state. Raises an error for any other

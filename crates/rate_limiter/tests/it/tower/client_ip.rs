@@ -25,6 +25,17 @@ fn of(ip: &ClientIp, peer: &str, field: &'static str, lines: &[&[u8]]) -> String
 }
 
 #[test]
+fn clients_behind_nat64_have_a_quota_each() {
+    let ip = ClientIp::trusting(PROXIES).unwrap();
+    let client = |peer, lines: &[&[u8]]| of(&ip, peer, "x-forwarded-for", lines);
+
+    assert_eq!(client("64:ff9b::203.0.113.9", &[]), "203.0.113.9");
+    assert_eq!(client("10.0.0.1", &[b"64:ff9b::198.51.100.7"]), "198.51.100.7");
+    assert_eq!(client("64:ff9b:1::203.0.113.9", &[]), "64:ff9b:1::cb00:7109");
+    assert_eq!(client("64:ff9b::10.0.0.1", &[b"198.51.100.7"]), "10.0.0.1", "it is no listed proxy");
+}
+
+#[test]
 fn only_what_listed_proxies_saw_is_believed() {
     let ip = ClientIp::trusting(PROXIES).unwrap();
     let check = |peer: &str, lines: &[&[u8]], client: &str| {

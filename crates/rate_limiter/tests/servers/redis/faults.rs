@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use self::load::{Load, Outcome, Totals, connect, granted, limit, taken};
 
+mod batches;
 mod failover;
 mod layer;
 mod load;
@@ -26,6 +27,7 @@ pub(crate) async fn run(case: &str, program: &str) -> Outcome {
         "a_slot_moves_while_its_limits_are_asked_for" => slot::moves(program).await,
         "a_node_that_joins_learns_the_script" => slot::joins(program).await,
         "a_wait_that_stalls_delays_no_other_decision" => waits::stalled(program).await,
+        "many_decisions_are_exact_behind_a_proxy" => batches::behind_a_proxy(program).await,
         one_server => run_on_one(one_server, program).await,
     }
 }
@@ -60,6 +62,8 @@ async fn run_on_one(case: &str, program: &str) -> Outcome {
         "limits_on_one_server_do_not_mix" => names::apart(&server).await,
         "state_without_a_name_is_taken_over" => names::taken_over(&server).await,
         "a_user_with_the_rights_of_a_limiter_needs_no_others" => names::narrow(&server).await,
+        "keys_of_the_service_are_left_alone" => names::foreign(&server).await,
+        "many_decisions_wait_for_replicas" => batches::wait_for_replicas(&server).await,
         unknown => Err(format!("no case {unknown}").into()),
     }
 }

@@ -32,6 +32,26 @@ pub(crate) async fn taken_over(server: &RedisServer) -> Outcome {
         let limiter = RateLimiter::new(connect(&server.url()).await?, limit.clone());
         assert_eq!(granted(limiter.store(), key.as_bytes(), limiter.limit()).await, 6, "{key}");
         assert_eq!(store.ask(key.as_bytes(), &limit, Ask::TakeUpTo(10)).await?.taken, 6, "its own state");
+        assert_eq!(granted(&store, key.as_bytes(), &limit.named("api")).await, 0, "{key} with a name");
+    }
+    Ok(())
+}
+
+/// The name of the store begins the keys of the service.
+pub(crate) async fn foreign(server: &RedisServer) -> Outcome {
+    server.ask(&["HSET", "user:1", "mail", "ann@example.com"])?;
+    server.ask(&["SET", "user:2", "ann"])?;
+    server.ask(&["SET", "user:3", "1b3f5a7c9e1b3f5a7c"])?;
+
+    let store = rate_limiter::open(&backends::Backend::open(&server.url()).await?, "user:").await?;
+    let log = Limit::new(Algorithm::SlidingWindowLog, "2/day".parse()?)?;
+    for limit in
+        [limit("2/day"), limit("2/day").named("api"), Limit::all_of([log.clone()])?, log.named("log")]
+    {
+        let limiter = RateLimiter::new(store.clone(), limit);
+        for key in ["1", "2", "3"] {
+            assert_eq!(granted(limiter.store(), key.as_bytes(), limiter.limit()).await, 2, "{key}");
+        }
     }
     Ok(())
 }

@@ -1,0 +1,139 @@
+//! Releases with different limits of one name, during a rolling deployment.
+
+use std::time::Duration;
+
+use super::{Case, Fixture, done};
+use crate::{Ask, Capability, Limit, RateLimiter};
+
+pub(super) fn cases() -> Vec<Case> {
+    backends::cases![
+        two_releases_admit_no_more_than_both_allow.needs(rolling_updates),
+        parts_that_do_not_change_keep_their_state.needs(rolling_updates),
+        a_changed_part_keeps_what_still_counts.needs(rolling_updates),
+        a_named_limit_decides_as_an_unnamed_one.needs(rolling_updates),
+    ]
+}
+
+const fn rolling_updates(capability: &Capability) -> Result<(), &'static str> {
+    if capability.rolling_updates { Ok(()) } else { Err("rolling_updates") }
+}
+
+/// Parses parts like `gcra 10/day, fixed-window 5/s`.
+fn parse(text: &str) -> Limit {
+    let mut parts = Vec::new();
+    for (algorithm, quota) in text.split(", ").filter_map(|part| part.split_once(' ')) {
+        parts.push(done(Limit::new(done(algorithm.parse()), done(quota.parse()))));
+    }
+    if parts.len() == 1 { parts.remove(0) } else { done(Limit::all_of(parts)) }
+}
+
+/// Both limits under one name: as this release stores them, and with the old one as release 0.1.0 does.
+fn deployments(old: &str, new: &str) -> [(String, Limit, Limit); 2] {
+    // A limit whose name is derived from its parts has the format of 0.1.0, and its successor inherits the name.
+    let mut limiter = RateLimiter::new((), parse(old));
+    let earlier = limiter.limit().clone();
+    limiter.set_limit(parse(new));
+
+    [
+        (format!("{old} to {new}"), parse(old).named("api"), parse(new).named("api")),
+        (format!("{old} of 0.1.0 to {new}"), earlier, limiter.limit().clone()),
+    ]
+}
+
+async fn two_releases_admit_no_more_than_both_allow(f: Fixture) {
+    for (old, new, max) in [
+        ("gcra 10/day", "gcra 10/day, gcra 1000/s", 20),
+        ("gcra 10/day", "sliding-window-log 10/day", 20),
+        ("gcra 10/day", "gcra 5/min", 15),
+        ("gcra 1/h burst 20", "gcra 1/h burst 2", 22),
+        ("sliding-window-log 10/day", "sliding-window-log 1/10ms, gcra 5/day", 15),
+        ("fixed-window 1000/s, fixed-window 10/day", "fixed-window 10/day, fixed-window 1000/s", 20),
+    ] {
+        for (key, old, new) in deployments(old, new) {
+            let mut admitted = 0;
+            for limit in [&old, &new].into_iter().cycle().take(80) {
+                admitted += u64::from(f.allows(&key, limit, 1).await);
+                f.advance(Duration::from_millis(12)).await;
+            }
+            assert!((10..=max).contains(&admitted), "{key}: {admitted} admitted");
+        }
+    }
+}
+
+async fn parts_that_do_not_change_keep_their_state(f: Fixture) {
+    for algorithm in ["gcra", "fixed-window", "sliding-window-counter", "sliding-window-log"] {
+        let day = format!("{algorithm} 10/day");
+        let second = format!("{algorithm} 1000/s");
+        for (old, new) in [
+            (day.clone(), format!("{second}, {day}")),
+            (format!("{second}, {day}"), day.clone()),
+            (format!("{second}, {day}"), format!("{day}, {second}")),
+            (format!("{day}, gcra 50/h"), format!("{day}, sliding-window-log 50/h")),
+        ] {
+            for (key, old, new) in deployments(&old, &new) {
+                assert!(f.allows(&key, &old, 4).await);
+                assert_eq!(f.drain(&key, &new).await, 6, "{key}");
+            }
+        }
+    }
+
+    let (old, new) = (parse("gcra 10/day").named("api"), parse("gcra 1000/s, gcra 10/day").named("api"));
+    assert!(f.allows("both", &new, 4).await);
+    assert_eq!(f.drain("both", &old).await, 6, "equal parts count together");
+    assert_eq!(f.drain("both", &new).await, 0);
+}
+
+async fn a_changed_part_keeps_what_still_counts(f: Fixture) {
+    for (old, new, left) in [
+        ("gcra 10/day", "gcra 5/day", 3),
+        ("gcra 10/day", "gcra 10/day burst 30", 26),
+        ("gcra 10/min, gcra 100/h", "gcra 10/min, gcra 200/h", 6),
+        ("sliding-window-log 10/h", "sliding-window-log 10/day", 6),
+        ("gcra 10/day", "gcra 10/min", 10),
+    ] {
+        for (key, old, new) in deployments(old, new) {
+            assert!(f.allows(&key, &old, 4).await);
+            assert_eq!(f.drain(&key, &new).await, left, "{key}");
+        }
+    }
+}
+
+async fn a_named_limit_decides_as_an_unnamed_one(f: Fixture) {
+    for text in ["leaky-bucket-queue 20/300ms", "fixed-window 20/300ms", "sliding-window-counter 20/300ms"] {
+        compare(&f, text, 100).await;
+    }
+
+    // The state of another release lies before the limit's own, and stays as it is.
+    let other = parse("sliding-window-log 5000/day, gcra 1000/365day").named("api");
+    let logs = "sliding-window-log 150/s, fixed-window 300/3s, sliding-window-log 400/5s";
+    assert!(f.allows(logs, &other, 900).await);
+    f.advance(Duration::from_secs(10)).await;
+    compare(&f, logs, 400).await;
+    assert_eq!(f.ask(logs, &other, Ask::TakeUpTo(u32::MAX)).await.taken, 100);
+}
+
+/// Makes the same random requests with a name and without one. The text of the limit is the key.
+async fn compare(f: &Fixture, text: &str, steps: u32) {
+    let (unnamed, named) = (parse(text), parse(text).named("api"));
+    let unnamed_key = format!("unnamed {text}");
+
+    let (mut random, mut taken_at) = (7_u64, 0);
+    for step in 0..steps {
+        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        f.advance(Duration::from_micros((random >> 40) % 12_000)).await;
+        let ask = match (random >> 32) % 32 {
+            0 => {
+                f.refund(&unnamed_key, &unnamed, 1, taken_at).await;
+                f.refund(text, &named, 1, taken_at).await;
+                continue;
+            }
+            1..=2 => Ask::TakeUpTo(5),
+            3..=4 => Ask::Peek(2),
+            _ => Ask::Take(1),
+        };
+
+        let answer = f.ask(&unnamed_key, &unnamed, ask).await;
+        assert_eq!(f.ask(text, &named, ask).await, answer, "{text}: step {step}");
+        taken_at = answer.at;
+    }
+}

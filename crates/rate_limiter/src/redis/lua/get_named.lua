@@ -1,0 +1,108 @@
+-- Reads the state of a named limit, which releases with different parts may share. Mirrors limit/stored.rs.
+--
+-- KEYS   the key of release 0.1.0, followed by "+"
+-- ARGV   the arguments of each part are followed by its id: the period, and the variant
+-- state  "1p"; 2 bytes: the number of slots; for each slot 6 bytes: the period, 6 bytes: the variant, and the state of a part;
+--        then the rings of all sliding window logs, in the order of the slots
+local target, is_own = key, true
+front = call('GETRANGE', key, 0, 1023)
+if front == '' then
+  -- Earlier releases may still use their keys, so these are only read.
+  is_own, key = false, sub(key, 1, -2)
+  if not holds_state(key) then
+    key = sub(key, prefix + 1, -18)
+    key = holds_state(key) and key
+  end
+  front = key and call('GETRANGE', key, 0, 1023) or ''
+end
+
+local slots, offset = front == '' and 0 or 1, 1
+if is_own then
+  if #front < 4 or sub(front, 1, 2) ~= '1p' then
+    ignore_foreign(front, byte(front, 2))
+  end
+  slots, offset = read('>I2', front, 3), 5
+elseif sub(front, 1, 2) == '1a' then
+  slots, offset = byte(front, 3), 4
+end
+if #front == 1024 and offset + slots * (12 + HEADER) > 1024 then
+  front = call('GETRANGE', key, 0, offset + slots * (12 + HEADER))
+end
+
+-- Each slot has the letter of its algorithm, its id, and the first and last offset of its state in `front`. A log also has the
+-- offset of its ring in the value, and the length of the ring in bytes.
+local stored = {}
+for n = 1, slots do
+  local period, variant
+  if is_own and #front >= offset + 11 then
+    period, variant, offset = read('>I6I6', front, offset)
+  end
+  local version, letter = byte(front, offset, offset + 1)
+  local last = offset + (letter == LOG and HEADER or letter == 110 and 2 or 18) - 1
+  if version ~= 49 or #front < last then
+    ignore_foreign('1')
+  end
+  stored[n] = { letter = letter, period = period, variant = variant, first = offset, last = last }
+  offset = last + 1
+end
+for n = 1, slots do
+  local slot = stored[n]
+  if slot.letter == LOG then
+    slot.ring, slot.length = offset - 1, read('>I4', front, slot.first + 26) * ENTRY
+    offset = offset + slot.length
+  end
+end
+
+-- For each part: its id, and the slot whose state it begins with.
+local period_of, variant_of, slot_of, unmatched = {}, {}, {}, parts
+for part = 1, parts do
+  local algorithm = algorithm_of[part]
+  local id = arg_of[part] + ARG_COUNTS[algorithm]
+  local period, variant = ARGV[id] + 0, ARGV[id + 1] + 0
+  period_of[part], variant_of[part] = period, variant
+  for n = 1, slots do
+    local slot = stored[n]
+    if slot.period == period and slot.variant == variant and slot.letter == LETTERS[algorithm] then
+      slot.owner, slot_of[part], unmatched = part, slot, unmatched - 1
+    end
+  end
+end
+
+if unmatched > 0 and slots > 0 then
+  -- Returns how much the state in a slot restricts the key, if the part could have left that state itself.
+  local function usage(part, slot)
+    if slot.letter ~= LETTERS[algorithm_of[part]] then
+      return nil
+    end
+    local used = read('>I8', front, slot.first + 2)
+    local horizon = now + period_of[part] * (floor(variant_of[part] / 65536) + 1)
+    return (slot.letter == LOG or used <= horizon) and used or nil
+  end
+
+  local same_parts = not is_own and slots == parts
+  for part = 1, same_parts and parts or 0 do
+    same_parts = same_parts and (stored[part].letter == 110 or usage(part, stored[part]) ~= nil)
+  end
+  for part = 1, parts do
+    if same_parts then
+      slot_of[part] = stored[part].letter ~= 110 and stored[part] or nil
+    elseif not slot_of[part] then
+      local most = -1
+      for n = 1, slots do
+        local used = not stored[n].owner and usage(part, stored[n])
+        if used and used > most then
+          slot_of[part], most = stored[n], used
+        end
+      end
+    end
+  end
+end
+
+local offset_of, letter_of, ring_of = {}, {}, {}
+for part = 1, parts do
+  local slot = slot_of[part]
+  if slot then
+    offset_of[part], letter_of[part], ring_of[part] = slot.first, slot.letter, slot.ring
+  end
+end
+

@@ -1,0 +1,53 @@
+//! Limits that are chosen at run time.
+
+use http::{Request, Response};
+use rate_limiter::{
+    Memory, RateLimiter,
+    tower::{OverStore, Plan, RateLimitLayer},
+};
+use tower_layer::Layer as _;
+use tower_service::Service;
+
+use super::{Mock, call, limit, limiter, request, text, user};
+
+fn plan(request: &Request<()>) -> Option<Plan> {
+    request.extensions().get().cloned()
+}
+
+#[test]
+fn each_customer_has_the_limit_of_their_plan() {
+    let (in_memory, _clock) = limiter::<String>(limit("1/h"));
+    let layer = RateLimitLayer::builder(in_memory, user).plan_by(plan).cost(|_: &Request<()>| 1);
+    check(layer.build().unwrap().layer(Mock::default()));
+
+    let over_store = OverStore::from(RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h")));
+    let layer = RateLimitLayer::over_store(over_store, user).plan_by(plan).tier_by(|_: &Request<()>| None);
+    check(layer.build().unwrap().layer(Mock::default()));
+}
+
+fn check(mut service: impl Service<Request<()>, Response = Response<String>, Error = String>) {
+    for (customer, tokens, policy) in [
+        ("ann", None, "\"default\";q=1;w=3600"),
+        ("bob", Some(3), "\"plan 3\";q=3;w=3600"),
+        ("eve", Some(3), "\"plan 3\";q=3;w=3600"),
+        ("bob", Some(5), "\"plan 5\";q=5;w=3600"),
+    ] {
+        let mut allowed = 0;
+        for _ in 0..9 {
+            let mut request = request(customer);
+            if let Some(tokens) = tokens {
+                let plan = Plan::parse(format!("plan {tokens}"), &format!("{tokens}/h")).unwrap();
+                request.extensions_mut().insert(plan);
+            }
+            let response = call(&mut service, request);
+            assert_eq!(text(response.headers(), "ratelimit-policy"), Some(policy));
+            allowed += u32::from(response.status() == 201);
+        }
+        assert_eq!(allowed, tokens.unwrap_or(1), "{customer}");
+    }
+}
+
+#[test]
+fn a_plan_needs_a_name_that_fits_in_a_field() {
+    assert!(Plan::parse("pro\n", "1/s").is_err());
+}
