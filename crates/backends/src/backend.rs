@@ -19,7 +19,7 @@ use crate::Postgres;
 use crate::Redis;
 use crate::{BoxFuture, Error, ErrorKind, Name, Result};
 
-mod address;
+pub(crate) mod address;
 
 use address::Address;
 

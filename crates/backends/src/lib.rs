@@ -21,6 +21,8 @@ mod disk;
 ))]
 mod drivers;
 mod error;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;

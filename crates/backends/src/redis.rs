@@ -20,6 +20,8 @@ mod connection;
 mod durable;
 mod endpoint;
 mod error;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 #[cfg(feature = "redis-1")]
 pub mod kit;
 mod listen;

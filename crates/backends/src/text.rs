@@ -12,25 +12,26 @@ use std::time::Duration;
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
     let trimmed = text.trim();
-    let (number, unit) = match trimmed.char_indices().last() {
-        Some((end, 'k' | 'K')) => (trimmed[..end].trim_end(), 1_000_u64),
-        Some((end, 'm' | 'M')) => (trimmed[..end].trim_end(), 1_000_000),
-        Some((end, 'g' | 'G')) => (trimmed[..end].trim_end(), 1_000_000_000),
-        _ => (trimmed, 1),
+    let (number, zeros) = match trimmed.char_indices().last() {
+        Some((end, 'k' | 'K')) => (trimmed[..end].trim_end(), 3),
+        Some((end, 'm' | 'M')) => (trimmed[..end].trim_end(), 6),
+        Some((end, 'g' | 'G')) => (trimmed[..end].trim_end(), 9),
+        _ => (trimmed, 0),
     };
     let digits = without_separators(number).ok_or_else(wrong)?;
     if let Some(readings) = two_readings(trimmed) {
         return Err(readings);
     }
-    if let Ok(whole) = digits.parse::<u64>() {
-        let count = whole.checked_mul(unit).filter(|count| *count <= 1 << 53);
-        return count.ok_or_else(|| format!("{text:?} is too large; the maximum is 2^53"));
-    }
-    let count = digits.parse::<f64>().map_err(|_| wrong())? * unit as f64;
-    if count.fract() != 0.0 || count > 9e15 {
+
+    // The unit moves the decimal point. Floating point would round: 16.08 times 1,000 is no whole number there.
+    let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
+    let fraction = fraction.trim_end_matches('0');
+    if fraction.len() > zeros {
         return Err(wrong());
     }
-    Ok(count as u64)
+
+    let count = format!("{whole}{fraction:0<zeros$}").parse().ok().filter(|count| *count <= 1_u64 << 53);
+    count.ok_or_else(|| format!("{text:?} is too large; the maximum is 2^53"))
 }
 
 /// The possible meanings of a number like `1.000`, as a message that names both: the point precedes decimals in some countries, and
@@ -137,6 +138,8 @@ mod tests {
         for (text, count) in [
             ("10M", 10_000_000),
             ("2.5k", 2_500),
+            ("16.08k", 16_080),
+            ("4.1M", 4_100_000),
             ("1_000,000", 1_000_000),
             ("1,000", 1_000),
             (" 12 k ", 12_000),
@@ -150,6 +153,7 @@ mod tests {
             "-1",
             "+1",
             "1.5",
+            "1.00000000000000000001k",
             "x",
             "10MM",
             "1e9",

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{Codec, Version, slot::Content};
 
 /// The length of the header in bytes.
-const HEAD: usize = 56;
+pub(crate) const HEAD: usize = 56;
 /// The first byte begins neither UTF-8 text nor JSON. The second is the version of the format.
 const FORMAT: [u8; 2] = [193, 1];
 
@@ -130,14 +130,8 @@ mod tests {
         named(read::<String, _>(bytes.into(), &Raw));
     }
 
-    proptest::proptest! {
-        #[test]
-        fn any_bytes_can_be_read(head in proptest::collection::vec(0_u8.., 0..80), ours in 0..80_usize) {
-            // A part of a valid value, followed by random bytes.
-            let mut bytes = golden();
-            bytes.truncate(ours);
-            bytes.extend(head);
-            let _ = read::<String, _>(bytes.into(), &Raw);
-        }
+    #[test]
+    fn any_bytes_have_no_value_or_the_one_after_the_head() {
+        testkit::check_mutations(&[golden()], crate::fuzz::entry);
     }
 }

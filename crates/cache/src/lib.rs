@@ -12,12 +12,14 @@ mod codec;
 pub mod conformance;
 mod cooldown;
 mod deadlock;
-#[cfg(feature = "redis")]
+#[cfg(any(test, fuzzing, feature = "redis"))]
 mod envelope;
 mod error;
 mod filter;
 mod flights;
 mod freshness;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod invalidation_queue;
 mod key;
 mod load;

@@ -17,6 +17,8 @@ pub mod conformance;
 mod disk;
 mod event;
 mod follower;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 #[cfg(feature = "json")]
 pub mod json;
 #[cfg(feature = "kafka")]

@@ -74,7 +74,8 @@ impl Token {
     /// The number of events that were seen in all shards.
     #[must_use]
     pub fn total(&self) -> u64 {
-        self.seen.iter().sum()
+        // A token may come from a client, with any numbers.
+        self.seen.iter().fold(0, |total, number| total.saturating_add(*number))
     }
 }
 

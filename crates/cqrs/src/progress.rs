@@ -390,10 +390,5 @@ mod tests {
                 prop_assert_eq!(parked.map(|parked| parked.position().number), next.map(|(number, _)| number));
             }
         }
-
-        #[test]
-        fn bytes_that_are_no_progress_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            let _ = Progress::decode(&bytes);
-        }
     }
 }

@@ -13,6 +13,8 @@ extern crate self as pubsub;
 pub mod conformance;
 mod event;
 pub mod frame;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod headers;
 pub mod hub;
 #[cfg(feature = "json")]

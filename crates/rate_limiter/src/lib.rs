@@ -16,11 +16,13 @@ mod bucket;
 pub mod conformance;
 mod decision;
 mod direct;
-#[cfg(any(feature = "scylla", feature = "postgres"))]
+#[cfg(any(test, fuzzing, feature = "scylla", feature = "postgres"))]
 mod encoding;
 #[cfg(feature = "fallback")]
 pub mod fallback;
 pub mod fixed_window;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod gcra;
 mod keyed;
 pub mod leaky_bucket;

@@ -559,7 +559,7 @@ impl AnyState {
     }
 }
 
-#[cfg(any(feature = "postgres", feature = "scylla"))]
+#[cfg(any(test, fuzzing, feature = "postgres", feature = "scylla"))]
 impl LimitState {
     pub(crate) const fn inner(&self) -> &AnyState {
         &self.0

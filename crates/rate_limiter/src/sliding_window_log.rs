@@ -125,7 +125,7 @@ impl SlidingWindowLog {
     }
 }
 
-#[cfg(any(feature = "postgres", feature = "scylla"))]
+#[cfg(any(test, fuzzing, feature = "postgres", feature = "scylla"))]
 impl LogState {
     /// A log with these entries, oldest first. `None` if they are not valid.
     pub(crate) fn from_entries(fresh_at: u64, entries: Vec<(u64, u32)>) -> Option<Self> {

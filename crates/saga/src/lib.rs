@@ -14,6 +14,8 @@ pub mod conformance;
 mod disk;
 mod ended;
 mod engine;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod group;
 mod history;
 mod id;

@@ -14,6 +14,8 @@ mod delivery;
 #[cfg(feature = "disk")]
 mod disk;
 mod driver;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod groups;
 pub mod handoff;
 pub mod inbox;

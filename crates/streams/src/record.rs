@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 #[cfg(feature = "kafka")]
 pub(crate) mod batch;
-#[cfg(any(feature = "disk", feature = "postgres"))]
+#[cfg(any(test, fuzzing, feature = "disk", feature = "postgres"))]
 pub(crate) mod headers;
 
 /// What is appended to a stream: a payload, an optional key, and headers. Cheap to clone.

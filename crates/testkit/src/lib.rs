@@ -14,6 +14,7 @@
 //! | [`FaultProxy`] | delays, losses, resets and refusals between a client and a server |
 //! | [`Scratch`], [`unique`] | folders and names that no other test uses |
 //! | [`SplitMix64`] | random numbers that depend only on the seed |
+//! | [`check_mutations`] | gives a parser damaged samples, the same ones in every run |
 //! | [`answered`] | runs a handler as a web server does |
 //! | [`eventually`] | waits for a condition, with a deadline, instead of sleeping |
 
@@ -23,6 +24,7 @@ mod browser;
 mod fault_proxy;
 mod handler;
 mod kafka;
+mod mutations;
 mod postgres;
 mod random;
 mod storages;
@@ -39,6 +41,7 @@ pub use launcher::{
     RedisBuilder, RedisCluster, RedisClusterBuilder, RedisServer, Reply, Role, Scratch, Server,
 };
 pub use libtest_mimic::Failed;
+pub use mutations::check_mutations;
 pub use postgres::{Isolation, PostgresServer, PostgresStandby};
 pub use random::{SplitMix64, unique};
 pub use storages::on_storages;

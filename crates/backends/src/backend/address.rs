@@ -13,7 +13,7 @@ use crate::{
 
 /// Where a storage is.
 #[derive(Debug, PartialEq)]
-pub(super) enum Address {
+pub(crate) enum Address {
     Memory,
     Folder(PathBuf),
     Server(Box<Config>),
@@ -38,7 +38,7 @@ const SERVERS: [&str; 14] = [
 ];
 
 /// The addresses in `text`, separated by white space. No message repeats an address, which may contain a password.
-pub(super) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
+pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
     if is_keyword_string(text) {
         return Ok(vec![Address::Server(Config::parse_with_env(text, env)?.into())]);
     }

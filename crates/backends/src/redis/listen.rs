@@ -19,7 +19,7 @@ mod node_connection;
 mod router;
 mod socket;
 mod subscriptions;
-mod wire;
+pub(super) mod wire;
 
 use listener::Listener;
 use router::ChannelRouter;

@@ -192,7 +192,7 @@ fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Pr
 /// The line at `at`, as its first byte and the rest. Advances `at` past the line.
 fn line<'a>(bytes: &'a [u8], at: &mut usize) -> Option<(u8, &'a [u8])> {
     let (&kind, rest) = bytes.get(*at..)?.split_first()?;
-    let end = rest.iter().position(|&byte| byte == b'\r').filter(|end| end + 1 < rest.len())?;
+    let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
     *at += end + 3;
     Some((kind, &rest[..end]))
 }
@@ -270,6 +270,7 @@ mod tests {
             "HTTP/1.1 400\r\n",
             ":x\r\n",
             ":\r\n",
+            ":1\r2\r\n",
             ":9223372036854775808\r\n",
             "$1\r\nxyz",
             "*-2\r\n",

@@ -40,6 +40,8 @@ mod access;
 mod api;
 mod bots;
 mod csv;
+#[cfg(test)]
+mod csv_fuzz;
 mod pages;
 mod plot;
 mod qr;

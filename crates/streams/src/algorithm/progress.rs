@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::attempts::Attempts;
 
-#[cfg(any(test, feature = "disk", feature = "kafka", feature = "postgres"))]
+#[cfg(any(test, fuzzing, feature = "disk", feature = "kafka", feature = "postgres"))]
 mod extension;
 #[cfg(any(test, feature = "kafka", feature = "postgres"))]
 mod gone;
-#[cfg(any(test, feature = "disk", feature = "kafka", feature = "postgres"))]
+#[cfg(any(test, fuzzing, feature = "disk", feature = "kafka", feature = "postgres"))]
 mod stored;
 
 /// Which entries are done, in any order, and the attempts of the others.
@@ -54,14 +54,19 @@ impl Progress {
         }
         let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
-        while self.words.front() == Some(&u64::MAX) {
-            self.words.pop_front();
-            self.base += 64;
-        }
+        self.drop_full_words();
         if !self.attempts.is_empty() {
             self.attempts.remove(&number);
         }
         is_new
+    }
+
+    /// Keeps the first open entry in the first word.
+    fn drop_full_words(&mut self) {
+        while self.words.front() == Some(&u64::MAX) {
+            self.words.pop_front();
+            self.base += 64;
+        }
     }
 
     /// All entries that are done.

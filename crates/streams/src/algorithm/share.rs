@@ -84,7 +84,7 @@ impl Share {
 
     /// The stored form: the number of members, each with the end and the length of its lease, and the owner of each partition. A member has
     /// another number than 0.
-    #[cfg(feature = "postgres")]
+    #[cfg(any(test, fuzzing, feature = "postgres"))]
     pub(crate) fn encode(&self) -> Vec<u8> {
         let members = self.members.iter().flat_map(|(id, lease)| [*id, lease.until, lease.length]);
         let owners = self.owners.iter().map(|owner| owner.unwrap_or(0));
@@ -93,7 +93,7 @@ impl Share {
     }
 
     /// Reads what [`encode`](Self::encode) returned; `None` for anything else.
-    #[cfg(feature = "postgres")]
+    #[cfg(any(test, fuzzing, feature = "postgres"))]
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let numbers = bytes.chunks(8).map(|number| Some(u64::from_be_bytes(number.try_into().ok()?)));
         let numbers = numbers.collect::<Option<Vec<_>>>()?;

@@ -18,7 +18,7 @@ pub enum ChannelKind {
 
 /// A message or answer from a server. Ranges refer to the buffer that it was parsed from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Frame {
+pub(crate) enum Frame {
     /// A message: its subscription, its channel and its payload.
     Message {
         kind: ChannelKind,
@@ -34,14 +34,14 @@ pub(super) enum Frame {
 
 /// Why nothing could be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ParseError {
+pub(crate) enum ParseError {
     /// The buffer needs at least this many bytes.
     Incomplete(usize),
     Invalid,
 }
 
 /// Parses the message at `start`, and returns its end.
-pub(super) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseError> {
+pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseError> {
     let mut reader = Reader { bytes, at: start };
     if bytes.get(start) != Some(&b'>') {
         reader.reply()?;
@@ -101,7 +101,11 @@ impl Reader<'_> {
             return Err(ParseError::Invalid);
         }
         self.at = at + 1;
-        if at < self.bytes.len() { Ok(number) } else { Err(ParseError::Incomplete(self.at)) }
+        match self.bytes.get(at) {
+            Some(b'\n') => Ok(number),
+            Some(_) => Err(ParseError::Invalid),
+            None => Err(ParseError::Incomplete(self.at)),
+        }
     }
 
     fn string(&mut self) -> Result<Range<usize>, ParseError> {
@@ -115,10 +119,11 @@ impl Reader<'_> {
         }
         let start = self.at;
         self.at += len + 2;
-        if self.at > self.bytes.len() {
-            return Err(ParseError::Incomplete(self.at));
+        match self.bytes.get(start + len..self.at) {
+            Some(b"\r\n") => Ok(start..start + len),
+            Some(_) => Err(ParseError::Invalid),
+            None => Err(ParseError::Incomplete(self.at)),
         }
-        Ok(start..start + len)
     }
 
     /// Skips a line or a string. Other answers are never requested.
@@ -129,9 +134,9 @@ impl Reader<'_> {
                 let len = self.number(kind)?;
                 self.body(len).map(drop)
             }
-            Some(b'+' | b'-') => match self.bytes[self.at..].iter().position(|&byte| byte == b'\n') {
+            Some(b'+' | b'-') => match self.bytes[self.at..].windows(2).position(|pair| pair == b"\r\n") {
                 Some(end) => {
-                    self.at += end + 1;
+                    self.at += end + 2;
                     Ok(())
                 }
                 None => Err(ParseError::Incomplete(self.bytes.len() + 1)),
@@ -209,6 +214,8 @@ mod tests {
             ">3\r\n$7\r\nmessagf\r\n$1\r\nc\r\n:1\r\n",
             "$99999999999999999999\r\n",
             "*1\r\n",
+            "$1\r,a\r\n",
+            ">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$2\r\nlonger\r\n",
         ] {
             assert_eq!(parse(bytes.as_bytes(), 0), Err(ParseError::Invalid), "{bytes}");
         }

@@ -16,6 +16,7 @@ const VERSION: u8 = 1;
 
 impl Progress {
     /// Marks numbers that no entry has, nor ever will have.
+    #[cfg_attr(fuzzing, allow(dead_code, reason = "only backends call it"))]
     pub(crate) fn skip(&mut self, from: u64, to: u64) {
         if from >= to {
             return;
@@ -139,6 +140,7 @@ impl Progress {
         }
 
         let mut progress = Self { base, words: words.chunks(8).map(big_endian).collect(), ..Self::default() };
+        progress.drop_full_words();
         let mut extension = Vec::new();
         for run in runs.chunks(RUN_BYTES) {
             let first = big_endian(&run[..8]);

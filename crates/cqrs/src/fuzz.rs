@@ -1,0 +1,56 @@
+//! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
+
+#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+
+use crate::{Token, progress::Progress};
+
+/// The stored progress of a reader is refused, or is stored again without a change.
+pub fn progress(bytes: &[u8]) {
+    let Some(progress) = Progress::decode(bytes) else { return };
+    assert_eq!(Progress::decode(&progress.encode()), Some(progress));
+}
+
+/// A token from a client is refused, or is read back from its own text.
+pub fn token(bytes: &[u8]) {
+    let Ok(Ok(token)) = str::from_utf8(bytes).map(str::parse::<Token>) else { return };
+    assert!(token.positions().all(|position| position.number <= token.total()));
+    assert_eq!(token.to_string().parse().ok(), Some(token));
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::check_mutations;
+
+    use super::*;
+
+    const STORED: &[u8] = b"\x01\x02\0\0\0\0\0\0\0\x08\0\0\x000:12,3:7\
+        \x03\0\0\0s-1\x03\0\0\0bad\x03\0\0\0\x05\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0";
+
+    #[test]
+    fn bytes_that_are_no_progress_are_refused() {
+        assert_eq!(Progress::decode(STORED).unwrap().encode(), STORED);
+
+        // Without its parked stream, it is the progress of another reader.
+        let without_parked = 21;
+        for len in 0..STORED.len() {
+            assert_eq!(Progress::decode(&STORED[..len]).is_some(), len == without_parked, "{len} bytes");
+        }
+
+        // The format, a digit of the token, and a letter of the stream.
+        for (offset, byte) in [(0, 0xff), (13, b'x'), (25, 0xff)] {
+            let mut damaged = STORED.to_vec();
+            damaged[offset] = byte;
+            assert_eq!(Progress::decode(&damaged), None, "at {offset}");
+        }
+    }
+
+    #[test]
+    fn any_progress_is_refused_or_stored_again_without_a_change() {
+        check_mutations(&[STORED], progress);
+    }
+
+    #[test]
+    fn any_token_is_refused_or_read_back_from_its_text() {
+        check_mutations(&["3:1202,7:99", "0:18446744073709551615,1023:1"], token);
+    }
+}

@@ -1,0 +1,62 @@
+//! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
+
+#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+
+use bytes::Bytes;
+
+use crate::{Record, Share, algorithm::progress::Progress, record::headers};
+
+/// The stored progress of a group is refused, or continues at the same entry once it is stored again.
+pub fn progress(bytes: &[u8]) {
+    let Some(mut progress) = Progress::decode(bytes) else { return };
+    let low = progress.low();
+    assert_eq!(Progress::decode(&progress.encode()).map(|again| again.low()), Some(low));
+
+    assert!(progress.finish(low), "the first open entry was done");
+    assert!(progress.low() > low);
+}
+
+/// The stored members of a group are refused, or are stored again without a change.
+pub fn share(bytes: &[u8]) {
+    let Some(share) = Share::decode(bytes) else { return };
+    assert_eq!(Share::decode(&share.encode()), Some(share));
+}
+
+/// The headers that are read from any bytes are stored again without a change.
+pub fn headers(bytes: &[u8]) {
+    let record = headers::decode(Record::new(""), &Bytes::copy_from_slice(bytes));
+    let again = headers::decode(Record::new(""), &headers::encode(&record).into());
+    assert!(again.headers().eq(record.headers()));
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::check_mutations;
+
+    use super::*;
+
+    #[test]
+    fn any_progress_is_refused_or_continues_at_an_open_entry() {
+        let mut sample = Progress::new(127);
+        sample.finish(200);
+        sample.try_again(130, 2);
+
+        let at_the_end = b"\x01\x01\xff\xff\xff\xff\xff\xff\xff\xc0\x01\xff\xff\xff\xff\xff\xff\xff\xff";
+        let full_word = b"\x01\x01\0\0\0\0\0\0\0\0\x02\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0\0\0\0\x01";
+        check_mutations(&[&sample.encode()[..], at_the_end, full_word], progress);
+    }
+
+    #[test]
+    fn any_members_are_refused_or_stored_again_without_a_change() {
+        let mut sample = Share::new(3);
+        sample.beat(5, 1, 10, &[]);
+        sample.beat(6, 2, 10, &[]);
+        check_mutations(&[sample.encode()], share);
+    }
+
+    #[test]
+    fn any_headers_are_stored_again_without_a_change() {
+        let sample = Record::new("").with_header("trace", "1").with_header("", "");
+        check_mutations(&[headers::encode(&sample)], headers);
+    }
+}
