@@ -143,6 +143,8 @@ mod tests {
             &b""[..],
             b"\x02b",
             b"\x01x",
+            // An entry of a log without tokens.
+            b"\x01l\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x05\0\0\0\0",
             b"\x01a\xff\xff\xff\xff\xff\xff\xff\xff",
             b"\x01l\0\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff",
         ] {

@@ -131,9 +131,13 @@ impl LogState {
     pub(crate) fn from_entries(fresh_at: u64, entries: Vec<(u64, u32)>) -> Option<Self> {
         let is_in_order = entries.is_sorted_by_key(|(at, _)| *at);
         let is_sane = entries.iter().all(|(at, cost)| *at <= LATEST && (1..=Entry::MOST).contains(cost));
+        if !is_in_order || !is_sane {
+            return None;
+        }
+
         let taken = entries.iter().map(|(_, cost)| u64::from(*cost)).sum();
         let entries = entries.into_iter().map(|(at, cost)| Entry::new(at, cost)).collect();
-        (is_in_order && is_sane).then_some(Self { entries, taken, fresh_at })
+        Some(Self { entries, taken, fresh_at })
     }
 }
 
