@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`Suite`] | runs every case on every backend as trials; a missing backend is reported, or is a failure |
 //! | [`Trials`] | runs several suites in one test program |
+//! | [`tests!`] | makes a suite of plain test functions |
 //! | [`on_storages`] | runs a case on every storage that one string can name |
 //! | [`Backend`] | the kinds of servers, their addresses, and whether a test may use them |
 //! | [`RedisServer`], [`Server`] | private servers for a test: kill, freeze, restart; they end with the test |
@@ -16,17 +17,20 @@
 //! | [`SplitMix64`] | random numbers that depend only on the seed |
 //! | [`check_mutations`] | gives a parser damaged samples, the same ones in every run |
 //! | [`answered`] | runs a handler as a web server does |
+//! | [`fast_forward`], [`block_on`] | let a deliberate time-out end at once |
 //! | [`eventually`] | waits for a condition, with a deadline, instead of sleeping |
 
 mod backend;
 mod binary;
 mod browser;
 mod fault_proxy;
+mod functions;
 mod handler;
 mod kafka;
 mod mutations;
 mod postgres;
 mod random;
+mod runtime;
 mod storages;
 mod trials;
 mod wait;
@@ -35,6 +39,7 @@ pub use backend::Backend;
 pub use binary::{Binary, Ended, Report, Running};
 pub use browser::{Browser, Page};
 pub use fault_proxy::{Direction, FaultProxy, Traffic};
+pub use functions::Test;
 pub use handler::answered;
 pub use kafka::KafkaServer;
 pub use launcher::{
@@ -44,6 +49,7 @@ pub use libtest_mimic::Failed;
 pub use mutations::check_mutations;
 pub use postgres::{Isolation, PostgresServer, PostgresStandby};
 pub use random::{SplitMix64, unique};
+pub use runtime::{block_on, block_on_threads, fast_forward};
 pub use storages::on_storages;
 pub use trials::{Setup, Suite, Trials};
 pub use wait::eventually;

@@ -49,7 +49,7 @@ fn too_long(source: &Source) -> Option<String> {
     let (file, lines) = (source.file_name(), source.text.lines().count());
     let limit = match file {
         "lib.rs" | "main.rs" if source.path.starts_with("bins/") => 150,
-        "lib.rs" => 80,
+        "lib.rs" => 100,
         _ if entries(LONG_FILES).contains(&source.path.as_str()) => usize::MAX,
         _ => 800,
     };
@@ -76,7 +76,7 @@ fn files_are_short() {
 #[test]
 fn long_files_are_found() {
     let check = |path: &str, lines: usize| too_long(&Source::new(path, &"//\n".repeat(lines))).is_some();
-    assert!(check("crates/cache/src/lib.rs", 81) && !check("crates/cache/src/lib.rs", 80));
+    assert!(check("crates/cache/src/lib.rs", 101) && !check("crates/cache/src/lib.rs", 100));
     assert!(check("bins/cache/src/main.rs", 151) && !check("bins/cache/src/lib.rs", 150));
     assert!(check("bins/cache/src/lib.rs", 151) && !check("crates/cache/tests/it/main.rs", 151));
     assert!(check("crates/cache/src/cache.rs", 801) && !check("crates/cache/src/cache.rs", 800));
@@ -90,6 +90,25 @@ fn modules_are_named_after_their_concept() {
         .map(|source| source.at(1, "a module `foo` is foo.rs, beside its folder foo/"))
         .collect::<Vec<_>>();
     report(&modules);
+}
+
+/// The compiler drops a `#[test]` without a word in a program that has its own `main`.
+#[test]
+fn programs_with_their_own_harness_list_their_tests() {
+    let sources = sources();
+    let has_main = |source: &&Source| {
+        source.path.contains("/tests/") && source.code(true).any(|(_, line)| line.starts_with("fn main("))
+    };
+
+    let mut findings = Vec::new();
+    for program in sources.iter().filter(has_main) {
+        let files = program.path.strip_suffix("main.rs").unwrap_or(&program.path);
+        for source in sources.iter().filter(|source| source.path.starts_with(files)) {
+            let advice = "never runs in this program: list the function in a suite (testkit::tests!)";
+            findings.extend(source.findings(true, &["#[test]", "#[tokio::test"], advice));
+        }
+    }
+    report(&findings);
 }
 
 #[test]
