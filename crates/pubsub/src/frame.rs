@@ -3,7 +3,7 @@
 //! | bytes | what |
 //! |---|---|
 //! | 1 | the format version: 1 |
-//! | 1 | flags for the optional parts: 1 key, 2 id, 4 headers. On Redis, the upper five bits hold the database plus one |
+//! | 1 | flags for the optional parts: 1 key, 2 id, 4 headers. On Redis, the upper five bits hold the database plus one; on a cluster, the epoch of the slot map |
 //! | 8 | the publisher's number |
 //! | 8 | the sequence number of the message |
 //! | 2 + n | the topic: its length and its text |

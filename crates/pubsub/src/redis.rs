@@ -3,7 +3,7 @@
 //! | | |
 //! |---|---|
 //! | delivery | at most once. A server stores no messages, and drops those it sends while the connection is down. A [`Gap`](crate::Event::Gap) marks the place |
-//! | order | is kept for each publisher and topic; on a cluster, for each publisher and first token. During a failover, messages that the old master received may arrive late, after the [`Gap`](crate::Event::Gap) |
+//! | order | is kept for each publisher and topic; on a cluster, for each publisher and first token. During a failover, messages that the old master received may arrive late, after the [`Gap`](crate::Event::Gap). If later ones of their publisher may be missing, another gap marks that place |
 //! | single server | a topic is a channel and a pattern is a glob. Wildcards in a glob also match dots; the bus drops the excess messages |
 //! | cluster | one sharded channel for each slot, chosen by the first token of the topic. `orders.*` needs one channel; `>` and `*.x` need all of them, on connections to all masters |
 //! | databases | Buses on the databases 0 to 30 are separate; higher ones count as 30. A bus of release 0.1.0 hears all databases, and is heard by all |
@@ -15,7 +15,10 @@
 
 use std::sync::Arc;
 
-use backends::{Channels, Error, ErrorKind, Redis, Result, redis_1::Batch};
+use backends::{
+    Channels, Error, ErrorKind, Redis, Result,
+    redis_1::{Batch, kit::slot_map_epoch},
+};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -23,6 +26,7 @@ use crate::{Bus, Capability, Message, Options, Pattern, Subscription, frame, hub
 
 mod channel_hubs;
 mod names;
+mod reroutes;
 
 use channel_hubs::{ChannelHubs, HubSink};
 use names::Names;
@@ -126,8 +130,8 @@ impl RedisBus {
         Ok(subscriber.clone())
     }
 
-    /// Adds the command that publishes the message.
-    fn encode(&self, message: Message, batch: &mut Batch) -> Result<()> {
+    /// Adds the command that publishes the message. `epoch` is that of the slot map.
+    fn encode(&self, message: Message, epoch: u64, batch: &mut Batch) -> Result<()> {
         let len = frame::len(&message);
         if len > MAX_BYTES {
             let text = format!(
@@ -140,7 +144,7 @@ impl RedisBus {
         let names = &self.shared.names;
         let command: &[u8] = if names.is_cluster() { b"SPUBLISH" } else { b"PUBLISH" };
         let channel = names.of_topic(message.topic());
-        batch.push_filled(&[command, &channel], len, |out| names.encode(&message, out));
+        batch.push_filled(&[command, &channel], len, |out| names.encode(&message, epoch, out));
         Ok(())
     }
 }
@@ -160,7 +164,7 @@ impl Bus for RedisBus {
         let call = async {
             let connection = self.shared.redis.connection().map_err(|_| self.closed("publish"))?;
             let mut batch = Batch::with_capacity(1);
-            self.encode(message, &mut batch)?;
+            self.encode(message, slot_map_epoch(&connection), &mut batch)?;
             connection.send("publish", &batch).await.pop().map_or(Ok(()), |sent| sent.map(drop))
         };
         telemetry::publish(self.shared.redis.backend(), call).await
@@ -172,7 +176,8 @@ impl Bus for RedisBus {
                 return messages.iter().map(|_| Err(self.closed("publish"))).collect();
             };
             let mut batch = Batch::with_capacity(messages.len());
-            let encode = |message| self.encode(message, &mut batch);
+            let epoch = slot_map_epoch(&connection);
+            let encode = |message| self.encode(message, epoch, &mut batch);
             let mut results: Vec<_> = messages.into_iter().map(encode).collect();
             let sent = connection.send("publish", &batch).await;
             for (result, sent) in results.iter_mut().filter(|result| result.is_ok()).zip(sent) {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
     time::Duration,
 };
@@ -46,6 +47,8 @@ struct SlotMap {
     masters: usize,
     /// The master for the next command without a key.
     turn: usize,
+    /// How often slots have changed their master.
+    epoch: u64,
 }
 
 #[derive(Default)]
@@ -74,6 +77,11 @@ pub(super) struct Redirects {
 }
 
 impl SlotMap {
+    /// The address of the master of each slot.
+    fn addresses(&self) -> impl Iterator<Item = Option<&Address>> {
+        self.slots.iter().map(|index| self.nodes.get(usize::from(*index)).map(|node| &node.address))
+    }
+
     /// The nodes that serve slots, including changes since the last refresh.
     fn owners(&self) -> Vec<Arc<Node>> {
         let mut owns = vec![false; self.nodes.len()];
@@ -92,7 +100,7 @@ impl Cluster {
         let settings = Arc::new(settings);
         let nodes: Vec<_> =
             seeds.iter().map(|address| Node::new(address.clone(), Arc::clone(&settings))).collect();
-        let empty = SlotMap { slots: vec![UNSERVED; SLOTS.into()], nodes, masters: 0, turn: 0 };
+        let empty = SlotMap { slots: vec![UNSERVED; SLOTS.into()], nodes, masters: 0, turn: 0, epoch: 0 };
         Arc::new(Self { settings, seeds, map: RwLock::new(empty), refresh: Mutex::default() })
     }
 
@@ -308,6 +316,12 @@ impl Cluster {
         self.map().owners()
     }
 
+    /// How often slots have changed their master.
+    #[cfg(feature = "redis-1")]
+    pub(super) fn epoch(&self) -> u64 {
+        self.map().epoch
+    }
+
     /// All nodes that are known.
     pub(super) fn nodes(&self) -> Vec<Arc<Node>> {
         self.map().nodes.clone()
@@ -328,7 +342,9 @@ impl Cluster {
         let node = self.node(to);
         let mut map = self.map_mut();
         if let Some(place) = map.nodes.iter().position(|known| known.address == node.address) {
-            map.slots[usize::from(slot)] = u16::try_from(place).unwrap_or(UNSERVED);
+            let master = u16::try_from(place).unwrap_or(UNSERVED);
+            let before = mem::replace(&mut map.slots[usize::from(slot)], master);
+            map.epoch += u64::from(before != master);
         }
         drop(map);
         self.refresh_soon();
@@ -348,7 +364,7 @@ impl Cluster {
     fn adopt(&self, ranges: &[Range]) {
         let mut map = self.map_mut();
         let mut known: HashMap<Address, Arc<Node>> =
-            map.nodes.drain(..).map(|node| (node.address.clone(), node)).collect();
+            map.nodes.iter().map(|node| (node.address.clone(), Arc::clone(node))).collect();
         let mut places = HashMap::new();
         let (mut slots, mut nodes, mut masters) = (vec![UNSERVED; SLOTS.into()], Vec::new(), 0);
         let mut place_of = |address: &Address| {
@@ -368,7 +384,11 @@ impl Cluster {
         for replica in ranges.iter().flat_map(|range| &range.replicas) {
             place_of(replica);
         }
-        *map = SlotMap { slots, nodes, masters, turn: map.turn };
+
+        let mut next = SlotMap { slots, nodes, masters, turn: map.turn, epoch: map.epoch };
+        let has_changed = !next.addresses().eq(map.addresses());
+        next.epoch += u64::from(has_changed);
+        *map = next;
     }
 
     /// The nodes that can be asked for the slot map: connected ones, or all of them.

@@ -2,7 +2,7 @@
 
 use redis::{ToRedisArgs, Value};
 
-use super::{Batch, Redis, Script, is_unknown_script};
+use super::{Batch, Redis, RedisConnection, Script, connection::Server, is_unknown_script};
 use crate::Result;
 
 /// Runs a script once for each of `calls`, which are keys and arguments, in one round trip. `op` is used in errors.
@@ -34,6 +34,15 @@ pub async fn run_each(
         });
     }
     Ok(values)
+}
+
+/// A number that grows whenever the connection learns that slots have another master. It is 0 on a single server.
+#[must_use]
+pub fn slot_map_epoch(connection: &RedisConnection) -> u64 {
+    match connection.server() {
+        Server::Single(_) => 0,
+        Server::Cluster(cluster) => cluster.epoch(),
+    }
 }
 
 /// Parses an integer that is not negative.

@@ -8,8 +8,9 @@ use std::{
 use backends::{Channel, ChannelSink, Channels, Error, ErrorKind, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use super::names::Names;
+use super::{names::Names, reroutes::Reroutes};
 use crate::{
     Cause, Options, Pattern, Subscription, frame,
     hub::{Closed, Hub, Link, Lot},
@@ -182,11 +183,12 @@ pub(super) struct HubSink {
     hubs: Arc<ChannelHubs>,
     /// The hub of the last message.
     last: Option<(u64, Arc<Hub>)>,
+    reroutes: Reroutes,
 }
 
 impl HubSink {
     pub(super) fn new(hubs: Arc<ChannelHubs>) -> Self {
-        Self { hubs, last: None }
+        Self { hubs, last: None, reroutes: Reroutes::default() }
     }
 
     /// Returns the hub for messages of this channel number.
@@ -215,7 +217,16 @@ impl ChannelSink for HubSink {
         let is_small = payload.len() < SMALL;
         let payload = if is_small { Bytes::copy_from_slice(&payload) } else { payload };
         let is_of_database = self.hubs.names.is_of_database(&payload);
+        let epoch = Names::tag(&payload);
         let message = frame::decode(payload);
+
+        if self.reroutes.is_watching()
+            && let Some(message) = &message
+            && self.reroutes.is_after_loss(number, message.origin(), epoch, Instant::now())
+        {
+            self.hubs.report_gap(&self.hubs.common, Cause::Moved, &[number]);
+        }
+
         let Some((hubs, hub)) = self.hub(number) else { return };
         match message {
             // A glob may also match the channels of a bus with a longer prefix.
@@ -254,6 +265,7 @@ impl ChannelSink for HubSink {
         if let Some((_, cause, hub)) = repaired.first() {
             let slots: Vec<_> = repaired.iter().map(|(slot, ..)| *slot).collect();
             self.hubs.report_gap(hub, *cause, &slots);
+            self.reroutes.watch(&slots, Instant::now());
         }
     }
 }

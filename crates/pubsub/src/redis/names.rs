@@ -52,17 +52,24 @@ impl Names {
         Self { database: database.min(MAX_DATABASE) as u8 + 1, ..self }
     }
 
-    /// Appends the frame of a message, with the database.
-    pub(super) fn encode(&self, message: &Message, out: &mut Vec<u8>) {
+    /// Appends the frame of a message, tagged with the database. A cluster has only one, so there the tag is the low
+    /// bits of `epoch`, which changes with the route of messages.
+    pub(super) fn encode(&self, message: &Message, epoch: u64, out: &mut Vec<u8>) {
         let start = out.len();
         frame::encode(message, out);
-        out[start + FLAGS] |= self.database << DATABASE_SHIFT;
+        let tag = if self.is_cluster() { epoch as u8 } else { self.database };
+        out[start + FLAGS] |= tag << DATABASE_SHIFT;
+    }
+
+    /// Returns the tag that [`encode`](Self::encode) gave a frame.
+    pub(super) fn tag(frame: &[u8]) -> u8 {
+        frame.get(FLAGS).map_or(0, |flags| flags >> DATABASE_SHIFT)
     }
 
     /// Returns whether a frame was published on this database, or does not tell.
     pub(super) fn is_of_database(&self, frame: &[u8]) -> bool {
-        let database = frame.get(FLAGS).map_or(0, |flags| flags >> DATABASE_SHIFT);
-        database == 0 || database == self.database
+        let database = Self::tag(frame);
+        self.is_cluster() || database == 0 || database == self.database
     }
 
     /// Returns the channel on which messages of the topic are published.
@@ -204,12 +211,26 @@ mod tests {
 
         for database in 0..=MAX_DATABASE {
             let mut sent = Vec::new();
-            on(database).encode(&message, &mut sent);
+            on(database).encode(&message, 9, &mut sent);
             for other in 0..=MAX_DATABASE {
                 assert_eq!(on(other).is_of_database(&sent), other == database);
             }
             assert!(on(database).is_of_database(&earlier));
             assert_eq!(frame::decode(sent.into()).unwrap().payload(), message.payload());
+        }
+    }
+
+    #[test]
+    fn on_a_cluster_frames_of_every_epoch_are_heard() {
+        let names = Names::new("p:", "redis-cluster", true).unwrap();
+        let message = Message::new(&"orders".parse().unwrap(), "7").with_key("ann");
+
+        for epoch in 0..70 {
+            let mut sent = Vec::new();
+            names.encode(&message, epoch, &mut sent);
+            assert_eq!(u64::from(Names::tag(&sent)), epoch % 32);
+            assert!(names.is_of_database(&sent));
+            assert_eq!(frame::decode(sent.into()).unwrap().key(), message.key());
         }
     }
 

@@ -2,11 +2,12 @@
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-use testkit::{Failed, FaultProxy, RedisCluster, RedisServer};
+use pubsub::{Bus, Message, Options, Topic};
+use testkit::{Direction, Failed, FaultProxy, RedisCluster, RedisServer};
 
 use super::{
     outages::publish_to_many,
-    watch::{Publishers, SLACK, SOON, Watch, connect, connect_patiently, until},
+    watch::{IN_TIME, LONG, Published, Publishers, UNDER_LOAD, Watch, connect, connect_patiently, until},
 };
 
 /// First tokens whose slots belong to the first, the second and the third master.
@@ -28,7 +29,7 @@ pub(crate) async fn moved(program: &str) -> Result<(), Failed> {
         let (moved, slot) = (Arc::clone(&cluster), slots[0]);
         tokio::task::spawn_blocking(move || moved.move_slot(slot, (round - 1) % 3, round % 3)).await??;
         let after = until("the gap is told", || moving.holes() >= round && all.holes() >= round).await;
-        assert!(after < SOON + SLACK, "told {after:?} after the slot moved");
+        assert!(after < IN_TIME, "told {after:?} after the slot moved");
     }
     let published = publishers.stop().await?;
     assert_eq!(staying.holes(), 0);
@@ -51,9 +52,10 @@ pub(crate) async fn promoted(program: &str) -> Result<(), Failed> {
     let replica = cluster.node(cluster.replica_of(0));
     until("the replica is promoted", || replica.role().is_ok_and(|role| role.is_master)).await;
     let after = until("the gap is told", || lost.holes() >= 1 && all.holes() >= 1).await;
-    assert!(after < SOON + SLACK, "told {after:?} after the replica was promoted");
+    assert!(after < IN_TIME, "told {after:?} after the replica was promoted");
     let published = publishers.stop().await?;
     assert_eq!(staying.holes(), 0);
+    assert_eq!(lost.holes_until_the_end(&published, "b.x").await?, 1);
     lost.check(&published, &["b.x"]).await?;
     assert_eq!(staying.check(&published, &["c.x"]).await?, 0);
     all.check(&published, &TOPICS).await?;
@@ -72,12 +74,70 @@ pub(crate) async fn stepped_down(program: &str) -> Result<(), Failed> {
     replica.ask(&["CLUSTER", "FAILOVER"])?;
     until("the replica is promoted", || replica.role().is_ok_and(|role| role.is_master)).await;
     let after = until("the gap is told", || lost.holes() >= 1).await;
-    assert!(after < SOON + SLACK, "told {after:?} after the replica was promoted");
+    assert!(after < UNDER_LOAD, "told {after:?} after the replica was promoted");
     let published = publishers.stop().await?;
     assert_eq!(staying.holes(), 0);
     lost.check(&published, &["b.x"]).await?;
     assert_eq!(staying.check(&published, &["c.x"]).await?, 0);
     Ok(())
+}
+
+/// The old master forwards a message to its successor, and the link between them is slow. The subscriber receives that
+/// message after its gap, and has missed the next one, which the publisher sent to the successor.
+pub(crate) async fn forwarded(program: &str) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program).replicas(1).start()?;
+    cluster.set_node_timeout(2 * LONG)?;
+    let (master, successor) = (cluster.node(0), cluster.node(cluster.replica_of(0)));
+    let bus_port = successor.bus_port().ok_or("no node of a cluster")?;
+    let link = FaultProxy::start((Ipv4Addr::LOCALHOST, bus_port).into())?;
+    let port = link.addr().port().to_string();
+    successor.ask(&["CONFIG", "SET", "cluster-announce-bus-port", &port])?;
+    until("all nodes use the proxy", || cluster.nodes().iter().all(|node| is_linked_to(node, &port))).await;
+
+    let subscriber = connect_patiently(&cluster.url()).await?;
+    let publisher = connect_patiently(&cluster.url()).await?;
+    let topic = Topic::parse("b.x")?;
+    let watch = Watch::start(&subscriber, "b.*").await?;
+    publisher.publish(Message::new(&topic, "")).await?;
+    until("the first message arrives", || watch.messages() == 1).await;
+
+    // The subscriber loses the old master, and cannot follow yet.
+    successor.ask(&["ACL", "SETUSER", "default", "-ssubscribe"])?;
+    successor.ask(&["CLUSTER", "FAILOVER"])?;
+    until("the master steps down", || master.role().is_ok_and(|role| !role.is_master)).await;
+
+    link.delay(Direction::ToServer, 2 * LONG);
+    publisher.publish(Message::new(&topic, "")).await?;
+    let mut sent = 2;
+    assert!(!has_published(successor)?, "the old master forwarded nothing, so nothing is tested");
+    while !has_published(successor)? {
+        // A refused subscription makes the publisher refresh its slot map.
+        assert!(publisher.subscribe(&"b.*".parse()?, Options::new()).await.is_err());
+        publisher.publish(Message::new(&topic, "")).await?;
+        sent += 1;
+    }
+
+    successor.ask(&["ACL", "SETUSER", "default", "+ssubscribe"])?;
+    until("the gap is told", || watch.holes() == 1).await;
+    link.heal();
+    until("the forwarded messages arrive", || watch.messages() as u64 == sent - 1).await;
+    publisher.publish(Message::new(&topic, "")).await?;
+
+    let published = Published::from([(topic, (1..=sent + 1).collect())]);
+    assert_eq!(watch.check(&published, &["b.x"]).await?, 1);
+    Ok(())
+}
+
+/// Whether `node` is connected to the node whose cluster bus has this port, or is that node.
+fn is_linked_to(node: &RedisServer, bus_port: &str) -> bool {
+    let nodes = node.ask(&["CLUSTER", "NODES"]).map(|reply| reply.text()).unwrap_or_default();
+    let has_port = |line: &str| line.split(['@', ',', ' ']).nth(2) == Some(bus_port);
+    nodes.lines().any(|line| has_port(line) && line.contains(" connected"))
+}
+
+/// Whether a client has published on `node`.
+fn has_published(node: &RedisServer) -> Result<bool, Failed> {
+    Ok(node.ask(&["INFO", "commandstats"])?.text().contains("cmdstat_spublish"))
 }
 
 /// The old master is cut off from the other nodes but not from its clients. It never learns that it was replaced.
@@ -116,7 +176,7 @@ pub(crate) async fn cut_off(program: &str) -> Result<(), Failed> {
     let replica = cluster.node(cluster.replica_of(0));
     until("the replica is promoted", || replica.role().is_ok_and(|role| role.is_master)).await;
     let after = until("the gap is told", || lost.holes() >= 1).await;
-    assert!(after < SOON + SLACK, "told {after:?} after the replica was promoted");
+    assert!(after < UNDER_LOAD, "told {after:?} after the replica was promoted");
     assert!(master.role()?.is_master, "it heard of it, so nothing was tested");
     let published = publishers.stop().await?;
     assert_eq!(staying.holes(), 0);

@@ -4,7 +4,7 @@ use backends::{Config, Redis};
 use pubsub::{Bus, Event, Message, Options, Pattern, RedisBus, Topic};
 use testkit::{Failed, FaultProxy, RedisServer};
 
-use super::watch::{Publishers, SLACK, SOON, Watch, connect, connect_patiently, until};
+use super::watch::{IN_TIME, Publishers, UNDER_LOAD, Watch, connect, connect_patiently, until};
 
 pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
@@ -20,9 +20,10 @@ pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
         server.restart()?;
         let told = || [&literal, &glob, &all].iter().all(|watch| watch.holes() == round);
         let after = until("the gap is told", told).await;
-        assert!(after < SOON + SLACK, "told {after:?} after the server was back");
+        assert!(after < IN_TIME, "told {after:?} after the server was back");
     }
     let published = publishers.stop().await?;
+    assert_eq!(all.holes_until_the_end(&published, "b").await?, 3);
     literal.check(&published, &["b"]).await?;
     glob.check(&published, &["a.1", "a.2"]).await?;
     all.check(&published, &topics).await?;
@@ -42,8 +43,10 @@ pub(crate) async fn frozen(program: &str) -> Result<(), Failed> {
     until("it is given up", || proxy.traffic().connections > before).await;
     server.thaw()?;
     let after = until("the gap is told", || watch.holes() >= 1).await;
-    assert!(after < SOON + SLACK, "told {after:?} after the server was back");
-    let missing = watch.check(&publishers.stop().await?, &["a"]).await?;
+    assert!(after < IN_TIME, "told {after:?} after the server was back");
+    let published = publishers.stop().await?;
+    assert_eq!(watch.holes_until_the_end(&published, "a").await?, 1);
+    let missing = watch.check(&published, &["a"]).await?;
     // These were in transit on the abandoned connection.
     assert!(missing < 10_000, "{missing} missing");
     Ok(())
@@ -63,7 +66,7 @@ pub(crate) async fn cut(program: &str) -> Result<(), Failed> {
         until("messages come", || watch.messages() > before + 100).await;
         proxy.cut();
         let after = until("the gap is told", || watch.holes() == round).await;
-        assert!(after < SOON + SLACK, "told after {after:?}");
+        assert!(after < UNDER_LOAD, "told after {after:?}");
     }
     let missing = watch.check(&publishers.stop().await?, &["a"]).await?;
     assert!(missing > 0, "nothing was lost, so nothing was tested");

@@ -15,10 +15,10 @@ use testkit::Failed;
 use tokio::{task::JoinHandle, time::Instant};
 
 pub(crate) const LONG: Duration = Duration::from_secs(40);
-/// The time within which a subscription works again.
-pub(crate) const SOON: Duration = Duration::from_secs(1);
-/// The extra time that a busy machine may need.
-pub(crate) const SLACK: Duration = Duration::from_secs(4);
+/// A subscription works again within a second. The rest is for the servers and the test, which has the machine to itself.
+pub(crate) const IN_TIME: Duration = Duration::from_millis(1_300);
+/// The same for tests that run beside others.
+pub(crate) const UNDER_LOAD: Duration = Duration::from_secs(5);
 /// The request time-out; short, so that an unresponsive server is noticed soon.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -135,7 +135,23 @@ impl Watch {
     }
 
     pub(crate) fn messages(&self) -> usize {
-        self.got.lock().len() - self.holes()
+        let got = self.got.lock();
+        got.len() - self.holes()
+    }
+
+    /// Waits for the last message of a topic, and returns how many losses were reported until then.
+    pub(crate) async fn holes_until_the_end(
+        &self,
+        published: &Published,
+        topic: &str,
+    ) -> Result<usize, Failed> {
+        self.wait_for_the_end(published, &Topic::parse(topic)?).await;
+        Ok(self.holes())
+    }
+
+    async fn wait_for_the_end(&self, published: &Published, topic: &Topic) {
+        let end = published[topic].last().map(|last| (topic.clone(), *last));
+        until("the last message arrives", || self.got.lock().iter().rev().any(|got| *got == end)).await;
     }
 
     /// Checks that each message of these topics arrived once and in order, or that a loss was reported in its place.
@@ -145,8 +161,7 @@ impl Watch {
         for topic in topics {
             let topic = Topic::parse(topic)?;
             let numbers = &published[&topic];
-            let end = numbers.last().map(|last| (topic.clone(), *last));
-            until("the last message arrives", || self.got.lock().iter().rev().any(|got| *got == end)).await;
+            self.wait_for_the_end(published, &topic).await;
             let (mut last, mut is_told, mut holes) = (0, false, BTreeSet::new());
             for got in &*self.got.lock() {
                 let Some((_, number)) = got.as_ref().filter(|(of, _)| *of == topic) else {
