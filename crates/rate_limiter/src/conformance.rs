@@ -28,6 +28,7 @@ pub struct Fixture {
     prefix: Arc<str>,
     /// The algorithm, for cases that hold for every one.
     algorithm: Algorithm,
+    is_brief: bool,
 }
 
 backends::conformance_case!(Fixture, Capability);
@@ -43,7 +44,19 @@ backends::impl_debug!(Fixture { store, prefix });
 impl Fixture {
     /// A fixture whose keys begin with `prefix`. No other fixture on the same server may have it.
     pub fn new(store: Arc<dyn DynStore>, time: Arc<dyn Time>, prefix: impl Into<Arc<str>>) -> Self {
-        Self { store, time, prefix: prefix.into(), algorithm: Algorithm::TokenBucket }
+        Self { store, time, prefix: prefix.into(), algorithm: Algorithm::TokenBucket, is_brief: false }
+    }
+
+    /// For a store that takes milliseconds for a decision: the long cases make hundreds of decisions instead of thousands, and 4 callers
+    /// compete instead of 64.
+    #[must_use]
+    pub fn brief(self) -> Self {
+        Self { is_brief: true, ..self }
+    }
+
+    /// Chooses the size of a case.
+    fn size<T>(&self, full: T, brief: T) -> T {
+        if self.is_brief { brief } else { full }
     }
 
     fn with(self, algorithm: Algorithm) -> Self {

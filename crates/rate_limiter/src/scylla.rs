@@ -6,7 +6,7 @@
 //! The time is that of the coordinator, in milliseconds, and never goes back for a key. If the clocks of the nodes differ by d, at most
 //! the tokens that flow in within d are granted too early, once.
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
 use ::scylla::{
     client::session::Session,
@@ -44,6 +44,8 @@ pub struct CqlStore {
     table: Box<str>,
     is_local: bool,
     statements: OnceCell<Statements>,
+    /// Replaces the time of the coordinator in tests.
+    time: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
 }
 
 struct Statements {
@@ -87,6 +89,13 @@ impl CqlStore {
     pub fn builder(cql: Cql) -> CqlBuilder {
         CqlBuilder { cql, is_local: false }
     }
+
+    /// Replaces the server's time, in microseconds, in tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        Self { time: Some(Box::new(now)), ..self }
+    }
 }
 
 impl CqlBuilder {
@@ -119,7 +128,7 @@ impl CqlBuilder {
     #[must_use]
     pub fn create_later(self, table: &str) -> CqlStore {
         let Self { cql, is_local } = self;
-        CqlStore { cql, table: table.into(), is_local, statements: OnceCell::new() }
+        CqlStore { cql, table: table.into(), is_local, statements: OnceCell::new(), time: None }
     }
 }
 
@@ -166,8 +175,7 @@ impl CqlStore {
         let rows = rows.map_err(|error| cql_error("acquire", error).of_read())?;
         let rows = rows.into_rows_result().map_err(corrupt)?;
         let Some((bytes, at, time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
-            let found =
-                RowState { bytes: None, state: LimitState::default(), now: self.time(session).await? };
+            let found = RowState { bytes: None, state: LimitState::default(), now: self.now(session).await? };
             return Ok((found, 0));
         };
         let state = match &bytes {
@@ -175,12 +183,17 @@ impl CqlStore {
             Some(bytes) => encoding::decode(bytes).ok_or_else(|| corrupt("the state of a key is damaged"))?,
         };
         let at = at.unwrap_or_default();
-        let now = micros(time).max(u64::try_from(at).unwrap_or_default());
+        let now = self.time.as_ref().map_or(micros(time), |now| now());
+        let now = now.max(u64::try_from(at).unwrap_or_default());
         Ok((RowState { bytes, state, now }, at))
     }
 
     /// The time of a coordinator, for keys without a row.
-    async fn time(&self, session: &Session) -> Result<u64> {
+    async fn now(&self, session: &Session) -> Result<u64> {
+        if let Some(now) = &self.time {
+            return Ok(now());
+        }
+
         let rows = session.query_unpaged("SELECT toTimestamp(now()) FROM system.local", ()).await;
         let rows = rows.map_err(|error| cql_error("acquire", error).of_read())?;
         let rows = rows.into_rows_result().map_err(corrupt)?;
@@ -196,9 +209,7 @@ impl CqlStore {
         (found, at): &(RowState, i64),
         next: &LimitState,
     ) -> Result<bool> {
-        let lasts = Duration::from_micros(next.fresh_at().saturating_sub(found.now));
-        // A minute allows for clocks that differ. Servers accept at most twenty years.
-        let ttl = i32::try_from(lasts.as_secs().saturating_add(60)).unwrap_or(i32::MAX).min(630_720_000);
+        let ttl = ttl(found.now, next.fresh_at());
         let (bytes, now) = (encoding::encode(next), i64::try_from(found.now).unwrap_or(i64::MAX));
         let result = match &found.bytes {
             None => session.execute_unpaged(&by.first, (ttl, bytes, now, key)).await,
@@ -270,6 +281,20 @@ fn check(key: &[u8], cost: u32) -> Result<()> {
         (65_528.., _) => invalid("a key cannot have more than 65,527 bytes"),
         _ => Ok(()),
     }
+}
+
+/// The TTL in seconds of a state that counts until `fresh_at`. It is 0, which means no expiry, if a server would refuse it.
+fn ttl(now: u64, fresh_at: u64) -> i32 {
+    /// Twenty years, the maximum of all servers.
+    const MAX_TTL: u64 = 630_720_000;
+    /// Cassandra refuses an expiry after January 2038, unless its storage format was upgraded.
+    const MAX_EXPIRY: u64 = i32::MAX as u64 - 86_400;
+
+    // A minute allows for clocks that differ.
+    let seconds = fresh_at.saturating_sub(now) / 1_000_000 + 60;
+    let now = now / 1_000_000;
+    let is_refused = seconds > MAX_TTL || (now..now + seconds).contains(&MAX_EXPIRY);
+    if is_refused { 0 } else { seconds as i32 }
 }
 
 fn micros(time: CqlTimestamp) -> u64 {

@@ -10,13 +10,21 @@ use rate_limiter::{
 use testkit::{Backend, Setup, Suite};
 
 fn main() -> ExitCode {
-    Suite::new(conformance::cases(), |case| case.name)
+    let outcome = Suite::new(conformance::cases(), |case| case.name)
         .on(Backend::Memory, memory())
         .on(Backend::Redis, redis())
         .on(Backend::Valkey, redis())
         .on(Backend::RedisCluster, redis())
         .on(Backend::Postgres, postgres())
-        .main()
+        .on(Backend::Scylla, scylla::setup())
+        .on(Backend::ScyllaCluster, scylla::setup())
+        .main();
+
+    #[cfg(feature = "scylla")]
+    if scylla::drop_keyspaces().is_err() {
+        return ExitCode::FAILURE;
+    }
+    outcome
 }
 
 fn memory() -> Setup<Case> {
@@ -80,6 +88,82 @@ fn postgres() -> Setup<Case> {
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&capability))
+}
+
+#[cfg(not(feature = "scylla"))]
+mod scylla {
+    pub(super) fn setup() -> testkit::Setup<super::Case> {
+        testkit::Setup::not_compiled("scylla")
+    }
+}
+
+#[cfg(feature = "scylla")]
+mod scylla {
+    use std::{collections::BTreeMap, env};
+
+    use backends::{Config, Cql};
+    use rate_limiter::{Capability, CqlStore};
+    use testkit::{Failed, unique};
+    use tokio::sync::Mutex;
+
+    use super::*;
+
+    const TABLE: &str = "limits";
+
+    /// The keyspace on each server. All cases share it, since a change of the schema takes seconds.
+    static KEYSPACES: Mutex<BTreeMap<String, String>> = Mutex::const_new(BTreeMap::new());
+
+    /// The cases are brief, unless the variable `LIMITER_CQL_FULL` is set.
+    pub(super) fn setup() -> Setup<Case> {
+        let capability = Capability::new("scylla").linearizable().server_clock().durable();
+        Setup::asynchronous(async |case: &Case, url| {
+            let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
+            let time = clock.clone();
+            let cql = connect(&format!("{url}/{}", keyspace(url).await?)).await?;
+            let store = CqlStore::create(cql, TABLE).await?.time(move || time.now().as_micros());
+
+            let fixture = Fixture::new(Arc::new(store), Arc::new(Manual(clock)), unique("limit"));
+            let is_full = env::var_os("LIMITER_CQL_FULL").is_some();
+            case.run(if is_full { fixture } else { fixture.brief() }).await;
+            Ok(())
+        })
+        .gated_by(move |case| (case.needs)(&capability))
+    }
+
+    pub(super) fn drop_keyspaces() -> Result<(), Failed> {
+        block_on(async {
+            for (url, keyspace) in KEYSPACES.lock().await.iter() {
+                connect(url).await?.session()?.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
+            }
+            Ok(())
+        })?
+    }
+
+    async fn connect(url: &str) -> Result<Cql, Failed> {
+        // A node that has just started is slow with the first schema change.
+        let config = Config::parse(url)?.request_timeout(Duration::from_secs(30));
+        Ok(Cql::connect(&config).await?)
+    }
+
+    /// Returns the keyspace on this server. The first call creates it, with its table.
+    async fn keyspace(url: &str) -> Result<String, Failed> {
+        let mut keyspaces = KEYSPACES.lock().await;
+        if let Some(keyspace) = keyspaces.get(url) {
+            return Ok(keyspace.clone());
+        }
+
+        let keyspace = unique("limits");
+        let replicas = url.split(',').count();
+        let create = format!(
+            "CREATE KEYSPACE {keyspace} WITH replication = \
+             {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}"
+        );
+        connect(url).await?.session()?.query_unpaged(create, ()).await?;
+        keyspaces.insert(url.to_owned(), keyspace.clone());
+
+        CqlStore::create(connect(&format!("{url}/{keyspace}")).await?, TABLE).await?;
+        Ok(keyspace)
+    }
 }
 
 fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {

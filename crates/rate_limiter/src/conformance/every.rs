@@ -58,7 +58,7 @@ async fn a_new_key_has_its_whole_quota(f: Fixture) {
 async fn a_denial_takes_nothing(f: Fixture) {
     let limit = f.limit("5/s");
     assert!(f.allows("k", &limit, 4).await);
-    for _ in 0..100 {
+    for _ in 0..f.size(100, 10) {
         assert!(!f.allows("k", &limit, 2).await);
     }
     assert!(f.allows("k", &limit, 1).await);
@@ -91,9 +91,9 @@ async fn remaining_counts_down_to_zero(f: Fixture) {
 }
 
 async fn retry_after_is_exact(f: Fixture) {
-    for quota in ["3/s", "7/13ms", "1/min", "1000/h"] {
+    for quota in ["3/s", "7/13ms", "1/min", f.size("1000/h", "11/h")] {
         let limit = f.limit(quota);
-        for _ in 0..5 {
+        for _ in 0..f.size(5, 2) {
             f.drain(quota, &limit).await;
             let wait = retry_after(f.take(quota, &limit, 1).await);
             f.advance(wait - Duration::from_micros(1)).await;
@@ -188,10 +188,12 @@ async fn a_refund_is_no_more_than_the_quota(f: Fixture) {
 }
 
 async fn a_changed_quota_grants_no_more_than_its_burst(f: Fixture) {
-    let (small, large) = (f.limit("10/s"), f.limit("100/s"));
+    let burst = f.size(100, 20);
+    let small = f.limit("10/s");
+    let large = f.limit(&format!("{burst}/s"));
     assert_eq!(f.drain("up", &small).await, 10);
-    assert!(f.drain("up", &large).await <= 100);
-    assert_eq!(f.drain("down", &large).await, 100);
+    assert!(f.drain("up", &large).await <= burst);
+    assert_eq!(f.drain("down", &large).await, burst);
     assert!(f.drain("down", &small).await <= 10);
     f.advance(Duration::from_secs(3_600)).await;
     assert_eq!(f.drain("down", &small).await, 10);
@@ -209,7 +211,7 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
     let period = 100_000;
     let mut admitted: Vec<(u64, u64)> = Vec::new();
     let (mut now, mut random) = (0_u64, 7_u64);
-    for _ in 0..1_500 {
+    for _ in 0..f.size(1_500, 100) {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let step = [1, 500, 3_000, 20_000, 49_999, 100_000 - now % 100_000][(random >> 33) as usize % 6];
         let cost = 1 + (random >> 40) as u32 % 12;
@@ -231,9 +233,10 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
 async fn greedy_demand_gets_its_due(f: Fixture) {
     let limit = f.limit("10/100ms");
     let mut admitted = 0;
-    for _ in 0..1_000 {
+    let steps = f.size(1_000, 100);
+    for _ in 0..steps {
         admitted += f.drain("k", &limit).await;
-        f.advance(Duration::from_millis(1)).await;
+        f.advance(Duration::from_secs(1) / steps).await;
     }
     // For one second. The sliding counter treats requests from the start of a window as if they were spread over it.
     let due = if f.algorithm == Algorithm::SlidingWindowCounter { 80 } else { 99 };
@@ -241,12 +244,13 @@ async fn greedy_demand_gets_its_due(f: Fixture) {
 }
 
 async fn concurrent_callers_share_one_quota_exactly(f: Fixture) {
-    let limit = f.limit("1000/day");
-    let callers = (0..64).map(|_| {
+    let quota = f.size(1_000, 20);
+    let limit = f.limit(&format!("{quota}/day"));
+    let callers = (0..f.size(64, 4)).map(|_| {
         let (f, limit) = (f.clone(), limit.clone());
         tokio::spawn(async move {
             let mut granted = 0;
-            for _ in 0..50 {
+            for _ in 0..f.size(50, 10) {
                 granted += u64::from(f.allows("k", &limit, 1).await);
                 tokio::task::yield_now().await;
             }
@@ -257,5 +261,5 @@ async fn concurrent_callers_share_one_quota_exactly(f: Fixture) {
     for caller in callers.collect::<Vec<_>>() {
         granted += done(caller.await);
     }
-    assert_eq!(granted, 1_000);
+    assert_eq!(granted, quota);
 }

@@ -58,9 +58,10 @@ async fn fractions_of_a_token_are_not_lost(f: Fixture) {
     let limit = f.limit("1/h burst 2");
     f.drain("k", &limit).await;
     let mut granted = 0;
-    // One request each 7 s for 20 hours. A limiter that rounds at each call grants far fewer than 20.
-    for _ in 0..10_286 {
-        f.advance(Duration::from_secs(7)).await;
+    // Frequent requests for 20 hours. A limiter that rounds at each call grants far fewer than 20.
+    let seconds = f.size(7, 700);
+    for _ in 0..(20 * 3_600_u64).div_ceil(seconds) {
+        f.advance(Duration::from_secs(seconds)).await;
         granted += u64::from(f.allows("k", &limit, 1).await);
     }
     assert_eq!(granted, 20);

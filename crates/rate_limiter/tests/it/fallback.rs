@@ -106,3 +106,49 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
         assert_eq!(allowed(&fallback, &limit, 200).await, 100);
     }
 }
+
+/// A store that never answers.
+#[derive(Debug)]
+struct Mute;
+
+impl Store for Mute {
+    fn capability(&self) -> Capability {
+        Capability::new("mute")
+    }
+
+    async fn ask(&self, _: &[u8], _: &Limit, _: Ask) -> Result<Answer> {
+        std::future::pending().await
+    }
+
+    async fn refund(&self, _: &[u8], _: &Limit, _: u32, _: u64) -> Result<()> {
+        std::future::pending().await
+    }
+
+    async fn health(&self) -> Result<()> {
+        std::future::pending().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_decision_that_finds_a_store_mute_waits_and_for_less_than_50_ms() {
+    let limit = Limit::token_bucket("1/day burst 10".parse().unwrap()).unwrap();
+    let cases =
+        [(OnStoreError::Allow, 20), (OnStoreError::Deny, 0), (OnStoreError::Local { fraction: 0.5 }, 5)];
+
+    for (on_error, expected) in cases {
+        let clock = ManualClock::new();
+        let fallback = Fallback::builder(on_error).clock(clock.clone()).build(Mute).unwrap();
+
+        let start = tokio::time::Instant::now();
+        let first = allowed(&fallback, &limit, 1).await;
+        let waited = start.elapsed();
+        assert!((40..50).contains(&waited.as_millis()), "{on_error:?}: {waited:?}");
+
+        assert_eq!(first + allowed(&fallback, &limit, 19).await, expected, "{on_error:?}");
+        assert_eq!(start.elapsed(), waited, "{on_error:?}: later decisions waited");
+    }
+}

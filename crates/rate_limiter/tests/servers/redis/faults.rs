@@ -131,12 +131,14 @@ async fn many(server: &RedisServer) -> Outcome {
     Ok(())
 }
 
-/// No decision takes more than 50 ms while the server is unavailable, and its return is detected.
+/// Decisions go on while the server is unavailable. `tests/it/fallback.rs` tests their deadline on a paused clock.
 async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_error: OnStoreError) -> Outcome {
     let limit = limit("1/day burst 100");
     let store = Fallback::builder(on_error).build(connect(url).await?)?;
     // On a busy machine, even a healthy server misses the deadline now and then.
+    let deadline = Instant::now() + Duration::from_secs(20);
     loop {
+        assert!(Instant::now() < deadline, "the server never answered in time");
         let before = store.stats().decided_here;
         store.ask(b"before", &limit, Ask::Take(1)).await?;
         if store.stats().decided_here == before {
@@ -160,7 +162,7 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     };
     assert_eq!(allowed, expected, "{on_error:?}");
     assert!(store.stats().is_down && store.stats().decided_here > before + 1_990);
-    // The deadline is 40 ms; the rest is caused by the machine.
+    // No decision waits for the time-out of the connection.
     assert!(longest < Duration::from_secs(1), "{longest:?}");
     Ok(())
 }
