@@ -2,11 +2,27 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use testkit::{Backend, Binary, Report};
+use std::process::ExitCode;
+
+use testkit::{Backend, Binary, Report, Test, tests};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_hinted-handoff"));
 
-#[test]
+fn main() -> ExitCode {
+    let suite = tests![
+        what_makes_no_sense_is_refused_with_a_reason,
+        every_request_is_handled_once_and_in_order_through_outages,
+        a_process_that_is_killed_goes_on_where_it_was,
+    ];
+    #[cfg(not(feature = "kafka"))]
+    let suite = suite.and(tests![a_backend_that_is_not_built_in_is_named_with_the_command]);
+
+    let on_postgres = tests![|test, url| test(url); hints_can_be_in_postgres];
+    suite
+        .and(on_postgres.on(Backend::Postgres, Test::setup_if(cfg!(feature = "postgres"), "postgres")))
+        .main()
+}
+
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
         ("--keys 0", "use 1 to"),
@@ -26,7 +42,6 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 }
 
 #[cfg(not(feature = "kafka"))]
-#[test]
 fn a_backend_that_is_not_built_in_is_named_with_the_command() {
     let command = "cargo run --release --bin hinted-handoff --features kafka -- --backend kafka";
     BINARY.refuses("--backend kafka", 2, command);
@@ -40,7 +55,6 @@ fn check(args: &str) -> Report {
     report
 }
 
-#[test]
 fn every_request_is_handled_once_and_in_order_through_outages() {
     for args in ["", "--bits 2 --positions 1 --keys 100 --targets 1", "--concurrency 1 --outages 1"] {
         let report = check(&format!("--requests 5k --outage 50ms {args}"));
@@ -48,16 +62,11 @@ fn every_request_is_handled_once_and_in_order_through_outages() {
     }
 }
 
-#[test]
-fn hints_can_be_in_postgres() {
-    let url = Backend::Postgres.locate();
-    assert!(url.is_ok() || !Backend::required().unwrap().contains(&Backend::Postgres), "{url:?}");
-    let Some(url) = url.ok().filter(|_| cfg!(feature = "postgres")) else { return };
+fn hints_can_be_in_postgres(url: &str) {
     let report = check(&format!("--requests 2k --outage 100ms --backend postgres --url {url}"));
     assert!(report.count("kept as a hint") > 0, "{report:#}");
 }
 
-#[test]
 fn a_process_that_is_killed_goes_on_where_it_was() {
     let report = check("--requests 4k --outage 100ms --keys 1k --kill");
     let before = report.fact("when the process was killed").unwrap();

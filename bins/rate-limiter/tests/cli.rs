@@ -1,13 +1,34 @@
 //! Tests the binary as a user sees it: exit codes, messages and reports.
 
-use std::process::{Command, Stdio};
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+use std::process::{Command, ExitCode, Stdio};
 
 use serde_json::Value;
-use testkit::{Backend, Binary};
+use testkit::{Backend, Binary, Test, tests};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_rate-limiter"));
 
-#[test]
+fn main() -> ExitCode {
+    let suite = tests![
+        what_makes_no_sense_is_refused_with_a_reason,
+        a_server_that_is_not_there_is_said_in_a_line,
+        a_run_reports_and_checks_every_admission,
+        every_algorithm_keeps_its_bound,
+        virtual_time_gives_the_same_outcome_at_any_concurrency,
+        thresholds_and_rates_have_exit_codes,
+        a_report_that_cannot_be_written_is_a_failure_that_names_the_file,
+        a_reader_that_leaves_early_is_not_an_error,
+        an_interrupted_run_gives_the_partial_report,
+        an_interrupt_at_any_moment_is_not_lost,
+    ];
+
+    let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
+    suite
+        .and(on_postgres.on(Backend::Postgres, Test::setup_if(cfg!(feature = "postgres"), "postgres")))
+        .main()
+}
+
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
         ("--quota 0/s", "zero tokens"),
@@ -54,7 +75,6 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
     }
 }
 
-#[test]
 fn a_server_that_is_not_there_is_said_in_a_line() {
     for backend in ["redis", "redis-cluster"] {
         // No server listens on port 1.
@@ -66,11 +86,7 @@ fn a_server_that_is_not_there_is_said_in_a_line() {
     }
 }
 
-#[test]
-fn limits_in_postgres_are_checked_too() {
-    let url = Backend::Postgres.locate();
-    assert!(url.is_ok() || !Backend::required().unwrap().contains(&Backend::Postgres), "{url:?}");
-    let Some(url) = url.ok().filter(|_| cfg!(feature = "postgres")) else { return };
+fn limits_in_postgres_are_checked_too(url: &str) {
     for more in ["", "--lease 10 --quota 1000/s"] {
         let (code, report, said) =
             BINARY.report(&format!("--backend postgres --url {url} --requests 2k --keys 50 {more}"));
@@ -80,7 +96,6 @@ fn limits_in_postgres_are_checked_too() {
     }
 }
 
-#[test]
 fn a_run_reports_and_checks_every_admission() {
     let (code, report, _) = BINARY.report("--requests 200k --keys 1k");
     assert_eq!(code, 0, "{report:#}");
@@ -95,7 +110,6 @@ fn a_run_reports_and_checks_every_admission() {
     assert!(report["classes"][1]["service"]["count"].as_u64() == Some(denied));
 }
 
-#[test]
 fn every_algorithm_keeps_its_bound() {
     let output = BINARY.run("--algorithm all --requests 200k --keys 1k --quiet");
     let table = output.stdout;
@@ -107,7 +121,6 @@ fn every_algorithm_keeps_its_bound() {
     assert_eq!(output.code, Some(0), "{}", output.stdout);
 }
 
-#[test]
 fn virtual_time_gives_the_same_outcome_at_any_concurrency() {
     let of = |args: &str| {
         let (code, report, _) = BINARY.report(&format!("--virtual-time --requests 100k --keys 500 {args}"));
@@ -122,7 +135,6 @@ fn virtual_time_gives_the_same_outcome_at_any_concurrency() {
     assert_eq!(of(&format!("{quota} --concurrency 1")), of(&format!("{quota} --concurrency 8")));
 }
 
-#[test]
 fn thresholds_and_rates_have_exit_codes() {
     assert_eq!(BINARY.run("--requests 10k --quiet --fail-on p50<1ns").code, Some(3));
     assert_eq!(BINARY.run("--requests 10k --quiet --fail-on error_rate<=0,p50<1h").code, Some(0));
@@ -130,7 +142,6 @@ fn thresholds_and_rates_have_exit_codes() {
     assert_eq!(BINARY.run("--requests 200k --rate 900M --hold-rate --quiet --fail-on p50<1h").code, Some(5));
 }
 
-#[test]
 fn a_report_that_cannot_be_written_is_a_failure_that_names_the_file() {
     let output = BINARY.run("--requests 1k --quiet --json /proc/nowhere/report.json");
     assert_eq!(output.code, Some(1));
@@ -138,14 +149,12 @@ fn a_report_that_cannot_be_written_is_a_failure_that_names_the_file() {
     assert!(output.stdout.contains("verdict: ok"), "the run is lost");
 }
 
-#[test]
 fn a_reader_that_leaves_early_is_not_an_error() {
     let mut child = BINARY.command("--requests 1k --quiet").stdout(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
-#[test]
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY.start("--duration 1h").under_way().interrupt();
     let text = &ended.stdout;
@@ -154,7 +163,6 @@ fn an_interrupted_run_gives_the_partial_report() {
     assert!(text.contains("no key was admitted more than its quota"), "{text}");
 }
 
-#[test]
 fn an_interrupt_at_any_moment_is_not_lost() {
     for delay in [0, 10, 30, 60, 100, 200] {
         let run = BINARY.start("--duration 1h --keys 1M --quiet");

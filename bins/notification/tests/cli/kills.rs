@@ -13,7 +13,7 @@ use std::{
 
 use clock::{Clock, WallClock};
 use serde_json::{Value, json};
-use testkit::{Backend, RedisServer, Scratch, SplitMix64, eventually};
+use testkit::{Backend, RedisServer, Scratch, SplitMix64, Test, Trials, eventually, tests};
 
 use crate::{
     BINARY,
@@ -26,6 +26,24 @@ const LONG: Duration = Duration::from_secs(60);
 const BATCH: usize = 64;
 /// The messages that the service sends to a gateway at once.
 const WORKERS: usize = 20;
+
+pub(crate) fn trials() -> Trials {
+    let on_redis = tests![|test, program| test(program);
+        a_service_that_stands_by_takes_over_with_all_that_was_accepted,
+        a_service_is_not_ready_while_its_server_is_down,
+    ];
+    let on_postgres = tests![|test, url| test(url);
+        a_service_that_stands_by_takes_over_what_is_in_postgres,
+    ];
+
+    tests![
+        a_second_service_in_a_folder_stands_by_and_takes_over,
+        after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes_again_and_says_so,
+    ]
+    .and(on_redis.on(Backend::Redis, Test::setup().at(RedisServer::find(Backend::Redis))))
+    .and(on_postgres.on(Backend::Postgres, Test::setup_if(cfg!(feature = "postgres"), "postgres")))
+    .into()
+}
 
 /// Killed when dropped.
 struct Service(Child, SocketAddr);
@@ -73,26 +91,17 @@ impl Waiting {
 }
 
 /// Two services with one server: the second takes over when the first is killed.
-#[test]
-fn a_service_that_stands_by_takes_over_with_all_that_was_accepted() {
-    let program = RedisServer::find(Backend::Redis);
-    assert!(program.is_ok() || !Backend::required().unwrap().contains(&Backend::Redis), "{program:?}");
-    let Ok(program) = program else { return };
+fn a_service_that_stands_by_takes_over_with_all_that_was_accepted(program: &str) {
     let server = RedisServer::builder(program).start().unwrap();
     takes_over(&format!("--url {} --lease 6s", server.url()));
 }
 
-#[test]
 fn a_second_service_in_a_folder_stands_by_and_takes_over() {
     let folder = Scratch::new().unwrap();
     takes_over(&format!("--data '{}'", folder.path().display()));
 }
 
-#[test]
-fn a_service_is_not_ready_while_its_server_is_down() {
-    let program = RedisServer::find(Backend::Redis);
-    assert!(program.is_ok() || !Backend::required().unwrap().contains(&Backend::Redis), "{program:?}");
-    let Ok(program) = program else { return };
+fn a_service_is_not_ready_while_its_server_is_down(program: &str) {
     let mut server = RedisServer::builder(program).start().unwrap();
     // The service may send for this long without a sign of the server.
     let place = format!("--url {} --lease 10min", server.url());
@@ -105,12 +114,7 @@ fn a_service_is_not_ready_while_its_server_is_down() {
     eventually(LONG, "the service is ready again", || status() == 200);
 }
 
-#[cfg(feature = "postgres")]
-#[test]
-fn a_service_that_stands_by_takes_over_what_is_in_postgres() {
-    let url = Backend::Postgres.locate();
-    assert!(url.is_ok() || !Backend::required().unwrap().contains(&Backend::Postgres), "{url:?}");
-    let Ok(url) = url else { return };
+fn a_service_that_stands_by_takes_over_what_is_in_postgres(url: &str) {
     takes_over(&format!("--backend {url} --lease 6s --name {}", testkit::unique("notification")));
 }
 
@@ -208,7 +212,6 @@ impl Client {
 }
 
 /// `NOTIFICATION_KILLS` sets the number of kills.
-#[test]
 fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes_again_and_says_so() {
     let kills: usize = env::var("NOTIFICATION_KILLS").map_or(20, |kills| kills.parse().unwrap());
     let (scratch, gateway) = (Scratch::new().unwrap(), Gateway::start());

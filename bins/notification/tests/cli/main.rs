@@ -5,17 +5,29 @@
 use std::{
     io::{BufRead, BufReader},
     net::TcpListener,
-    process::Stdio,
+    process::{ExitCode, Stdio},
 };
 
-use testkit::Binary;
+use testkit::{Binary, Trials, tests};
 
 mod gateway;
 mod kills;
 
 pub(crate) const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_notification"));
 
-#[test]
+fn main() -> ExitCode {
+    let suite = tests![
+        what_makes_no_sense_is_refused_with_a_reason,
+        a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out,
+        each_recipient_gets_the_wanted_messages_and_no_others,
+        an_interrupted_run_gives_the_partial_report,
+    ];
+
+    let mut trials = Trials::from(suite);
+    trials.add("kills", kills::trials());
+    trials.main()
+}
+
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
         ("bench --backlog 0", "use 1 to"),
@@ -35,7 +47,6 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
     }
 }
 
-#[test]
 fn a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out() {
     // No mail is sent in this test.
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -56,7 +67,6 @@ fn a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out() {
     }
 }
 
-#[test]
 fn each_recipient_gets_the_wanted_messages_and_no_others() {
     for args in [
         "--requests 30k",
@@ -74,7 +84,6 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
     }
 }
 
-#[test]
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY.start("bench --duration 1h").under_way().interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");

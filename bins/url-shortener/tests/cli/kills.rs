@@ -10,7 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use testkit::{SplitMix64, eventually};
+use testkit::{SplitMix64, Trials, eventually, tests};
 
 use crate::{
     client::Client,
@@ -18,6 +18,10 @@ use crate::{
 };
 
 const CLIENTS: usize = 8;
+
+pub(crate) fn trials() -> Trials {
+    tests![nothing_acknowledged_is_lost_and_no_link_leads_elsewhere].into()
+}
 
 /// Set `URL_SHORTENER_KILLS=100` for the long test.
 fn kills() -> usize {
@@ -89,7 +93,6 @@ fn work_on(connection: &mut Client, name: &str, number: usize, links: &mut Vec<K
     is_alive
 }
 
-#[test]
 fn nothing_acknowledged_is_lost_and_no_link_leads_elsewhere() {
     let (kills, mut random) = (kills(), SplitMix64(22));
     let mut server = start();

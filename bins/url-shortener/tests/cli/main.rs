@@ -2,9 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::fs;
+use std::{fs, process::ExitCode};
 
-use testkit::{Binary, Scratch};
+use testkit::{Binary, Scratch, Trials, tests};
 
 mod client;
 mod kills;
@@ -14,7 +14,22 @@ mod shared;
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_url-shortener"));
 
-#[test]
+fn main() -> ExitCode {
+    let suite = tests![
+        what_makes_no_sense_is_refused_with_a_reason,
+        links_are_made_and_followed_and_each_is_checked,
+        links_are_exported_and_imported_elsewhere,
+        links_on_disk_are_made_in_a_folder_of_their_own,
+    ];
+
+    let mut trials = Trials::from(suite);
+    trials.add("kills", kills::trials());
+    trials.add("serve", serve::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("shared", shared::trials());
+    trials.main()
+}
+
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
         ("bench --owners 0", "from 1 to"),
@@ -40,7 +55,6 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
     BINARY.refuses("serve --memory --listen 127.0.0.1:0 --owners /nowhere", 1, "/nowhere");
 }
 
-#[test]
 fn links_are_made_and_followed_and_each_is_checked() {
     for (work, class, more) in [
         ("create", "made", ""),
@@ -68,7 +82,6 @@ fn links_are_made_and_followed_and_each_is_checked() {
     );
 }
 
-#[test]
 fn links_are_exported_and_imported_elsewhere() {
     let scratch = Scratch::new().unwrap();
     let path = |name: &str| scratch.path().join(name).display().to_string();
@@ -94,7 +107,6 @@ fn links_are_exported_and_imported_elsewhere() {
     BINARY.refuses(&format!("import '{file}' --data '{other}'"), 1, "links.csv: line 3: ");
 }
 
-#[test]
 fn links_on_disk_are_made_in_a_folder_of_their_own() {
     let scratch = Scratch::new().unwrap();
     let args =

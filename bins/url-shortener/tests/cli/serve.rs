@@ -10,11 +10,25 @@ use std::{
 };
 
 use serde_json::Value;
-#[cfg(feature = "postgres")]
-use testkit::Backend;
-use testkit::{Server, eventually};
+use testkit::{Backend, Server, Test, Trials, eventually, tests};
 
 use crate::client::Client;
+
+pub(crate) fn trials() -> Trials {
+    let suite = tests![
+        links_and_clicks_are_there_after_a_restart,
+        metrics_and_links_need_a_token_of_the_file,
+        the_log_in_json_says_once_how_to_trust_a_proxy,
+        a_request_in_progress_is_answered_after_sigterm,
+    ];
+
+    let on_postgres = tests![|test, url| test(url);
+        links_and_clicks_in_postgres_are_there_after_a_restart,
+    ];
+    suite
+        .and(on_postgres.on(Backend::Postgres, Test::setup_if(cfg!(feature = "postgres"), "postgres")))
+        .into()
+}
 
 /// Starts the service with its own port and folder.
 pub(crate) fn start() -> Server {
@@ -45,19 +59,13 @@ pub(crate) fn totals(address: SocketAddr) -> [u64; 5] {
     ["offered", "counted", "dropped", "waiting", "open_writers"].map(|name| totals[name].as_u64().unwrap())
 }
 
-#[test]
 fn links_and_clicks_are_there_after_a_restart() {
     are_there_after_a_restart(start());
 }
 
-#[cfg(feature = "postgres")]
-#[test]
-fn links_and_clicks_in_postgres_are_there_after_a_restart() {
-    let url = Backend::Postgres.locate();
-    assert!(url.is_ok() || !Backend::required().unwrap().contains(&Backend::Postgres), "{url:?}");
-    let Ok(url) = url else { return };
+fn links_and_clicks_in_postgres_are_there_after_a_restart(url: &str) {
     are_there_after_a_restart(start_with(|_| {
-        ["--backend", &url, "--name", &testkit::unique("links")].map(str::to_owned).to_vec()
+        ["--backend", url, "--name", &testkit::unique("links")].map(str::to_owned).to_vec()
     }));
 }
 
@@ -89,7 +97,6 @@ fn status(address: SocketAddr, path: &str, header: &str) -> u16 {
     answer.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
-#[test]
 fn metrics_and_links_need_a_token_of_the_file() {
     let server = start_with(|folder| {
         let tokens = folder.join("tokens");
@@ -103,7 +110,6 @@ fn metrics_and_links_need_a_token_of_the_file() {
     }
 }
 
-#[test]
 fn the_log_in_json_says_once_how_to_trust_a_proxy() {
     let server = start_with(|_| ["--backend", "memory:", "--log", "json"].map(str::to_owned).to_vec());
     for _ in 0..3 {
@@ -115,7 +121,6 @@ fn the_log_in_json_says_once_how_to_trust_a_proxy() {
     assert_eq!(serde_json::from_str::<Value>(lines[0]).unwrap()["level"], "WARN");
 }
 
-#[test]
 fn a_request_in_progress_is_answered_after_sigterm() {
     let mut server = start();
     let (address, body) = (server.addr(), r#"{"url": "https://example.com/"}"#);

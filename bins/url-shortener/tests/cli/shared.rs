@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use backends::{Config, Kafka};
 use pubsub::{Bus as _, KafkaBus};
-use testkit::{Backend, eventually, unique};
+use testkit::{Backend, Test, Trials, eventually, tests, unique};
 use tokio::runtime::Runtime;
 
 use crate::{
@@ -15,6 +15,15 @@ use crate::{
 /// Longer than any step takes on a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+pub(crate) fn trials() -> Trials {
+    let urls = Backend::Redis.locate().and_then(|redis| Ok(format!("{redis} {}", Backend::Kafka.locate()?)));
+    tests![|test, urls| test(urls);
+        services_share_links_and_count_each_click_once_though_one_is_killed,
+    ]
+    .on(Backend::Kafka, Test::setup().at(urls))
+    .into()
+}
+
 fn follow(address: SocketAddr, code: &str, times: usize) {
     let mut client = Client::new(address).unwrap();
     for _ in 0..times {
@@ -22,17 +31,12 @@ fn follow(address: SocketAddr, code: &str, times: usize) {
     }
 }
 
-#[test]
-fn services_share_links_and_count_each_click_once_though_one_is_killed() {
-    let required = Backend::required().unwrap();
-    let (redis, kafka) = (Backend::Redis.locate(), Backend::Kafka.locate());
-    assert!(redis.is_ok() || !required.contains(&Backend::Redis), "{redis:?}");
-    assert!(kafka.is_ok() || !required.contains(&Backend::Kafka), "{kafka:?}");
-    let (Ok(redis), Ok(kafka)) = (redis, kafka) else { return };
+fn services_share_links_and_count_each_click_once_though_one_is_killed(urls: &str) {
+    let (redis, kafka) = urls.split_once(' ').unwrap();
 
     let name = unique("links");
     let start =
-        || start_with(|_| ["--url", &redis, "--name", &name, "--clicks", &kafka].map(str::to_owned).to_vec());
+        || start_with(|_| ["--url", redis, "--name", &name, "--clicks", kafka].map(str::to_owned).to_vec());
     let (mut one, mut other) = (start(), start());
     let code = Client::new(one.addr()).unwrap().make("https://example.com/").unwrap();
     follow(one.addr(), &code, 20);
@@ -56,7 +60,7 @@ fn services_share_links_and_count_each_click_once_though_one_is_killed() {
     one.terminate().unwrap();
 
     let remove = async {
-        let kafka = Kafka::connect(&Config::parse(&kafka)?).await?;
+        let kafka = Kafka::connect(&Config::parse(kafka)?).await?;
         let bus = KafkaBus::builder().prefix(format!("short-clicks.{name}")).build(kafka)?;
         bus.remove_topics().await?;
         bus.close().await

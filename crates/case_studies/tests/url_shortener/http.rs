@@ -13,8 +13,6 @@ use clock::ManualClock;
 use serde_json::Value;
 use tower_service::Service as _;
 
-use crate::stores::at;
-
 mod description;
 mod owners;
 mod security;
@@ -113,4 +111,9 @@ impl Answer {
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
+}
+
+/// Converts seconds since 1970 to a time.
+fn at(seconds: u64) -> clock::Time {
+    clock::Time::from_nanos(seconds * 1_000_000_000)
 }

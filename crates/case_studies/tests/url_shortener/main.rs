@@ -1,15 +1,6 @@
-//! Tests of the URL shortener through its public interface.
+//! Tests of the URL shortener over HTTP. Its stores are tested in `servers/links`.
 
+#![cfg(feature = "http")]
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-mod changes;
-mod clicks;
-#[cfg(feature = "scylla")]
-mod cql;
-#[cfg(feature = "http")]
 mod http;
-mod races;
-#[cfg(feature = "kafka")]
-mod relay;
-mod store;
-mod stores;

@@ -8,67 +8,63 @@ use case_studies::notification::{
     Unsent, Verdict, Zone,
 };
 use clock::{Clock, ManualClock, Time};
+use testkit::{Backend, Suite, Test, Trials, block_on, tests};
 
-#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-use crate::places::Place;
+use super::world::{ADA, LONG, SECOND, look, noon, settle, take};
+
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
-
-use crate::world::{ADA, LONG, SECOND, look, noon, settle, take};
 
 /// Runs a case on the queue in memory, and in each place where one outlives its process.
 macro_rules! cases {
     ($(async fn $name:ident($queue:ident, $clock:ident) $(with $settings:expr)? => $case:block)+) => {
         $(async fn $name($queue: &dyn Queue, $clock: &ManualClock) $case)+
 
-        mod memory {
-            use super::*;
-            $(#[tokio::test] async fn $name() {
-                let clock = noon();
-                let settings = [Settings::default() $(, $settings)?].last().copied().unwrap();
-                super::$name(&Memory::with(settings, Arc::new(clock.clone())), &clock).await;
-            })+
+        /// The settings of the case with this name.
+        fn settings(name: &str) -> Settings {
+            $($(if name == stringify!($name) {
+                return $settings;
+            })?)+
+            Settings::default()
         }
 
-        cases!(@ "disk", disk, Place::folder(); $($name $(with $settings)?;)+);
-        cases!(@ "redis", redis, Place::on(testkit::Backend::Redis); $($name $(with $settings)?;)+);
-        cases!(@ "redis", valkey, Place::on(testkit::Backend::Valkey); $($name $(with $settings)?;)+);
-        cases!(@ "redis", redis_cluster, Place::on(testkit::Backend::RedisCluster); $($name $(with $settings)?;)+);
-        cases!(@ "postgres", postgres, Place::on(testkit::Backend::Postgres); $($name $(with $settings)?;)+);
-        cases!(@ together "kafka", kafka, Place::on(testkit::Backend::Kafka); $($name $(with $settings)?;)+);
-        cases!(@ together "kafka", kafka_cluster, Place::on(testkit::Backend::KafkaCluster); $($name $(with $settings)?;)+);
-    };
-    // Opening such a queue takes seconds, so all cases run at once.
-    (@ together $feature:literal, $module:ident, $place:expr; $($name:ident $(with $settings:expr)?;)+) => {
-        #[cfg(feature = $feature)]
-        mod $module {
+        mod in_memory {
             use super::*;
-            #[tokio::test]
-            async fn every_case() {
-                tokio::join!($(cases!(@ run $name, $place $(, $settings)?)),+);
+
+            $(async fn $name() {
+                let clock = noon();
+                super::$name(&Memory::with(settings(stringify!($name)), Arc::new(clock.clone())), &clock).await;
+            })+
+
+            pub(super) fn suite() -> Suite<Test> {
+                tests![|test, _| block_on(test()); $($name),+].on(Backend::Memory, Test::setup())
+            }
+        }
+
+        #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+        mod in_places {
+            use super::*;
+            use crate::notification::places::{Place, on_each_place};
+
+            $(async fn $name(place: &Place) {
+                let clock = noon();
+                let opened = place.open(settings(stringify!($name)), &clock).await;
+                Box::pin(super::$name(&*opened, &clock)).await;
+            })+
+
+            pub(super) fn suite() -> Suite<Test> {
+                on_each_place![true; $($name),+]
             }
         }
     };
-    (@ run $name:ident, $place:expr $(, $settings:expr)?) => {
-        async {
-            let Some(place) = $place else { return };
-            let clock = noon();
-            let settings = [Settings::default() $(, $settings)?].last().copied().unwrap();
-            let opened = place.open(settings, &clock).await;
-            Box::pin(super::$name(&*opened, &clock)).await;
-            drop(opened);
-            place.remove().await;
-        }
-    };
-    (@ $feature:literal, $module:ident, $place:expr; $($name:ident $(with $settings:expr)?;)+) => {
-        #[cfg(feature = $feature)]
-        mod $module {
-            use super::*;
-            $(#[tokio::test] async fn $name() {
-                cases!(@ run $name, $place $(, $settings)?).await;
-            })+
-        }
-    };
+}
+
+pub(crate) fn trials() -> Trials {
+    let large = tests![|test, _| block_on(test()); a_hundred_thousand_reminders_due_in_one_second_all_leave];
+    let suite = in_memory::suite().and(large.on(Backend::Memory, Test::setup()));
+    #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+    let suite = suite.and(in_places::suite());
+    suite.into()
 }
 
 fn only(channel: Channel) -> Notice {
@@ -348,7 +344,6 @@ cases! {
 }
 
 /// Another notification system stops for good when 8,000 reminders are due at once.
-#[tokio::test]
 async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
     const COUNT: u64 = 100_000;
     let clock = noon();

@@ -8,18 +8,26 @@ use std::{
 };
 
 use case_studies::url_shortener::{Code, Created, DynStore, Key, Memory, NewLink, Numbering, Target};
+use testkit::{Trials, tests};
 
-use crate::{
+use super::{
     store::new,
-    stores::{at, on_every},
+    stores::{at, on_every_store},
 };
+
+pub(crate) fn trials() -> Trials {
+    let suite = on_every_store![concurrent_requests_for_a_url_get_one_code_from_every_store,];
+
+    let suite = suite
+        .and(tests![concurrent_requests_for_a_url_get_one_code, a_code_and_an_alias_are_never_the_same,]);
+    suite.into()
+}
 
 /// Set `URL_SHORTENER_ROUNDS=10000` for the long test.
 fn rounds() -> usize {
     env::var("URL_SHORTENER_ROUNDS").map_or(200, |rounds| rounds.parse().unwrap())
 }
 
-#[test]
 fn concurrent_requests_for_a_url_get_one_code() {
     const RACERS: usize = 64;
     let (store, rounds) = (Memory::new(Numbering::Scattered(Key::random())), rounds());
@@ -50,30 +58,23 @@ fn concurrent_requests_for_a_url_get_one_code() {
     assert_eq!(codes.len(), rounds);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn concurrent_requests_for_a_url_get_one_code_from_every_store() {
-    on_every(|store| {
-        Box::pin(async move {
-            for round in 0..10 {
-                let ask = |store: Arc<dyn DynStore>| async move {
-                    let url = format!("https://example.com/{round}");
-                    let target = Target::new(&url).unwrap();
-                    store.create(&new("ann", &target), at(1)).await.unwrap().code().unwrap()
-                };
-                let racers: Vec<_> = (0..64).map(|_| tokio::spawn(ask(Arc::clone(&store)))).collect();
-                let mut codes = HashSet::new();
-                for racer in racers {
-                    codes.insert(racer.await.unwrap());
-                }
-                assert_eq!(codes.len(), 1);
-            }
-        })
-    })
-    .await;
+async fn concurrent_requests_for_a_url_get_one_code_from_every_store(store: Arc<dyn DynStore>) {
+    for round in 0..10 {
+        let ask = |store: Arc<dyn DynStore>| async move {
+            let url = format!("https://example.com/{round}");
+            let target = Target::new(&url).unwrap();
+            store.create(&new("ann", &target), at(1)).await.unwrap().code().unwrap()
+        };
+        let racers: Vec<_> = (0..64).map(|_| tokio::spawn(ask(Arc::clone(&store)))).collect();
+        let mut codes = HashSet::new();
+        for racer in racers {
+            codes.insert(racer.await.unwrap());
+        }
+        assert_eq!(codes.len(), 1);
+    }
 }
 
 /// One thread claims aliases that are about to become codes. Each text goes to the first of the two.
-#[test]
 fn a_code_and_an_alias_are_never_the_same() {
     const LINKS: u64 = 20_000;
     let store = Memory::new(Numbering::Sequential);

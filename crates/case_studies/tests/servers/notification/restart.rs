@@ -9,21 +9,31 @@ use case_studies::notification::{
     Subscription, Verdict, Zone,
 };
 use clock::{Clock, ManualClock};
+use testkit::Trials;
 
-use crate::{
+use super::{
     places::{Opened, Place, on_each_place},
     world::{ADA, LONG, SECOND, look, noon, settle, take},
 };
 
-on_each_place! {
-    nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked
-    what_became_due_meanwhile_comes_once_and_the_oldest_first
-    dead_letters_keys_and_people_are_still_known
-    a_key_has_any_length_and_any_characters
-    a_notice_that_was_replaced_stays_replaced
-    what_was_sent_just_before_is_still_known
-    local_times_and_digests_hold_over_a_restart_while_the_clocks_change
-    recurring_notices_and_digests_go_on_after_a_restart
+pub(crate) fn trials() -> Trials {
+    let suite = on_each_place![true;
+        nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked,
+        what_became_due_meanwhile_comes_once_and_the_oldest_first,
+        dead_letters_keys_and_people_are_still_known,
+        a_key_has_any_length_and_any_characters,
+        a_notice_that_was_replaced_stays_replaced,
+        what_was_sent_just_before_is_still_known,
+        local_times_and_digests_hold_over_a_restart_while_the_clocks_change,
+        recurring_notices_and_digests_go_on_after_a_restart,
+    ];
+
+    #[cfg(feature = "disk")]
+    let suite = suite.and(
+        testkit::tests![|test, url| testkit::block_on(test(url)); a_folder_of_the_first_release_opens_whole]
+            .on(testkit::Backend::Disk, testkit::Test::setup()),
+    );
+    suite.into()
 }
 
 /// Opens the place like a new process. The previous queue was dropped, not closed.
@@ -295,11 +305,10 @@ const FIRST: &str = "
 ";
 
 #[cfg(feature = "disk")]
-#[tokio::test]
-async fn a_folder_of_the_first_release_opens_whole() {
+async fn a_folder_of_the_first_release_opens_whole(url: &str) {
     let clock = noon();
-    let Some(place) = Place::folder() else { return };
-    let Place::Folder(scratch) = &place else { return };
+    let place = Place::new(url);
+    let Place::Folder(scratch) = &place else { panic!("no folder") };
     let folder = backends::Disk::open(scratch.path()).await.unwrap();
     folder.migrate("notification", &[FIRST]).await.unwrap();
     folder.close().await;

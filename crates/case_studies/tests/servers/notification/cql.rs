@@ -6,7 +6,16 @@ use backends::{Config, Cql, ErrorKind};
 use case_studies::notification::{
     Category, Channel::Sms, CqlRegister, People, Person, Profile, Quiet, Record, Register, Subscription, Zone,
 };
-use testkit::Backend;
+use testkit::{Backend, Test, Trials, block_on, tests};
+
+pub(crate) fn trials() -> Trials {
+    tests![|test, url| block_on(in_keyspace(url, test));
+        the_last_process_that_opened_the_register_has_all_recipients_and_alone_changes_them,
+    ]
+    .on(Backend::Scylla, Test::setup())
+    .on(Backend::ScyllaCluster, Test::setup())
+    .into()
+}
 
 async fn connect(url: &str) -> Cql {
     // A cold node needs time for the first schema change.
@@ -15,11 +24,8 @@ async fn connect(url: &str) -> Cql {
 }
 
 /// Runs `case` with the URL of a keyspace of its own.
-async fn on(backend: Backend, case: impl AsyncFnOnce(&str)) {
-    let url = backend.locate();
-    assert!(url.is_ok() || !Backend::required().unwrap().contains(&backend), "{url:?}");
-    let Ok(url) = url else { return };
-    let (session, keyspace) = (connect(&url).await.session().unwrap(), testkit::unique("people"));
+async fn in_keyspace(url: &str, case: impl AsyncFnOnce(&str)) {
+    let (session, keyspace) = (connect(url).await.session().unwrap(), testkit::unique("people"));
     // One replica on each node.
     let replicas = url.split(',').count();
     let create = format!(
@@ -67,19 +73,4 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
     let found = others.load(Person(9_999), 2).await.unwrap();
     let seen: Vec<_> = found.iter().map(|record| (record.person.0, &*record.name, record.choices)).collect();
     assert_eq!(seen, [(9_999, "9999", u64::MAX), (10_000, "10000", u64::MAX)]);
-}
-
-#[tokio::test]
-async fn one_node() {
-    on(Backend::Scylla, the_last_process_that_opened_the_register_has_all_recipients_and_alone_changes_them)
-        .await;
-}
-
-#[tokio::test]
-async fn several_nodes() {
-    on(
-        Backend::ScyllaCluster,
-        the_last_process_that_opened_the_register_has_all_recipients_and_alone_changes_them,
-    )
-    .await;
 }

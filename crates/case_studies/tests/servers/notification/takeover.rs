@@ -16,16 +16,27 @@ use case_studies::notification::{
     BoxFuture, Category, Center, Channel::Email, Letter, Notice, Opening, Outcome, People, Provider, Queue,
     Recording, Route, ServerQueue, Staff, Verdict,
 };
+use testkit::Trials;
 
-use crate::{
+use super::{
     places::{Place, on_each_place},
     world::{ADA, LONG, settle, take, until},
 };
 
-on_each_place! {
-    @ servers
-    a_process_that_was_frozen_sends_nothing_more_and_changes_nothing
-    a_process_that_drops_its_center_can_open_the_queue_anew
+pub(crate) fn trials() -> Trials {
+    let suite = on_each_place![false;
+        a_process_that_was_frozen_sends_nothing_more_and_changes_nothing,
+        a_process_that_drops_its_center_can_open_the_queue_anew,
+    ];
+
+    let mut trials = Trials::from(suite);
+    #[cfg(feature = "postgres")]
+    trials.add("own_postgres", own_postgres::trials());
+    #[cfg(feature = "redis")]
+    trials.add("own_redis", own_redis::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("own_kafka", own_kafka::trials());
+    trials
 }
 
 /// Short, since tests wait for its end. The owner keeps the queue as long as no other process wants it.
@@ -166,21 +177,24 @@ async fn only_the_last_three_are_left(opening: Opening) {
 #[cfg(feature = "postgres")]
 mod own_postgres {
     use backends::{Config, Postgres};
-    use testkit::{Backend, PostgresServer};
+    use testkit::{Backend, PostgresServer, Test, block_on, tests};
 
     use super::*;
+
+    pub(super) fn trials() -> Trials {
+        let suite = tests![|test, program| block_on(test(program));
+            while_the_server_is_down_nothing_leaves_and_then_all_goes_on,
+        ];
+        suite.on(Backend::Postgres, Test::setup().at(PostgresServer::find())).into()
+    }
 
     async fn open(address: impl fmt::Display) -> Opening {
         let config = Config::parse(&format!("postgres://{address}?timeout=3s")).unwrap();
         ServerQueue::postgres(Postgres::connect(&config).await.unwrap(), "main").unwrap().lease(LEASE)
     }
 
-    #[tokio::test]
-    async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on() {
-        let program = PostgresServer::find();
-        assert!(program.is_ok() || !Backend::required().unwrap().contains(&Backend::Postgres), "{program:?}");
-        let Ok(program) = program else { return };
-        let mut server = PostgresServer::start(&program, &[], "host all all 127.0.0.1/32 trust").unwrap();
+    async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
+        let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust").unwrap();
         let address = server.addr();
         let queue = open(address).await.open().await.unwrap();
         let stop = || {
@@ -198,20 +212,24 @@ mod own_postgres {
 #[cfg(feature = "redis")]
 mod own_redis {
     use backends::{Config, Redis, Retry};
-    use testkit::{Backend, Direction, FaultProxy, RedisBuilder, RedisServer};
+    use testkit::{Backend, Direction, FaultProxy, RedisBuilder, RedisServer, Test, block_on, tests};
 
     use super::*;
 
-    /// `None` if the program is missing and not required.
-    fn program() -> Option<String> {
-        let program = RedisServer::find(Backend::Redis);
-        assert!(program.is_ok() || !Backend::required().unwrap().contains(&Backend::Redis), "{program:?}");
-        program.ok()
+    pub(super) fn trials() -> Trials {
+        let suite = tests![|test, program| block_on(test(program));
+            a_process_that_is_cut_off_loses_only_the_queue,
+            a_lease_ends_in_time_though_the_clock_of_the_server_was_set_back,
+            a_notice_whose_answer_was_lost_comes_once_and_without_a_restart,
+            while_the_server_is_down_nothing_leaves_and_then_all_goes_on,
+            a_user_with_the_rights_of_a_queue_needs_no_others,
+        ];
+        suite.on(Backend::Redis, Test::setup().at(RedisServer::find(Backend::Redis))).into()
     }
 
     /// A server for this test alone.
-    fn start() -> Option<RedisServer> {
-        Some(RedisServer::builder(program()?).start().unwrap())
+    fn start(program: &str) -> RedisServer {
+        RedisServer::builder(program).start().unwrap()
     }
 
     async fn open(address: impl fmt::Display) -> Opening {
@@ -219,9 +237,8 @@ mod own_redis {
         ServerQueue::redis(Redis::connect(&config).await.unwrap(), "main").unwrap().lease(LEASE)
     }
 
-    #[tokio::test]
-    async fn a_process_that_is_cut_off_loses_only_the_queue() {
-        let Some(server) = start() else { return };
+    async fn a_process_that_is_cut_off_loses_only_the_queue(program: &str) {
+        let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let first = open(proxy.addr()).await.open().await.unwrap();
         let ids = first.put(&mails(3)).await.unwrap();
@@ -249,9 +266,8 @@ mod own_redis {
         assert_eq!(seen, [(ids[0].id, true), (ids[1].id, false), (ids[2].id, false)]);
     }
 
-    #[tokio::test]
-    async fn a_lease_ends_in_time_though_the_clock_of_the_server_was_set_back() {
-        let Some(server) = start() else { return };
+    async fn a_lease_ends_in_time_though_the_clock_of_the_server_was_set_back(program: &str) {
+        let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let first = open(proxy.addr()).await.open().await.unwrap();
         proxy.accept_only();
@@ -266,9 +282,8 @@ mod own_redis {
         assert!(!first.may_send());
     }
 
-    #[tokio::test]
-    async fn a_notice_whose_answer_was_lost_comes_once_and_without_a_restart() {
-        let Some(server) = start() else { return };
+    async fn a_notice_whose_answer_was_lost_comes_once_and_without_a_restart(program: &str) {
+        let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let queue = open(proxy.addr()).await.open().await.unwrap();
         proxy.drop_bytes(Direction::ToClient);
@@ -280,9 +295,7 @@ mod own_redis {
         assert_eq!(queue.counts().await.unwrap().accepted, 1);
     }
 
-    #[tokio::test]
-    async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on() {
-        let Some(program) = program() else { return };
+    async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
         let durable = ["--appendonly", "yes", "--appendfsync", "always"];
         let server = durable.into_iter().fold(RedisServer::builder(program), RedisBuilder::arg);
         let mut server = server.start().unwrap();
@@ -302,9 +315,8 @@ mod own_redis {
     /// The rights that the manual names.
     const RIGHTS: &str = "on >secret resetchannels ~{main}:notification1:* +ping +eval +evalsha +time +hget +hmget +hset +hdel +hscan";
 
-    #[tokio::test]
-    async fn a_user_with_the_rights_of_a_queue_needs_no_others() {
-        let Some(server) = start() else { return };
+    async fn a_user_with_the_rights_of_a_queue_needs_no_others(program: &str) {
+        let server = start(program);
         let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(RIGHTS.split_whitespace()).collect();
         server.ask(&words).unwrap();
         let address = format!("app:secret@{}", server.addr());
@@ -331,21 +343,24 @@ mod own_redis {
 #[cfg(feature = "kafka")]
 mod own_kafka {
     use backends::{Config, Kafka, Retry};
-    use testkit::{Backend, KafkaServer};
+    use testkit::{Backend, KafkaServer, Test, block_on, tests};
 
     use super::*;
+
+    pub(super) fn trials() -> Trials {
+        let suite = tests![|test, program| block_on(test(program));
+            while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on,
+        ];
+        suite.on(Backend::Kafka, Test::setup().at(KafkaServer::find())).into()
+    }
 
     /// One replica of everything.
     const ALONE: &str = "transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 
     /// The broker is frozen for longer than the driver waits. The driver gives up its transaction, of which the broker
     /// may know nothing.
-    #[tokio::test]
-    async fn while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on() {
-        let jars = KafkaServer::find();
-        assert!(jars.is_ok() || !Backend::required().unwrap().contains(&Backend::Kafka), "{jars:?}");
-        let Ok(jars) = jars else { return };
-        let mut broker = KafkaServer::start(&jars, ALONE, &[]).unwrap();
+    async fn while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on(program: &str) {
+        let mut broker = KafkaServer::start(program, ALONE, &[]).unwrap();
         let config = Config::parse(&format!("kafka://{}?timeout=3s", broker.addr())).unwrap();
         let opening = ServerQueue::kafka(Kafka::connect_later(&config).unwrap(), "main").unwrap();
         let queue = opening.lease(Duration::from_secs(3)).stand_by().await.unwrap();

@@ -4,7 +4,7 @@ use std::{
     future::pending,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -16,13 +16,43 @@ use case_studies::url_shortener::{
 };
 use clock::ManualClock;
 use pubsub::{Bus, Capability, KafkaBus, Message, Options, Pattern, Subscription, Topic};
-use testkit::{Backend, SplitMix64, unique};
+use testkit::{Backend, SplitMix64, Suite, Test, Trials, block_on, block_on_threads, tests, unique};
 use tokio::{sync::Notify, time::timeout};
 
-use crate::stores::{at, located, on_every};
+use super::stores::{at, with_stores};
 
 /// Longer than any step takes on a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(crate) fn trials() -> Trials {
+    let in_memory = tests![|test, _| block_on(test());
+        a_message_that_is_refused_repeats_no_other,
+        a_bus_that_forgets_is_refused,
+    ];
+    let on_kafka = tests![|test, url| block_on(test(url));
+        what_is_no_batch_holds_up_no_other_and_one_of_a_newer_release_waits_for_that,
+    ];
+    let mut trials = Trials::from(
+        in_memory.on(Backend::Memory, Test::setup()).and(on_kafka.on(Backend::Kafka, Test::setup())),
+    );
+
+    // The label of a trial is that of the heaviest server.
+    for (store, is_compiled, label) in [
+        (Backend::Disk, cfg!(feature = "disk"), Backend::Kafka),
+        (Backend::Redis, cfg!(feature = "redis"), Backend::Kafka),
+        (Backend::Postgres, cfg!(feature = "postgres"), Backend::Kafka),
+        (Backend::Scylla, cfg!(feature = "scylla"), Backend::Scylla),
+    ] {
+        let test = Test {
+            name: "each_click_counts_once_though_messages_answers_and_workers_are_lost",
+            run: |urls| block_on_threads(2, with_one_store(urls)),
+        };
+        let urls = Backend::Kafka.locate().and_then(|kafka| Ok(format!("{kafka} {}", store.locate()?)));
+        let setup = Test::setup_if(is_compiled, store.name()).at(urls);
+        trials.add(store.name(), Suite::new(vec![test], |test| test.name).on(label, setup).into());
+    }
+    trials
+}
 
 /// A store that adds a batch, and may then fail to confirm it, or have its caller killed meanwhile.
 #[derive(Clone, Debug)]
@@ -166,82 +196,74 @@ async fn clicked(relay: Relay<Memory, Lossy>, random: &mut SplitMix64) -> (Code,
     (code, clicks)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_click_counts_once_though_messages_answers_and_workers_are_lost() {
-    for (_, url) in located([Backend::Kafka]) {
-        let kinds = Mutex::new(vec!["memory"]);
-        on_every(|store| {
-            let (url, kind) = (url.clone(), store.capability().backend);
-            let is_known = kinds.lock().unwrap().contains(&kind);
-            kinds.lock().unwrap().push(kind);
-            Box::pin(async move {
-                // One store of each kind is enough.
-                if is_known {
-                    return;
-                }
-                let (prefix, mut random) = (unique("short-"), SplitMix64(7));
-                let mut expected = Vec::new();
-                for seed in 0..2 {
-                    let lossy = Lossy(bus(&url, &prefix).await, Mutex::new(SplitMix64(seed)));
-                    expected.push(clicked(Relay::new(memory(), lossy, topic()).unwrap(), &mut random).await);
-                }
-                // A batch of several messages, some of which were accepted before it is repeated.
-                let large = batch(10_001);
-                let lossy = Lossy(bus(&url, &prefix).await, Mutex::new(SplitMix64(3)));
-                let relay = Relay::new(memory(), lossy, topic()).unwrap();
-                while relay.add(&large).await.is_err() {}
-                expected.push((large.clicks[0].0.code, large.offered));
-
-                let (bus, store) = (bus(&url, &prefix).await, Shaky::new(store, 3));
-                let counting = store.clone();
-                let working = tokio::spawn({
-                    let bus = bus.clone();
-                    async move {
-                        loop {
-                            let worker = ClickWorker::join(&bus, &topic(), counting.clone()).await?;
-                            tokio::select! {
-                                ended = worker.run(drop) => return ended,
-                                () = counting.0.killed.notified() => {}
-                            }
-                        }
-                    }
-                });
-                store.has_counted(expected.iter().map(|(_, clicks)| clicks).sum()).await;
-                for (code, clicks) in &expected {
-                    let rows = store.clicks(code, 0).await.unwrap();
-                    assert_eq!(rows.iter().map(|row| row.clicks).sum::<u64>(), *clicks);
-                }
-                bus.remove_topics().await.unwrap();
-                bus.close().await.unwrap();
-                working.await.unwrap().unwrap();
-            })
-        })
-        .await;
-    }
+/// `urls` are those of Kafka and of the backend of the store.
+async fn with_one_store(urls: &str) {
+    let (kafka, backend) = urls.split_once(' ').unwrap();
+    let is_done = AtomicBool::new(false);
+    with_stores(backend, &|store| match is_done.swap(true, SeqCst) {
+        false => Box::pin(each_click_counts_once(kafka.to_owned(), store)),
+        true => Box::pin(async {}),
+    })
+    .await;
 }
 
-#[tokio::test]
-async fn what_is_no_batch_holds_up_no_other_and_one_of_a_newer_release_waits_for_that() {
-    for (_, url) in located([Backend::Kafka]) {
-        let (bus, store) = (bus(&url, &unique("short-")).await, Shaky::new(Arc::new(memory()), 0));
-        let say = async |text: &str| {
-            bus.publish(Message::new(&topic(), text.to_owned()).with_key("7")).await.unwrap();
-        };
-        let relay = Relay::new(memory(), bus.clone(), topic()).unwrap();
-        say("hello").await;
-        relay.add(&batch(5)).await.unwrap();
-        say("clicks2 and something new").await;
-        let mut told = Vec::new();
-        for _ in 0..2 {
-            let worker = ClickWorker::join(&bus, &topic(), store.clone()).await.unwrap();
-            let newer = worker.run(|error| told.push(error.kind())).await.unwrap_err();
-            assert_eq!(newer.kind(), ErrorKind::Unsupported, "{newer}");
-        }
-        store.has_counted(5).await;
-        assert_eq!(told.iter().filter(|kind| **kind == ErrorKind::Corrupt).count(), 1, "{told:?}");
-        bus.remove_topics().await.unwrap();
-        bus.close().await.unwrap();
+async fn each_click_counts_once(url: String, store: Arc<dyn url_shortener::DynStore>) {
+    let (prefix, mut random) = (unique("short-"), SplitMix64(7));
+    let mut expected = Vec::new();
+    for seed in 0..2 {
+        let lossy = Lossy(bus(&url, &prefix).await, Mutex::new(SplitMix64(seed)));
+        expected.push(clicked(Relay::new(memory(), lossy, topic()).unwrap(), &mut random).await);
     }
+    // A batch of several messages, some of which were accepted before it is repeated.
+    let large = batch(10_001);
+    let lossy = Lossy(bus(&url, &prefix).await, Mutex::new(SplitMix64(3)));
+    let relay = Relay::new(memory(), lossy, topic()).unwrap();
+    while relay.add(&large).await.is_err() {}
+    expected.push((large.clicks[0].0.code, large.offered));
+
+    let (bus, store) = (bus(&url, &prefix).await, Shaky::new(store, 3));
+    let counting = store.clone();
+    let working = tokio::spawn({
+        let bus = bus.clone();
+        async move {
+            loop {
+                let worker = ClickWorker::join(&bus, &topic(), counting.clone()).await?;
+                tokio::select! {
+                    ended = worker.run(drop) => return ended,
+                    () = counting.0.killed.notified() => {}
+                }
+            }
+        }
+    });
+    store.has_counted(expected.iter().map(|(_, clicks)| clicks).sum()).await;
+    for (code, clicks) in &expected {
+        let rows = store.clicks(code, 0).await.unwrap();
+        assert_eq!(rows.iter().map(|row| row.clicks).sum::<u64>(), *clicks);
+    }
+    bus.remove_topics().await.unwrap();
+    bus.close().await.unwrap();
+    working.await.unwrap().unwrap();
+}
+
+async fn what_is_no_batch_holds_up_no_other_and_one_of_a_newer_release_waits_for_that(url: &str) {
+    let (bus, store) = (bus(url, &unique("short-")).await, Shaky::new(Arc::new(memory()), 0));
+    let say = async |text: &str| {
+        bus.publish(Message::new(&topic(), text.to_owned()).with_key("7")).await.unwrap();
+    };
+    let relay = Relay::new(memory(), bus.clone(), topic()).unwrap();
+    say("hello").await;
+    relay.add(&batch(5)).await.unwrap();
+    say("clicks2 and something new").await;
+    let mut told = Vec::new();
+    for _ in 0..2 {
+        let worker = ClickWorker::join(&bus, &topic(), store.clone()).await.unwrap();
+        let newer = worker.run(|error| told.push(error.kind())).await.unwrap_err();
+        assert_eq!(newer.kind(), ErrorKind::Unsupported, "{newer}");
+    }
+    store.has_counted(5).await;
+    assert_eq!(told.iter().filter(|kind| **kind == ErrorKind::Corrupt).count(), 1, "{told:?}");
+    bus.remove_topics().await.unwrap();
+    bus.close().await.unwrap();
 }
 
 /// A bus that refuses every second message.
@@ -282,7 +304,6 @@ impl Bus for Refusing {
 }
 
 /// Otherwise a long outage would never end, since the accumulated clicks take many messages.
-#[tokio::test]
 async fn a_message_that_is_refused_repeats_no_other() {
     let bus = Refusing::default();
     let relay = Relay::new(memory(), bus.clone(), topic()).unwrap();
@@ -293,7 +314,6 @@ async fn a_message_that_is_refused_repeats_no_other() {
     assert_eq!(*bus.taken.lock().unwrap(), ["7-0", "7-1", "7-2"]);
 }
 
-#[tokio::test]
 async fn a_bus_that_forgets_is_refused() {
     let (bus, topic) = (pubsub::Memory::new(), topic());
     let refused = Relay::new(memory(), bus.clone(), topic.clone()).unwrap_err();

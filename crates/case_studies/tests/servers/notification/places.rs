@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use case_studies::notification::{Queue, Register, Settings};
 use clock::ManualClock;
+use testkit::{Backend, Suite, Test};
 
 /// The place of one queue.
 pub(crate) enum Place {
@@ -30,18 +31,16 @@ pub(crate) enum Opened {
 }
 
 impl Place {
-    #[cfg(feature = "disk")]
-    pub(crate) fn folder() -> Option<Self> {
-        Some(Self::Folder(testkit::Scratch::new().unwrap()))
-    }
-
-    /// `None` if the server does not run. The test fails if the server is required.
-    #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-    pub(crate) fn on(backend: testkit::Backend) -> Option<Self> {
-        let url = backend.locate();
-        assert!(url.is_ok() || !testkit::Backend::required().unwrap().contains(&backend), "{url:?}");
-        let server = Server { url: url.ok()?, name: testkit::unique("notification") };
-        Some(Self::Server(server))
+    /// A new place on the backend with this URL.
+    pub(crate) fn new(url: &str) -> Self {
+        match url {
+            #[cfg(feature = "disk")]
+            "disk:" => Self::Folder(testkit::Scratch::new().unwrap()),
+            #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+            _ => Self::Server(Server { url: url.to_owned(), name: testkit::unique("notification") }),
+            #[cfg(not(any(feature = "redis", feature = "kafka", feature = "postgres")))]
+            _ => unreachable!("no server is built in"),
+        }
     }
 
     /// Opens the queue like a new process, once the previous one is gone.
@@ -67,7 +66,7 @@ impl Place {
             #[cfg(feature = "disk")]
             Self::Folder(scratch) => {
                 let folder = backends::Disk::open(scratch.path()).await.unwrap();
-                let clock = Arc::new(crate::world::noon());
+                let clock = Arc::new(super::world::noon());
                 let disk = case_studies::notification::Disk::open(folder, Settings::default(), clock).await;
                 disk.unwrap_err().to_string()
             }
@@ -141,45 +140,41 @@ impl Opened {
     }
 }
 
-/// Makes a module of tests for each place. Each case gets the place.
+/// Runs `case` in a new place.
+pub(crate) async fn in_place(url: &str, case: impl AsyncFnOnce(&Place)) {
+    let place = Place::new(url);
+    Box::pin(case(&place)).await;
+    place.remove().await;
+}
+
+/// Makes a suite in which each of these functions gets a new place on every server, and in a folder if `$has_folder`.
 macro_rules! on_each_place {
-    ($($name:ident)+) => {
-        $crate::places::on_each_place!(@ "disk", disk, $crate::places::Place::folder(); $($name)+);
-        $crate::places::on_each_place!(@ servers $($name)+);
-    };
-    (@ servers $($name:ident)+) => {
-        $crate::places::on_each_place!(@ "redis", redis, $crate::places::Place::on(testkit::Backend::Redis); $($name)+);
-        $crate::places::on_each_place!(@ "redis", valkey, $crate::places::Place::on(testkit::Backend::Valkey); $($name)+);
-        $crate::places::on_each_place!(@ "redis", redis_cluster, $crate::places::Place::on(testkit::Backend::RedisCluster); $($name)+);
-        $crate::places::on_each_place!(@ "postgres", postgres, $crate::places::Place::on(testkit::Backend::Postgres); $($name)+);
-        $crate::places::on_each_place!(@ together "kafka", kafka, $crate::places::Place::on(testkit::Backend::Kafka); $($name)+);
-        $crate::places::on_each_place!(@ together "kafka", kafka_cluster, $crate::places::Place::on(testkit::Backend::KafkaCluster); $($name)+);
-    };
-    // Opening such a place takes seconds, so all cases run at once.
-    (@ together $feature:literal, $module:ident, $place:expr; $($name:ident)+) => {
-        #[cfg(feature = $feature)]
-        mod $module {
-            #[tokio::test]
-            async fn every_case() {
-                tokio::join!($(async {
-                    if let Some(place) = $place {
-                        Box::pin(super::$name(&place)).await;
-                        place.remove().await;
-                    }
-                }),+);
-            }
+    ($has_folder:expr; $($name:ident),+ $(,)?) => {{
+        use $crate::notification::places::{in_place, on_places};
+
+        async fn every_case(url: &str) {
+            tokio::join!($(in_place(url, $name)),+);
         }
-    };
-    (@ $feature:literal, $module:ident, $place:expr; $($name:ident)+) => {
-        #[cfg(feature = $feature)]
-        mod $module {
-            $(#[tokio::test] async fn $name() {
-                if let Some(place) = $place {
-                    super::$name(&place).await;
-                    place.remove().await;
-                }
-            })+
-        }
-    };
+
+        on_places(
+            testkit::tests![|test, url| testkit::block_on(in_place(url, test)); $($name),+],
+            testkit::tests![|test, url| testkit::block_on(test(url)); every_case],
+            $has_folder,
+        )
+    }};
 }
 pub(crate) use on_each_place;
+
+/// Opening a place on Kafka takes seconds, so all cases run at once there, as `together`.
+pub(crate) fn on_places(each: Suite<Test>, together: Suite<Test>, has_folder: bool) -> Suite<Test> {
+    let mut suite = each.on_postgres("", || Test::setup_if(cfg!(feature = "postgres"), "postgres"));
+    for backend in [Backend::Redis, Backend::Valkey, Backend::RedisCluster] {
+        suite = suite.on(backend, Test::setup_if(cfg!(feature = "redis"), "redis"));
+    }
+    if has_folder {
+        suite = suite.on(Backend::Disk, Test::setup_if(cfg!(feature = "disk"), "disk"));
+    }
+
+    let kafka = || Test::setup_if(cfg!(feature = "kafka"), "kafka");
+    suite.and(together.on(Backend::Kafka, kafka()).on(Backend::KafkaCluster, kafka()))
+}
