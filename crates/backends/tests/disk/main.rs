@@ -87,10 +87,9 @@ async fn what_is_no_database_is_refused() {
     assert_eq!(error.kind(), ErrorKind::Config, "{error}");
 }
 
-/// The child process of the test below. Run by itself, it does nothing.
-#[tokio::test]
-async fn writes_until_it_is_killed() {
-    let Some(folder) = env::var_os(FOLDER) else { return };
+/// The child process of the test below, which starts itself again.
+#[expect(clippy::print_stdout, clippy::unwrap_used, reason = "a part of that test")]
+async fn writes_until_it_is_killed(folder: &str) {
     let disk = Disk::open(folder).await.unwrap();
     disk.migrate("test", STEPS).await.unwrap();
     for n in 0.. {
@@ -101,9 +100,13 @@ async fn writes_until_it_is_killed() {
 
 #[tokio::test]
 async fn an_acknowledged_write_survives_kill_9() {
+    if let Ok(folder) = env::var(FOLDER) {
+        return writes_until_it_is_killed(&folder).await;
+    }
+
     let scratch = Scratch::new().unwrap();
     let mut child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "writes_until_it_is_killed", "--nocapture"])
+        .args(["--exact", "an_acknowledged_write_survives_kill_9", "--nocapture"])
         .env(FOLDER, scratch.path())
         .stdout(Stdio::piped())
         .spawn()

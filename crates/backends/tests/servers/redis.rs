@@ -7,7 +7,7 @@ use backends::{
     redis_1::{RedisConnection, redis_error},
 };
 use redis::{Script, Value, aio::ConnectionLike, cmd};
-use testkit::{Direction, Failed, FaultProxy, RedisServer, unique};
+use testkit::{Direction, Failed, FaultProxy, RedisServer, eventually, fast_forward, unique};
 use tokio::time::Instant;
 
 mod channels;
@@ -54,11 +54,11 @@ pub(crate) async fn run(case: &str, target: &str) -> Result<(), Failed> {
         "durable_writes_queue_for_few_connections" => {
             durable::durable_writes_queue_for_few_connections(target).await
         }
-        "a_dead_server_fails_at_once_and_is_found_again" => {
-            outage::a_dead_server_fails_at_once_and_is_found_again(target).await
+        "a_dead_server_fails_at_once_and_is_found_again_in_time" => {
+            outage::a_dead_server_fails_at_once_and_is_found_again_in_time(target).await
         }
-        "a_frozen_server_fails_in_time_and_is_found_again" => {
-            outage::a_frozen_server_fails_in_time_and_is_found_again(target).await
+        "a_frozen_server_fails_and_is_found_again_in_time" => {
+            outage::a_frozen_server_fails_and_is_found_again_in_time(target).await
         }
         "a_server_that_only_accepts_is_tried_one_at_a_time" => {
             outage::a_server_that_only_accepts_is_tried_one_at_a_time(target).await
@@ -271,13 +271,14 @@ async fn until<T, F: Future<Output = Result<T, Error>>>(mut step: impl FnMut() -
 async fn a_lost_answer_is_ambiguous(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;
-    let config = Config::parse(&url("redis", proxy.addr()))?.request_timeout(Duration::from_secs(3));
+    let config = Config::parse(&url("redis", proxy.addr()))?.request_timeout(LONG);
     let redis = Redis::connect(&config).await?;
     let mut connection = redis.connection()?;
     increment(&mut connection, "n").await?;
     proxy.drop_bytes(Direction::ToClient);
-    let error = increment(&mut connection, "n").await.unwrap_err();
+    let error = fast_forward(increment(&mut connection, "n")).await.unwrap_err();
     assert_eq!((error.kind(), error.retry()), (ErrorKind::Timeout, Retry::Ambiguous), "{error:?}");
+    eventually(LONG, "the server answers", || proxy.traffic().dropped > 0);
     let direct = connect(&server.url()).await?;
     assert_eq!(get(&mut direct.connection()?, "n").await?, 2, "it was applied, once");
     proxy.heal();

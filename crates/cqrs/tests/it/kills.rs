@@ -60,10 +60,9 @@ impl Service {
     }
 }
 
-/// The child process of the test below. Without its variables, it does nothing.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn serves_until_it_is_killed() {
-    let (Some(folder), Ok(clients)) = (env::var_os(FOLDER), env::var(CLIENTS)) else { return };
+/// The child process of the test below, which starts itself again.
+#[expect(clippy::print_stdout, reason = "the parent reads these lines")]
+async fn serves_until_it_is_killed(folder: &str, clients: &str) {
     let service = Service::start(folder.as_ref()).await;
     println!("\nstarted 0 0");
     let accounts = Arc::new(service.accounts.clone());
@@ -92,7 +91,11 @@ async fn serves_until_it_is_killed() {
 fn serve(folder: &Path, told: &mut [u64], lines: u64) {
     let clients: Vec<String> = told.iter().map(ToString::to_string).collect();
     let mut child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "kills::serves_until_it_is_killed", "--nocapture"])
+        .args([
+            "--exact",
+            "kills::nothing_is_lost_skipped_or_done_twice_by_a_service_that_is_killed",
+            "--nocapture",
+        ])
         .env(FOLDER, folder)
         .env(CLIENTS, clients.join(","))
         .stdout(Stdio::piped())
@@ -119,6 +122,10 @@ fn serve(folder: &Path, told: &mut [u64], lines: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_skipped_or_done_twice_by_a_service_that_is_killed() {
+    if let (Ok(folder), Ok(clients)) = (env::var(FOLDER), env::var(CLIENTS)) {
+        return serves_until_it_is_killed(&folder, &clients).await;
+    }
+
     let kills = env::var(KILLS).map_or(FEW_KILLS, |kills| kills.parse().unwrap());
     let scratch = Scratch::new().unwrap();
     let mut told = [0; 8];

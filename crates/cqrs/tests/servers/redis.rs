@@ -31,7 +31,7 @@ pub(crate) fn trials() -> Trials {
     };
     let own = || {
         Setup::asynchronous(async |case: &&str, program| match *case {
-            "an_append_whose_answer_was_lost_is_safe_to_repeat" => own::lost(program).await,
+            "an_append_whose_answer_was_lost_is_safe_to_repeat" => testkit::block_on(own::lost(program)),
             "a_server_that_is_killed_has_each_acknowledged_event_once" => own::killed(program).await,
             "events_that_a_server_has_lost_are_noticed" => own::forgetful(program).await,
             _ => own::narrow(program).await,

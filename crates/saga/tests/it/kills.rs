@@ -100,10 +100,9 @@ async fn builder(
     Engine::builder(saga(shape), world, Mortal(log, fate))
 }
 
-/// The child process of the tests below. Without a task, it does nothing.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lives_until_it_is_killed() {
-    let (Some(folder), Ok(task)) = (env::var_os(FOLDER), env::var(TASK)) else { return };
+/// The child process of the tests below. It runs under the name of the first one.
+#[expect(clippy::print_stdout, reason = "the parent reads these lines")]
+async fn lives_until_it_is_killed(folder: &str, task: &str) {
     let disk = Disk::open(folder).await.unwrap();
     let task: Vec<&str> = task.split(' ').collect();
     match task[..] {
@@ -139,7 +138,11 @@ async fn lives_until_it_is_killed() {
 
 fn child(folder: &Scratch, task: &str) -> Child {
     Command::new(env::current_exe().unwrap())
-        .args(["--exact", "kills::lives_until_it_is_killed", "--nocapture"])
+        .args([
+            "--exact",
+            "kills::whenever_a_process_is_killed_the_next_one_finishes_what_it_left",
+            "--nocapture",
+        ])
         .env(FOLDER, folder.path())
         .env(TASK, task)
         .stdout(Stdio::piped())
@@ -156,8 +159,12 @@ fn was_killed(output: &Output, task: &str) -> bool {
     killed
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whenever_a_process_is_killed_the_next_one_finishes_what_it_left() {
+    if let (Ok(folder), Ok(task)) = (env::var(FOLDER), env::var(TASK)) {
+        return lives_until_it_is_killed(&folder, &task).await;
+    }
+
     let wanted: u64 = env::var("SAGA_KILLS").map_or(40, |kills| kills.parse().unwrap());
     let scratch = Scratch::new().unwrap();
     let (mut random, mut kills, mut id) = (SplitMix64(wanted), 0, 0);

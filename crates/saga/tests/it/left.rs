@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -14,11 +14,17 @@ use saga::{
 
 /// The log of a process that ends after it has written this many records of a saga. Its first list times out.
 #[derive(Debug)]
-pub(crate) struct Leaves<L>(L, u64, AtomicBool);
+pub(crate) struct Leaves<L>(L, AtomicU64, AtomicBool);
 
 impl<L> Leaves<L> {
     pub(crate) fn new(log: L, records: u64) -> Self {
-        Self(log, records, AtomicBool::new(true))
+        Self(log, AtomicU64::new(records), AtomicBool::new(true))
+    }
+
+    /// Accepts all records from now on.
+    #[allow(dead_code, reason = "the tests on servers include this file too")]
+    pub(crate) fn heal(&self) {
+        self.1.store(u64::MAX, Ordering::Relaxed);
     }
 }
 
@@ -32,7 +38,7 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        if append.place >= self.1 {
+        if append.place >= self.1.load(Ordering::Relaxed) {
             return Err(Error::new(ErrorKind::Closed, "test", "append", "the process has ended"));
         }
         self.0.append(saga, append).await
@@ -121,6 +127,8 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
     let (parked, undone) = (count / 100, count / 10 - count / 100);
     // The last write of a saga may be stored although its answer was too late.
     let in_doubt = total.failed + total.taken;
+    let is_local = matches!(log.capability().backend, "memory" | "disk");
+    assert!(in_doubt == 0 || !is_local, "one engine finishes all where no answer is late: {total:?}");
     for (counted, all) in
         [(total.completed, count - count / 10), (total.undone, undone), (total.parked, parked)]
     {

@@ -37,6 +37,30 @@ async fn all_that_was_left_on_disk_is_finished() {
     disk.close().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn one_engine_finishes_the_sagas_whose_log_failed_once_their_lease_has_ended() {
+    let log = Memory::new();
+    let clock = ManualClock::at(Time::from_nanos(1_000_000_000_000));
+    let saga = Saga::new([step("a", act, no_undo), step("b", act, no_undo)]);
+    let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1));
+    let dying = dying.clock(clock.clone()).build().unwrap();
+    for n in 0..100 {
+        dying.execute(n, n).await.unwrap_err();
+    }
+
+    let failing = Arc::new(Leaves::new(log, 1));
+    let log: Arc<dyn saga::DynSagaLog> = failing.clone();
+    let engine = Engine::builder(saga, (), log).clock(clock.clone()).build().unwrap();
+    let first = engine.take_over().await.unwrap();
+    assert_eq!((first.completed, first.taken, first.failed), (0, 0, 100));
+
+    failing.heal();
+    assert_eq!(engine.recover().await.unwrap(), Recovered::default(), "their leases have not ended");
+    clock.advance(Duration::from_secs(11));
+    let second = engine.recover().await.unwrap();
+    assert_eq!((second.completed, second.taken, second.failed), (100, 0, 0));
+}
+
 /// A service that answers some calls only after all others.
 struct Busy {
     callers: AtomicU64,

@@ -105,20 +105,23 @@ async fn a_ledger_tells_in_which_order_messages_were_handled() {
 /// Passes to a child process the folder for its stream.
 const FOLDER: &str = "STREAMS_TEST_FOLDER";
 
-/// Opens a stream until another test kills this process.
-#[tokio::test]
-async fn another_process() {
-    let Ok(folder) = std::env::var(FOLDER) else { return };
+/// The child process of the test below, which starts itself again. It keeps a stream open until it is killed.
+#[expect(clippy::print_stdout, reason = "the parent reads these lines")]
+async fn another_process(folder: &str) {
     let _stream = DiskStream::open(Disk::open(folder).await.unwrap(), "s").await.unwrap();
-    writeln!(std::io::stdout(), "opened").unwrap();
+    println!("opened");
     std::future::pending::<()>().await;
 }
 
 #[tokio::test]
 async fn a_stream_belongs_to_one_process_at_a_time() {
+    if let Ok(folder) = std::env::var(FOLDER) {
+        return another_process(&folder).await;
+    }
+
     let scratch = Scratch::new().unwrap();
     let mut other = Command::new(std::env::current_exe().unwrap())
-        .args(["disk::another_process", "--exact", "--nocapture"])
+        .args(["disk::a_stream_belongs_to_one_process_at_a_time", "--exact", "--nocapture"])
         .env(FOLDER, scratch.path())
         .stdout(Stdio::piped())
         .spawn()

@@ -1,17 +1,26 @@
-use std::time::Duration;
+use std::{
+    pin::pin,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
 
 use backends::{Config, ErrorKind, Redis, Retry};
 use redis::cmd;
-use testkit::{Failed, FaultProxy, RedisServer};
-use tokio::{task::JoinSet, time::Instant};
+use testkit::{Failed, FaultProxy, RedisServer, fast_forward};
+use tokio::{
+    task::{JoinSet, unconstrained},
+    time::Instant,
+};
 
-use super::{connect, get, increment, until, url};
+use super::{connect, get, increment, look_again, until, url};
 
-const TIMEOUT: Duration = Duration::from_secs(3);
-const OUTAGE: Duration = Duration::from_secs(4);
-/// How soon a server has to be detected again, and the tolerance for a busy machine.
+const TIMEOUT: Duration = Duration::from_millis(300);
+/// Long enough for pauses that double without a limit to exceed `RECOVERY` and `SLACK`.
+const OUTAGE: Duration = Duration::from_millis(3_500);
+/// How soon a server has to be detected again.
 const RECOVERY: Duration = Duration::from_secs(1);
-const SLACK: Duration = Duration::from_secs(3);
+/// The tolerance of tests that have the machine to themselves.
+const SLACK: Duration = Duration::from_millis(300);
 
 async fn impatient(url: &str) -> Result<Redis, Failed> {
     Ok(Redis::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?)
@@ -44,17 +53,26 @@ async fn storm(redis: &Redis, requests: usize) -> Result<(i64, i64, Duration), F
     Ok((done, maybe, slowest))
 }
 
-/// Checks requests while the server is known to be down: none is sent, and none waits for the time-out.
+/// Checks requests while the server is known to be down: none is sent, and none waits for anything.
 async fn fails_at_once(redis: &Redis) -> Result<(), Failed> {
-    let mut fastest = TIMEOUT;
-    for _ in 0..20 {
-        let (done, maybe, slowest) = storm(redis, 500).await?;
-        assert_eq!((done, maybe), (0, 0));
-        // The machine may be busy during some of them.
-        fastest = fastest.min(slowest);
+    let (done, maybe, _) = storm(redis, 100).await?;
+    assert_eq!((done, maybe), (0, 0));
+
+    let mut connection = redis.connection()?;
+    let single = poll_once(increment(&mut connection, "n")).ok_or("a command waits")?;
+    let batch = poll_once(connection.each("each", &[cmd("INCR").arg("n").take()])).ok_or("a batch waits")?;
+    for error in [single.as_ref().unwrap_err(), batch[0].as_ref().unwrap_err()] {
+        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Safe));
     }
-    assert!(fastest < TIMEOUT);
     Ok(())
+}
+
+/// The output of a future that is ready without waiting.
+fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
+    match pin!(unconstrained(future)).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
 }
 
 async fn is_found_again(redis: &Redis) -> Result<(), Failed> {
@@ -65,7 +83,9 @@ async fn is_found_again(redis: &Redis) -> Result<(), Failed> {
     Ok(())
 }
 
-pub(super) async fn a_dead_server_fails_at_once_and_is_found_again(program: &str) -> Result<(), Failed> {
+pub(super) async fn a_dead_server_fails_at_once_and_is_found_again_in_time(
+    program: &str,
+) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     let redis = impatient(&server.url()).await?;
     assert_eq!(storm(&redis, 100).await?.0, 100);
@@ -75,6 +95,7 @@ pub(super) async fn a_dead_server_fails_at_once_and_is_found_again(program: &str
     let down = Instant::now();
     while down.elapsed() < OUTAGE {
         fails_at_once(&redis).await?;
+        look_again().await;
     }
     server.restart()?;
     is_found_again(&redis).await?;
@@ -82,14 +103,14 @@ pub(super) async fn a_dead_server_fails_at_once_and_is_found_again(program: &str
     Ok(())
 }
 
-pub(super) async fn a_frozen_server_fails_in_time_and_is_found_again(program: &str) -> Result<(), Failed> {
+pub(super) async fn a_frozen_server_fails_and_is_found_again_in_time(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let redis = impatient(&server.url()).await?;
     let (mut done, ..) = storm(&redis, 100).await?;
     let mut maybe = 0;
     server.freeze()?;
     // The connection is closed after some time-outs, each of which ends on schedule.
-    let deadline = Instant::now() + 5 * TIMEOUT;
+    let deadline = Instant::now() + 2 * TIMEOUT + RECOVERY;
     loop {
         let (more, unknown, slowest) = storm(&redis, 500).await?;
         (done, maybe) = (done + more, maybe + unknown);
@@ -111,17 +132,19 @@ pub(super) async fn a_frozen_server_fails_in_time_and_is_found_again(program: &s
 pub(super) async fn a_server_that_only_accepts_is_tried_one_at_a_time(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;
-    let redis = impatient(&url("redis", proxy.addr())).await?;
+    let redis = connect(&url("redis", proxy.addr())).await?;
     assert_eq!(storm(&redis, 100).await?.0, 100);
     proxy.accept_only();
     let before = proxy.traffic().connections;
-    while storm(&redis, 500).await?.1 > 0 {}
-    fails_at_once(&redis).await?;
+    while fast_forward(storm(&redis, 500)).await?.1 > 0 {}
+    for _ in 0..20 {
+        fails_at_once(&redis).await?;
+    }
     // Each attempt lasts for the connect time-out of 5 s.
     let attempts = proxy.traffic().connections - before;
     assert!(attempts <= 2, "{attempts} attempts");
     proxy.heal();
-    is_found_again(&redis).await?;
+    until(|| redis.health()).await?;
     assert_eq!(storm(&redis, 100).await?.0, 100);
     Ok(())
 }

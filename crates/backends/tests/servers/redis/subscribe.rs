@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use backends::{Config, ErrorKind, Redis, Retry, Subscription, SubscriptionEvent};
 use redis::cmd;
-use testkit::{Failed, FaultProxy, RedisServer, unique};
+use testkit::{Failed, FaultProxy, RedisServer, fast_forward, unique};
 use tokio::time::{Instant, timeout};
 
 use super::{LONG, connect, look_again, meet, set, until, url};
@@ -114,11 +114,11 @@ pub(super) async fn a_mute_server_is_lost_to_its_subscribers(program: &str) -> R
     let direct = connect(&server.url()).await?;
     let mut subscription = redis.subscribe(&["c"], 10)?;
     linked(&mut subscription).await?;
-    let frozen = Instant::now();
     server.freeze()?;
-    assert_eq!(lost(&mut subscription).await?, ErrorKind::Timeout);
+    let frozen = Instant::now();
+    assert_eq!(fast_forward(lost(&mut subscription)).await?, ErrorKind::Timeout);
     // The time until a health check, and the time for its answer.
-    assert!(frozen.elapsed() < TIMEOUT * 2 + SLACK, "told after {:?}", frozen.elapsed());
+    assert!(frozen.elapsed() < TIMEOUT + Duration::from_millis(1_100), "told after {:?}", frozen.elapsed());
     server.thaw()?;
     linked(&mut subscription).await?;
     proxy.cut();

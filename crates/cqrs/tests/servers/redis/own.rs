@@ -82,31 +82,33 @@ pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
 pub(crate) async fn lost(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;
-    let config = Config::parse(&format!("redis://{}", proxy.addr()))?;
-    let (short, long) = (config.clone().request_timeout(Duration::from_secs(3)), config);
-    let hasty = RedisStore::open(Redis::connect(&short).await?, "bank").await?;
+    let config =
+        Config::parse(&format!("redis://{}", proxy.addr()))?.request_timeout(Duration::from_secs(20));
+    let first = RedisStore::open(Redis::connect(&config).await?, "bank").await?;
     let stream = StreamId::new("counter", "a")?;
     let mut events = NewEvents::new();
     events.add(&[Counted(1), Counted(2)], Some(CommandId(7)))?;
     // This loads the script into the server.
-    hasty.append(&StreamId::new("counter", "b")?, 0, &events).await?;
+    first.append(&StreamId::new("counter", "b")?, 0, &events).await?;
     proxy.drop_bytes(Direction::ToClient);
-    let error = match hasty.append(&stream, 0, &events).await {
+    let error = match testkit::fast_forward(first.append(&stream, 0, &events)).await {
         Err(AppendError::Failed(error)) => error,
         other => return Err(format!("an answer that was lost is {other:?}").into()),
     };
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
-    let error = hasty.read(&stream, 0, 10).await.err().ok_or("an answer that was lost was read")?;
+    eventually(Duration::from_secs(20), "the server answers", || proxy.traffic().dropped > 0);
+    let read = testkit::fast_forward(first.read(&stream, 0, 10)).await;
+    let error = read.err().ok_or("an answer that was lost was read")?;
     assert_eq!(error.retry(), Retry::Safe, "{error}");
     proxy.heal();
-    let patient = RedisStore::open(Redis::connect(&long).await?, "bank").await?;
-    match patient.append(&stream, 0, &events).await {
+    let second = RedisStore::open(Redis::connect(&config).await?, "bank").await?;
+    match second.append(&stream, 0, &events).await {
         Err(AppendError::Repeated { command, first }) => {
             assert_eq!((command, first.version, first.position.number), (CommandId(7), 2, 2));
         }
         other => return Err(format!("the same command again is {other:?}").into()),
     }
-    assert_eq!(count(&patient).await?, 4);
+    assert_eq!(count(&second).await?, 4);
     Ok(())
 }
 

@@ -35,11 +35,9 @@ impl Scan for Rows {
     }
 }
 
-/// Not a test, but the process to be killed. It announces keys one after the other, prints each, and rebuilds
-/// continuously.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_to_be_killed() {
-    let Some(folder) = env::var_os(FOLDER) else { return };
+/// The child process of the test below, which starts itself again. It announces keys one after the other, prints each,
+/// and rebuilds continuously.
+async fn a_writer_to_be_killed(folder: &str) {
     let filter = Local::builder().folder(folder).build().expect("a filter");
     let from: u64 = env::var("FILTERS_TEST_FROM").expect("a start").parse().expect("a number");
     let last = Arc::new(AtomicU64::new(from - 1));
@@ -59,13 +57,17 @@ async fn a_writer_to_be_killed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_process_forgets_no_key() {
+    if let Ok(folder) = env::var(FOLDER) {
+        return a_writer_to_be_killed(&folder).await;
+    }
+
     let scratch = Scratch::new().unwrap();
     let mut from = 1;
     for round in 0..6 {
         let mut child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "local::deaths::a_writer_to_be_killed", "--nocapture"])
+            .args(["--exact", "local::deaths::a_killed_process_forgets_no_key", "--nocapture"])
             .env(FOLDER, scratch.path())
             .env("FILTERS_TEST_FROM", from.to_string())
             .stdout(Stdio::piped())
