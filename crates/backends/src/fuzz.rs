@@ -16,7 +16,7 @@ use crate::{
 pub fn url(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
 
-    if let Err(error) = address::parse(text) {
+    if let Err(error) = address::parse(text, &|_| None) {
         assert_eq!(error.kind(), ErrorKind::Config);
     }
     match Config::parse(text) {

@@ -1,7 +1,7 @@
 //! Streams that outlive their process.
 
 use std::{
-    io::{BufRead as _, BufReader, Write as _},
+    io::{BufRead as _, BufReader},
     process::{Command, Stdio},
     time::Duration,
 };
