@@ -43,7 +43,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--fail-on rate>=0.9", "add --rate"),
         ("--virtual-time --rate 10 --drop-late", "cannot be used with"),
         ("--json same --report same", "two reports cannot both go to same"),
-        ("--requests 99999999999999999999", "not a number"),
+        ("--requests 99999999999999999999", "too large; the maximum is 2^53"),
         ("--requests many", "write it like 1000, 250k or 10M"),
         ("--keys 0", "0 keys"),
         ("--keys 999999999999", "the maximum is"),

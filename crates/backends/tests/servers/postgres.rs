@@ -170,8 +170,7 @@ async fn a_lost_answer_is_ambiguous(url: &str) -> Result<(), Failed> {
     let transaction = connection.transaction().await?;
     proxied.query_in(&transaction, "write", "UPDATE patterns.t SET v = v + 1", &[]).await?;
     proxy.drop_bytes(Direction::ToClient);
-    let statement =
-        testkit::fast_forward(proxied.query("write", "INSERT INTO patterns.t VALUES (2, 2)", &[])).await;
+    let statement = proxied.query("write", "INSERT INTO patterns.t VALUES (2, 2)", &[]).await;
     // The pool made no new connection through the mute proxy.
     assert_eq!(statement.unwrap_err().retry(), Retry::Safe);
     let (committed, ()) = tokio::join!(transaction.commit(), async {

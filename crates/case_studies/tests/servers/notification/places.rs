@@ -16,6 +16,7 @@ pub(crate) enum Place {
 
 /// A server that other tests use, too.
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+#[derive(Clone)]
 pub(crate) struct Server {
     pub(crate) url: String,
     pub(crate) name: String,
@@ -84,10 +85,19 @@ impl Place {
     }
 
     #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+    pub(crate) fn server(&self) -> &Server {
+        match self {
+            #[cfg(feature = "disk")]
+            Self::Folder(_) => panic!("a folder has no lease"),
+            Self::Server(server) => server,
+        }
+    }
+
+    #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
     pub(crate) async fn opening(&self) -> case_studies::notification::Opening {
         use case_studies::notification::ServerQueue;
 
-        let Self::Server(Server { url, name }) = self else { panic!("a folder has no lease") };
+        let Server { url, name } = self.server();
         let config = backends::Config::parse(url).unwrap();
         let opening = match config.scheme() {
             #[cfg(feature = "kafka")]

@@ -89,9 +89,11 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
     let (is_frozen, frozen) = sync_channel(1);
     let (thaw, thawed) = sync_channel(1);
     let provider = Arc::new(Freezing { sent: AtomicUsize::new(0), is_frozen, thaw: Mutex::new(thawed) });
-    let (opening, freezing) = (place.opening().await.lease(LEASE), Arc::clone(&provider));
+    let freezing = Arc::clone(&provider);
+    let same_place = Place::Server(place.server().clone());
     let process = async move {
-        let queue = opening.open().await.unwrap();
+        // Its connections have to run on its own runtime, and freeze with it.
+        let queue = same_place.opening().await.lease(LEASE).open().await.unwrap();
         let people = Arc::new(People::open(categories(), Arc::new(queue.clone())).await.unwrap());
         let ada = people.find_or_add("ada").await.unwrap();
         let center = Center::builder(Arc::clone(&people)).queue(Arc::new(queue.clone()));
