@@ -9,6 +9,7 @@ mod extension;
 #[cfg(any(test, feature = "kafka", feature = "postgres"))]
 mod gone;
 #[cfg(any(test, fuzzing, feature = "disk", feature = "kafka", feature = "postgres"))]
+#[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzz targets have no backend"))]
 mod stored;
 
 /// Which entries are done, in any order, and the attempts of the others.

@@ -16,7 +16,6 @@ const VERSION: u8 = 1;
 
 impl Progress {
     /// Marks numbers that no entry has, nor ever will have.
-    #[cfg_attr(fuzzing, allow(dead_code, reason = "only backends call it"))]
     pub(crate) fn skip(&mut self, from: u64, to: u64) {
         if from >= to {
             return;
