@@ -201,7 +201,7 @@ impl<S, T> Builder<S, T> {
     ///
     /// | the entries are | the second cache needs |
     /// |---|---|
-    /// | under a name, from [`open`](crate::open) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
+    /// | under a name, from [`open`](crate::open()) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
     /// | on Redis without a prefix | also a table that is not `None`, a clone of the same `Arc`, or a source without fields |
     ///
     /// It is also enough that both declare the same [`table`](Self::table). On Redis, a name must not begin with that of

@@ -60,6 +60,9 @@ pub struct Cache<K: Key, V, S, T>(pub(crate) Arc<Inner<K, V, S, T>>);
 pub(crate) struct Inner<K: Key, V, S, T> {
     /// Identifies the cache in logs; empty if it has no name.
     pub(crate) name: Arc<str>,
+    /// Reserves the names of the entries for these rows. It refers to the source and the store by their addresses, so it
+    /// is dropped before them.
+    pub(crate) registration: Arc<()>,
     pub(crate) source: S,
     pub(crate) store: T,
     pub(crate) settings: Settings,
@@ -67,8 +70,6 @@ pub(crate) struct Inner<K: Key, V, S, T> {
     pub(crate) cooldowns: Cooldowns<K>,
     /// Why the store refused the last value that it did not keep.
     pub(crate) not_kept: Mutex<Option<String>>,
-    /// Reserves the names of the entries for these rows.
-    pub(crate) registration: Arc<()>,
     pub(crate) filter: OptionalFilter,
     pub(crate) pending: InvalidationQueue<K>,
     pub(crate) refreshes: Arc<Semaphore>,
@@ -97,8 +98,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// process and in other processes on the same store. A failed load is not cached. If the store fails, every read is
     /// a miss.
     ///
-    /// A load starts in the task of its caller, and moves to a task of its own when it first waits. It therefore must
-    /// not use task-local values, and must not block: until it first waits, a timeout around this call cannot fire. Use
+    /// A load starts in the task of its caller, and moves to a task of its own when it or the store first waits. It
+    /// therefore must not use task-local values. It must not block either, or a timeout around this call fires late. Use
     /// [`spawn_blocking`](tokio::task::spawn_blocking) for a driver that blocks.
     ///
     /// # Errors

@@ -148,7 +148,7 @@ where
     ///
     /// # Errors
     ///
-    /// Those of [`open`](crate::open). On Redis, `Config` for [`local_copies`](Self::local_copies) together with
+    /// Those of [`open`](crate::open()). On Redis, `Config` for [`local_copies`](Self::local_copies) together with
     /// [`max_weight`](Self::max_weight), and if this process has a cache of this name with another type of keys.
     ///
     /// # Cancel safety

@@ -3,7 +3,9 @@
 use std::{
     convert::Infallible,
     future::pending,
+    pin::pin,
     sync::atomic::{AtomicU32, Ordering::Relaxed},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -235,4 +237,14 @@ async fn a_cache_serves_requests_of_a_web_server() {
     }
 
     assert_eq!(answered(hello, Ages::new(100)).await, "ann is 37");
+}
+
+#[test]
+fn a_miss_and_a_hit_that_wait_for_nothing_end_at_the_first_poll() {
+    let ages = Ages::builder().time_to_live(3_600 * SECOND).build();
+
+    for age in [37, 0] {
+        let read = pin!(ages.get_or_insert_with("ann", async { age }));
+        assert_eq!(read.poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(37));
+    }
 }
