@@ -5,6 +5,8 @@ use std::{borrow::Borrow, convert::Infallible, fmt, hash::Hash, sync::Arc, time:
 use backends::Result;
 
 pub use self::builder::SimpleBuilder;
+#[cfg(feature = "redis")]
+use self::redis::RedisEntries;
 use self::{entries::Entries, memory::MemoryEntries};
 use crate::Stats;
 
@@ -52,7 +54,7 @@ struct Inner<K, V> {
 enum Place<K, V> {
     Memory(MemoryEntries<K, V>),
     #[cfg(feature = "redis")]
-    Redis(redis::RedisEntries<K, V>),
+    Redis(RedisEntries<K, V>),
 }
 
 impl<K, V> SimpleCache<K, V>
