@@ -22,6 +22,19 @@ impl Place {
     pub const fn numbered(partition: u32, number: u64) -> Self {
         Self { partition, position: Position(0, number) }
     }
+
+    /// Returns whether this is the receipt of a record that gets its position after the commit of its transaction. The partition is final.
+    /// The position is unique in the stream, but the record is delivered with another one. Only `PostgresStream::append_in` returns such
+    /// places.
+    #[must_use]
+    pub const fn is_pending(&self) -> bool {
+        self.position.0 == u64::MAX
+    }
+
+    #[cfg(feature = "tokio-postgres-0_7")]
+    pub(crate) const fn pending(partition: u32, id: u64) -> Self {
+        Self { partition, position: Position(u64::MAX, id) }
+    }
 }
 
 impl Position {

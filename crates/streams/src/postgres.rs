@@ -1,11 +1,11 @@
 //! Streams in PostgreSQL. Feature `postgres`.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     hash::{BuildHasher, RandomState},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -13,14 +13,12 @@ use std::{
 #[cfg(feature = "tokio-postgres-0_7")]
 use backends::tokio_postgres_0_7::tokio_postgres::GenericClient;
 use backends::{
-    Error, ErrorKind, Postgres, Result, Retry,
-    queue::{Full, Queue, Worker, abandoned},
+    Error, ErrorKind, Postgres, Result,
     tokio_postgres_0_7::{
-        Value, column, migration, part_of,
+        Value, column, migration,
         tokio_postgres::{Row, types::Type},
     },
 };
-use tokio::sync::oneshot;
 
 use crate::{
     Capability, Group, Member, Place, Record, Share, Stream,
@@ -28,26 +26,24 @@ use crate::{
     dead::check_name,
     groups::{CAPACITY, check, in_use},
     notifier::Notifier,
-    record::headers,
     store::{closed, fail_all},
     telemetry,
 };
 
+mod append;
 mod member;
+mod watch;
 
+use append::Appends;
 use member::PostgresMember;
 
 const BACKEND: &str = "postgres";
 const PARTITIONS: u32 = 16;
-/// The most appends that wait for their turn, and the most records and bytes of one transaction.
-const MOST_WAITING: usize = 16_384;
-const MOST_RECORDS: usize = 4_096;
-const MOST_BYTES: usize = 4 << 20;
 /// How many records of a partition are deleted at once.
 const MOST_TRIMMED: i32 = 20_000;
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/streams1.sql")];
+const STEPS: &[&str] = &[include_str!("postgres/streams1.sql"), include_str!("postgres/streams2.sql")];
 
 /// A stream in PostgreSQL. A clone is the same handle.
 ///
@@ -70,16 +66,9 @@ struct Inner {
     /// The number of the stream in the tables.
     stream: i32,
     partitions: u32,
-    queue: Queue<PendingAppend>,
+    appends: Appends,
     notifier: Notifier,
-    /// Distributes records without a key over the partitions.
-    turn: AtomicU32,
     is_closed: AtomicBool,
-}
-
-struct PendingAppend {
-    records: Vec<Record>,
-    answer: oneshot::Sender<Vec<Result<Place>>>,
 }
 
 impl PostgresStream {
@@ -127,9 +116,8 @@ impl PostgresStream {
             postgres,
             name: name.into(),
             partitions,
-            queue: Queue::default(),
+            appends: Appends::default(),
             notifier: Notifier::default(),
-            turn: AtomicU32::new(0),
             is_closed: AtomicBool::new(false),
         })))
     }
@@ -151,6 +139,7 @@ impl PostgresStream {
     /// A dropped call may have deleted it.
     pub async fn remove(&self) -> Result<()> {
         let delete = "WITH records AS (DELETE FROM patterns.stream_records1 WHERE stream = $1),
+             pending AS (DELETE FROM patterns.stream_pending2 WHERE stream = $1),
              groups AS (DELETE FROM patterns.stream_groups1 WHERE stream = $1),
              progress AS (DELETE FROM patterns.stream_progress1 WHERE stream = $1),
              partitions AS (DELETE FROM patterns.stream_partitions1 WHERE stream = $1)
@@ -160,8 +149,12 @@ impl PostgresStream {
 
     /// Appends records in the transaction `tx`, and returns their places: your rows and the records are committed together.
     ///
-    /// The call locks the partitions of the records until the transaction ends, so make it the last one before the commit. Consumers see the
-    /// records at most 50 ms after it. Other drivers call the function `stream_append1` in the database.
+    /// The call locks the partitions of the records until the transaction ends, so append just before the commit. Consumers see the records
+    /// at most 50 ms after it. Other drivers call the function `stream_append1` in the database.
+    ///
+    /// Any isolation level works, and any number of calls in one transaction. The first call under `READ COMMITTED` waits for its
+    /// partitions, and returns the places at which the records are delivered. Any other call returns [pending](Place::is_pending) places if
+    /// it could deadlock, or if its snapshot lacks the last records of a partition. Such records get their positions after the commit.
     ///
     /// # Errors
     ///
@@ -177,66 +170,8 @@ impl PostgresStream {
         records: &[Record],
     ) -> Result<Vec<Place>> {
         self.0.open("append")?;
-        let batch = AppendBatch::new(&self.0, records.iter());
-        let rows = self.0.postgres.query_in(tx, "append", APPEND, &batch.values(&self.0.stream)).await;
-        batch.places(&rows.map_err(early)?)
+        self.0.append_in(tx, records).await
     }
-}
-
-const APPEND: &str = "SELECT partition, first FROM patterns.stream_append1($1, $2, $3, $4, $5)";
-
-/// The arguments of `stream_append1`.
-struct AppendBatch<'a> {
-    partitions: Vec<i32>,
-    keys: Vec<Option<&'a [u8]>>,
-    payloads: Vec<&'a [u8]>,
-    headers: Vec<Option<Vec<u8>>>,
-}
-
-impl<'a> AppendBatch<'a> {
-    fn new(inner: &Inner, records: impl Iterator<Item = &'a Record>) -> Self {
-        // Records without a key go to one partition at a time, since each takes a lock.
-        let turn = inner.turn.fetch_add(1, Ordering::Relaxed) % inner.partitions;
-        let mut batch = Self { partitions: vec![], keys: vec![], payloads: vec![], headers: vec![] };
-        for record in records {
-            let partition = record.key().map_or(turn, |key| part_of(key, inner.partitions));
-            batch.partitions.push(partition.cast_signed());
-            batch.keys.push(record.key().map(|key| &key[..]));
-            batch.payloads.push(record.payload());
-            batch.headers.push(Some(headers::encode(record)).filter(|headers| !headers.is_empty()));
-        }
-        batch
-    }
-
-    fn values(&self, stream: &'a i32) -> [Value<'_>; 5] {
-        [
-            (stream, Type::INT4),
-            (&self.partitions, Type::INT4_ARRAY),
-            (&self.keys, Type::BYTEA_ARRAY),
-            (&self.payloads, Type::BYTEA_ARRAY),
-            (&self.headers, Type::BYTEA_ARRAY),
-        ]
-    }
-
-    /// The places of the records, from the first position in each partition.
-    fn places(&self, rows: &[Row]) -> Result<Vec<Place>> {
-        let mut next = BTreeMap::new();
-        for row in rows {
-            next.insert(column::<i32>("append", row, 0)?, number(column("append", row, 1)?));
-        }
-        let place = |partition: &i32| {
-            let next = next.get_mut(partition)?;
-            *next += 1;
-            Some(Place::numbered(partition.cast_unsigned(), *next - 1))
-        };
-        let places = self.partitions.iter().map(place).collect::<Option<_>>();
-        places.ok_or_else(|| Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous))
-    }
-}
-
-/// A transaction that sees the tables as of its start, as with `REPEATABLE READ`, finds the positions taken if another one has appended since.
-fn early(error: Error) -> Error {
-    if error.kind() == ErrorKind::Conflict { error.with_retry(Retry::Safe) } else { error }
 }
 
 impl Inner {
@@ -250,10 +185,11 @@ impl Inner {
         self.postgres.query(op, sql, &[&stream, more].concat()).await
     }
 
-    /// The position after the last record of each partition.
+    /// The position after the last record of each partition, once its pending records have positions.
     async fn ends(&self, op: &'static str) -> Result<BTreeMap<i32, u64>> {
         let sql = "SELECT p.partition, coalesce((SELECT max(r.position) + 1 FROM patterns.stream_records1 r
                 WHERE r.stream = p.stream AND r.partition = p.partition), 0)
+                + (SELECT count(*) FROM patterns.stream_pending2 n WHERE n.stream = p.stream AND n.partition = p.partition)
              FROM patterns.stream_partitions1 p WHERE p.stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::of_read)?;
         rows.iter().map(|row| Ok((column(op, row, 0)?, number(column(op, row, 1)?)))).collect()
@@ -289,7 +225,8 @@ impl Inner {
     async fn vacuum(&self) -> Result<()> {
         let rows = self.postgres.query("vacuum", "SELECT patterns.stream_vacuum1()", &[]).await?;
         if rows.first().map_or(Ok(false), |row| column("vacuum", row, 0))? {
-            let vacuum = "VACUUM (SKIP_LOCKED, TRUNCATE off) patterns.stream_records1";
+            let vacuum =
+                "VACUUM (SKIP_LOCKED, TRUNCATE off) patterns.stream_records1, patterns.stream_pending2";
             self.postgres.query("vacuum", vacuum, &[]).await?;
         }
         Ok(())
@@ -321,16 +258,7 @@ impl Stream for PostgresStream {
         if count == 0 {
             return Vec::new();
         }
-        let (answer, answered) = oneshot::channel();
-        match self.0.queue.push(PendingAppend { records, answer }, MOST_WAITING) {
-            Ok(Some(worker)) => _ = tokio::spawn(run_appends(Arc::clone(&self.0), worker)),
-            Ok(None) => {}
-            Err(Full) => {
-                let text = format!("{MOST_WAITING} appends wait");
-                return fail_all(&Error::new(ErrorKind::Overloaded, BACKEND, "append", text), count);
-            }
-        }
-        answered.await.unwrap_or_else(|_| fail_all(&abandoned(BACKEND, "append"), count))
+        self.0.append(records).await
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
@@ -394,48 +322,6 @@ impl Stream for PostgresStream {
         self.0.is_closed.store(true, Ordering::Release);
         self.0.notifier.notify();
         Ok(())
-    }
-}
-
-/// Executes appends until none are left.
-async fn run_appends(inner: Arc<Inner>, mut worker: Worker<PendingAppend>) {
-    while let Some(jobs) = worker.next_batch(batch_size) {
-        serve(&inner, jobs).await;
-    }
-}
-
-/// The number of waiting appends that fit into one transaction, and at least one.
-fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
-    let (mut records, mut bytes) = (0, 0);
-    let fits = |job: &&PendingAppend| {
-        let is_first = records == 0;
-        records += job.records.len();
-        bytes += job.records.iter().map(Record::size).sum::<usize>();
-        is_first || records <= MOST_RECORDS && bytes <= MOST_BYTES
-    };
-    waiting.iter().take_while(fits).count()
-}
-
-async fn serve(inner: &Inner, jobs: Vec<PendingAppend>) {
-    let places = {
-        let batch = AppendBatch::new(inner, jobs.iter().flat_map(|job| &job.records));
-        let rows = inner.postgres.query("append", APPEND, &batch.values(&inner.stream)).await;
-        rows.map_err(early).and_then(|rows| batch.places(&rows))
-    };
-    inner.notifier.notify();
-    match places {
-        Ok(places) => {
-            telemetry::appended(BACKEND, &inner.name, places.len());
-            let mut places = places.into_iter().map(Ok);
-            for job in jobs {
-                let _ = job.answer.send(places.by_ref().take(job.records.len()).collect());
-            }
-        }
-        Err(error) => {
-            for job in jobs {
-                let _ = job.answer.send(fail_all(&error, job.records.len()));
-            }
-        }
     }
 }
 

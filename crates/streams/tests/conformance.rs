@@ -8,6 +8,13 @@ use streams::{
 };
 use testkit::{Backend, Setup, Suite};
 
+#[cfg(feature = "tokio-postgres-0_7")]
+#[path = "servers/postgres/in_transaction.rs"]
+mod in_transaction;
+
+#[cfg(feature = "tokio-postgres-0_7")]
+use in_transaction::setup as in_transaction;
+
 fn main() -> ExitCode {
     Suite::new(conformance::cases(), |case| case.name)
         .on(Backend::Memory, memory())
@@ -17,7 +24,8 @@ fn main() -> ExitCode {
         .on(Backend::RedisCluster, redis())
         .on(Backend::Kafka, kafka())
         .on(Backend::KafkaCluster, kafka())
-        .on(Backend::Postgres, postgres())
+        .on_postgres("", postgres)
+        .on_postgres("in_transaction::", in_transaction)
         .deadline(std::time::Duration::from_secs(120))
         .main()
 }
@@ -122,4 +130,9 @@ fn postgres() -> Setup<Case> {
 #[cfg(not(feature = "postgres"))]
 fn postgres() -> Setup<Case> {
     Setup::not_compiled("postgres")
+}
+
+#[cfg(not(feature = "tokio-postgres-0_7"))]
+fn in_transaction() -> Setup<Case> {
+    Setup::not_compiled("tokio-postgres-0_7")
 }

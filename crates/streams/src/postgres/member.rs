@@ -12,7 +12,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{BACKEND, Inner, number, progress, signed};
+use super::{
+    BACKEND, Inner, number, progress, signed,
+    watch::{SERVER, ServerWatch},
+};
 use crate::{
     Ask, Attempts, BoxFuture, Entry, Fetched, Hold, Member, Place, Record, algorithm::progress::Progress,
     groups::removed, record::headers,
@@ -37,6 +40,7 @@ pub(super) struct PostgresMember {
     next_trim: Instant,
     /// The partition that is read first. It rotates.
     turn: usize,
+    watch: ServerWatch,
 }
 
 /// A partition that the member owns.
@@ -61,6 +65,7 @@ impl PostgresMember {
             seen: 0,
             next_trim: Instant::now() + TRIM_EVERY,
             turn: 0,
+            watch: ServerWatch::default(),
         }
     }
 
@@ -124,8 +129,11 @@ impl PostgresMember {
         let read: Vec<i32> = read.iter().map(|partition| partition.cast_signed()).collect();
         let room = room.min(MOST_READ);
         let each = room.div_ceil(read.len().max(1));
-        let sql = "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
-        let values: [Value<'_>; 9] = [
+        // On another server, the function is not called.
+        let sql = format!(
+            "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) WHERE {SERVER} = $11"
+        );
+        let values: [Value<'_>; 10] = [
             (&&*self.group, Type::TEXT),
             (&self.id.cast_signed(), Type::INT8),
             (&saved, Type::INT4_ARRAY),
@@ -135,8 +143,9 @@ impl PostgresMember {
             (&next, Type::INT8_ARRAY),
             (&(each as i32), Type::INT4),
             (&(room as i32), Type::INT4),
+            (&self.watch.server(), Type::INT8),
         ];
-        let rows = self.shared.query("take", sql, &values).await.map_err(Error::of_read)?;
+        let rows = self.shared.query("take", &sql, &values).await.map_err(Error::of_read)?;
         let (mut entries, mut confirmed) = (Vec::new(), Vec::new());
         for row in &rows {
             let partition = column::<i32>("take", row, 0)?;
@@ -185,7 +194,7 @@ impl PostgresMember {
         Some(Entry { place, record, tries })
     }
 
-    /// Deletes what all groups have handled. A failover to a replica that lags may have lost records: then others get their positions.
+    /// Deletes what all groups have handled. A crash without `synchronous_commit` may have lost records: then others get their positions.
     async fn trim(&mut self) -> Result<()> {
         self.next_trim = Instant::now() + TRIM_EVERY;
         let partitions: Vec<i32> = self.assigned.keys().map(|partition| partition.cast_signed()).collect();
@@ -203,9 +212,7 @@ impl PostgresMember {
                 (held.next, held.is_dirty) = (end, true);
             }
         }
-        // It may take longer than the lease. If it fails, a later one succeeds.
-        let shared = Arc::clone(&self.shared);
-        tokio::spawn(async move { shared.vacuum().await });
+        self.watch.vacuum(&self.shared);
         lost.map_or(Ok(()), |text| Err(Error::new(ErrorKind::Corrupt, BACKEND, "beat", text)))
     }
 }
@@ -226,8 +233,8 @@ impl Member for PostgresMember {
                 self.assigned.retain(|partition, _| !given_up.contains(partition));
             }
             let (hold, was_member) = self.share("beat", self.lease, given_up).await?;
-            if !was_member && !self.assigned.is_empty() {
-                // Other members may have had the partitions. The next answer returns them as new ones.
+            if self.watch.has_changed(&self.shared).await? || !was_member && !self.assigned.is_empty() {
+                // Other members may have had the partitions, or the server has other records. The next answer returns them as new ones.
                 self.assigned.clear();
                 self.spare.clear();
                 return Ok(Hold::default());
@@ -248,8 +255,12 @@ impl Member for PostgresMember {
     fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>> {
         Box::pin(async move {
             self.shared.open("take")?;
+            self.watch.report()?;
             for place in &ask.done {
-                if let Some(held) = self.assigned.get_mut(&place.partition) {
+                if let Some(held) = self.assigned.get_mut(&place.partition)
+                    // A position that was not read yet is that of a record which a failover has lost.
+                    && place.position.1 < held.next
+                {
                     held.is_dirty |= held.progress.finish(place.position.1);
                 }
             }

@@ -19,6 +19,9 @@ use streams::{Consumer, Options, PostgresStream, Record, Retry, Stream};
 use testkit::{Backend, Failed, PostgresServer, Setup, Suite, Trials, unique};
 use tokio::task::JoinSet;
 
+mod operations;
+mod transactions;
+
 pub(crate) fn trials() -> Trials {
     let cases = vec![
         "an_outbox_has_what_was_committed",
@@ -26,6 +29,11 @@ pub(crate) fn trials() -> Trials {
         "other_drivers_append_by_a_function",
         "handled_records_leave_no_rows",
         "the_room_of_handled_records_is_used_again",
+        "an_old_snapshot_loses_no_record",
+        "places_are_final_without_other_writers",
+        "an_open_transaction_delays_only_its_partition",
+        "appends_in_opposite_orders_do_not_deadlock",
+        "pending_records_count_and_come_before_later_ones",
     ];
     let shared = Setup::asynchronous(async |case: &&str, url: &str| {
         let postgres = Postgres::connect(&Config::parse(url)?).await?;
@@ -35,17 +43,40 @@ pub(crate) fn trials() -> Trials {
             "no_record_of_a_slow_writer_is_skipped" => no_record_is_skipped(&postgres, &stream).await?,
             "other_drivers_append_by_a_function" => other_drivers(&postgres, &stream).await?,
             "handled_records_leave_no_rows" => handled_records_leave_no_rows(&postgres, &stream).await?,
+            "an_old_snapshot_loses_no_record" => {
+                transactions::an_old_snapshot_loses_no_record(&postgres, &stream).await?
+            }
+            "places_are_final_without_other_writers" => {
+                transactions::places_are_final_without_other_writers(url).await?
+            }
+            "an_open_transaction_delays_only_its_partition" => {
+                transactions::an_open_transaction_delays_only_its_partition(&postgres, &stream).await?
+            }
+            "appends_in_opposite_orders_do_not_deadlock" => {
+                transactions::appends_in_opposite_orders_do_not_deadlock(&postgres, &stream).await?
+            }
+            "pending_records_count_and_come_before_later_ones" => {
+                transactions::pending_records_count_and_come_before_later_ones(&postgres, &stream).await?
+            }
             _ => room_is_used_again(url).await?,
         }
         Ok(stream.remove().await?)
     });
-    let own = Setup::asynchronous(async |_: &&str, program: &str| records_survive_kills(program).await);
+    let own = Setup::asynchronous(async |case: &&str, program: &str| match *case {
+        "records_survive_kills_of_the_server" => records_survive_kills(program).await,
+        "records_of_a_new_primary_are_delivered" => {
+            operations::records_of_a_new_primary_are_delivered(program).await
+        }
+        _ => operations::tables_of_0_1_0_are_migrated_while_it_runs(program).await,
+    });
+    let own_cases = vec![
+        "records_survive_kills_of_the_server",
+        "records_of_a_new_primary_are_delivered",
+        "tables_of_0_1_0_are_migrated_while_it_runs",
+    ];
     Suite::new(cases, |case| case)
         .on(Backend::Postgres, shared)
-        .and(
-            Suite::new(vec!["records_survive_kills_of_the_server"], |case| case)
-                .on(Backend::Postgres, own.at(PostgresServer::find())),
-        )
+        .and(Suite::new(own_cases, |case| case).on(Backend::Postgres, own.at(PostgresServer::find())))
         .into()
 }
 

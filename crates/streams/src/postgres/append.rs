@@ -1,0 +1,355 @@
+//! Appends that share a transaction.
+//!
+//! One task writes the records of all callers in batches. It does not wait for a partition that another transaction holds. The records of
+//! such a partition go to a queue of their own, whose task does, and later records follow them there until that queue is empty.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use backends::{
+    Error, ErrorKind, Result, Retry,
+    queue::{Full, Queue, Worker, abandoned},
+    tokio_postgres_0_7::{
+        Value, column, part_of,
+        tokio_postgres::{Row, types::Type},
+    },
+};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::{BACKEND, Inner, number};
+use crate::{Place, Record, record::headers, store::fail_all, telemetry};
+
+/// The most appends that wait in one queue, and the most records and bytes of one transaction.
+const MAX_WAITING: usize = 16_384;
+const MAX_RECORDS: usize = 4_096;
+const MAX_BYTES: usize = 4 << 20;
+/// The most connections that wait for locked partitions. The rest of the pool stays free for other work.
+const MAX_LOCK_WAITS: usize = 4;
+
+const APPEND: &str = "SELECT partition, first FROM patterns.stream_append1($1, $2, $3, $4, $5)";
+const TRY_APPEND: &str = "SELECT partition, first FROM patterns.stream_try_append2($1, $2, $3, $4, $5)";
+
+/// The queues of a stream.
+pub(super) struct Appends {
+    queue: Queue<Job<Outcome>>,
+    /// The queues of locked partitions. Each lives as long as its task.
+    locked: Mutex<BTreeMap<i32, Weak<LockedQueue>>>,
+    lock_waits: Semaphore,
+    /// Distributes records without a key over the partitions.
+    turn: AtomicU32,
+}
+
+type LockedQueue = Queue<Job<Results>>;
+type Results = Vec<Result<Place>>;
+
+/// The records of one caller.
+struct Job<T> {
+    records: Vec<Record>,
+    response: oneshot::Sender<T>,
+}
+
+/// What a batch has done with the records of one caller.
+struct Outcome {
+    /// `None` for a record that waits for its partition.
+    results: Vec<Option<Result<Place>>>,
+    /// For each locked partition, the indexes of its records, and their results to come.
+    waiting: Vec<(Vec<usize>, oneshot::Receiver<Results>)>,
+}
+
+/// The arguments of the functions that append.
+#[derive(Default)]
+struct Batch<'a> {
+    partitions: Vec<i32>,
+    keys: Vec<Option<&'a [u8]>>,
+    payloads: Vec<&'a [u8]>,
+    headers: Vec<Option<Vec<u8>>>,
+}
+
+impl Default for Appends {
+    fn default() -> Self {
+        Self {
+            queue: Queue::default(),
+            locked: Mutex::default(),
+            lock_waits: Semaphore::new(MAX_LOCK_WAITS),
+            turn: AtomicU32::new(0),
+        }
+    }
+}
+
+impl Inner {
+    /// Appends records together with those of other callers.
+    pub(super) async fn append(self: &Arc<Self>, records: Vec<Record>) -> Results {
+        let count = records.len();
+        let (response, outcome) = oneshot::channel();
+
+        match self.appends.queue.push(Job { records, response }, MAX_WAITING) {
+            Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(self).run(worker)),
+            Ok(None) => {}
+            Err(Full) => return fail_all(&overloaded(), count),
+        }
+
+        let Ok(Outcome { mut results, waiting }) = outcome.await else {
+            return fail_all(&abandoned(BACKEND, "append"), count);
+        };
+        for (indexes, later) in waiting {
+            for (index, result) in indexes.into_iter().zip(later.await.unwrap_or_default()) {
+                results[index] = Some(result);
+            }
+        }
+
+        results
+            .into_iter()
+            .map(|result| result.unwrap_or_else(|| Err(abandoned(BACKEND, "append"))))
+            .collect()
+    }
+
+    /// Appends records in a transaction of the caller.
+    #[cfg(feature = "tokio-postgres-0_7")]
+    pub(super) async fn append_in(
+        &self,
+        tx: &(impl super::GenericClient + Sync),
+        records: &[Record],
+    ) -> Result<Vec<Place>> {
+        let keyless = self.next_partition(&BTreeSet::new());
+        let mut batch = Batch::default();
+        for record in records {
+            batch.push(self.partition_of(record).unwrap_or(keyless), record);
+        }
+
+        let sql = "SELECT partition, first FROM patterns.stream_append_in2($1, $2, $3, $4, $5)";
+        let rows = self.postgres.query_in(tx, "append", sql, &batch.values(&self.stream)).await;
+        let rows = rows.map_err(stale_snapshot)?;
+
+        let first: Option<i32> = rows.first().map(|row| column("append", row, 0)).transpose()?;
+        if first != Some(-1) {
+            return batch.all_places(&rows);
+        }
+
+        let mut places = Vec::with_capacity(rows.len());
+        for (partition, row) in batch.partitions.iter().zip(&rows) {
+            places.push(Place::pending(partition.cast_unsigned(), number(column("append", row, 1)?)));
+        }
+        Ok(places)
+    }
+
+    /// Writes batches until no append is left.
+    async fn run(self: Arc<Self>, mut worker: Worker<Job<Outcome>>) {
+        while let Some(jobs) = worker.next_batch(batch_size) {
+            let records: Vec<&Record> = jobs.iter().flat_map(|job| &job.records).collect();
+            let mut written = self.write_unlocked(&records).await.into_iter();
+
+            for job in jobs {
+                let outcome = self.queue_locked(job.records, &mut written);
+                let _ = job.response.send(outcome);
+            }
+        }
+    }
+
+    /// Writes the records whose partitions are free. Returns the partition of each record, and its result unless it has to wait.
+    async fn write_unlocked(&self, records: &[&Record]) -> Vec<(i32, Option<Result<Place>>)> {
+        let keyed: Vec<Option<i32>> = records.iter().map(|record| self.partition_of(record)).collect();
+        let mut written: Vec<_> = records.iter().map(|_| (0, None)).collect();
+        let mut locked = self.locked_partitions();
+
+        // Only records without a key have another round, in another partition.
+        loop {
+            let keyless = self.next_partition(&locked);
+            let mut batch = Batch::default();
+            let mut indexes = Vec::new();
+
+            for (index, (partition, result)) in written.iter_mut().enumerate() {
+                *partition = keyed[index].unwrap_or(keyless);
+                if result.is_none() && !locked.contains(partition) {
+                    batch.push(*partition, records[index]);
+                    indexes.push(index);
+                }
+            }
+            if indexes.is_empty() {
+                return written;
+            }
+
+            let rows = self.postgres.query("append", TRY_APPEND, &batch.values(&self.stream)).await;
+            let places = match rows.map_err(stale_snapshot).and_then(|rows| batch.places(&rows)) {
+                Ok(places) => places,
+                Err(error) => {
+                    for index in indexes {
+                        written[index].1 = Some(Err(error.for_another()));
+                    }
+                    return written;
+                }
+            };
+            self.announce(places.iter().flatten().count());
+
+            for (index, place) in indexes.into_iter().zip(places) {
+                match place {
+                    Some(place) => written[index].1 = Some(Ok(place)),
+                    None => _ = locked.insert(written[index].0),
+                }
+            }
+        }
+    }
+
+    /// Takes the entries of one caller's records from `written`, and queues the records that have no result.
+    fn queue_locked(
+        self: &Arc<Self>,
+        records: Vec<Record>,
+        written: impl Iterator<Item = (i32, Option<Result<Place>>)>,
+    ) -> Outcome {
+        let mut outcome = Outcome { results: Vec::with_capacity(records.len()), waiting: Vec::new() };
+        let mut locked = BTreeMap::<i32, (Vec<usize>, Vec<Record>)>::new();
+
+        for (index, (record, (partition, result))) in records.into_iter().zip(written).enumerate() {
+            if result.is_none() {
+                let (indexes, records) = locked.entry(partition).or_default();
+                indexes.push(index);
+                records.push(record);
+            }
+            outcome.results.push(result);
+        }
+
+        for (partition, (indexes, records)) in locked {
+            let (response, results) = oneshot::channel();
+            let queue = self.queue_of(partition);
+
+            match queue.push(Job { records, response }, MAX_WAITING) {
+                Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(self).run_locked(partition, queue, worker)),
+                Ok(None) => {}
+                Err(Full) => {
+                    indexes.iter().for_each(|&index| outcome.results[index] = Some(Err(overloaded())));
+                }
+            }
+            outcome.waiting.push((indexes, results));
+        }
+        outcome
+    }
+
+    /// Writes the batches of a locked partition until none is left. The partition counts as locked while `_queue` lives.
+    async fn run_locked(
+        self: Arc<Self>,
+        partition: i32,
+        _queue: Arc<LockedQueue>,
+        mut worker: Worker<Job<Results>>,
+    ) {
+        while let Some(jobs) = worker.next_batch(batch_size) {
+            let mut results = self.write_locked(partition, &jobs).await.into_iter();
+            for job in jobs {
+                let _ = job.response.send(results.by_ref().take(job.records.len()).collect());
+            }
+        }
+    }
+
+    /// Waits for the lock of a partition, and writes the records of `jobs` to it.
+    async fn write_locked(&self, partition: i32, jobs: &[Job<Results>]) -> Results {
+        let mut batch = Batch::default();
+        for record in jobs.iter().flat_map(|job| &job.records) {
+            batch.push(partition, record);
+        }
+
+        let _permit = self.appends.lock_waits.acquire().await;
+        let rows = self.postgres.query("append", APPEND, &batch.values(&self.stream)).await;
+
+        match rows.map_err(stale_snapshot).and_then(|rows| batch.all_places(&rows)) {
+            Ok(places) => {
+                self.announce(places.len());
+                places.into_iter().map(Ok).collect()
+            }
+            Err(error) => fail_all(&error, batch.partitions.len()),
+        }
+    }
+
+    fn announce(&self, appended: usize) {
+        self.notifier.notify();
+        telemetry::appended(BACKEND, &self.name, appended);
+    }
+
+    fn locked_partitions(&self) -> BTreeSet<i32> {
+        let mut locked = self.appends.locked.lock();
+        locked.retain(|_, queue| queue.strong_count() > 0);
+        locked.keys().copied().collect()
+    }
+
+    fn queue_of(&self, partition: i32) -> Arc<LockedQueue> {
+        let mut locked = self.appends.locked.lock();
+        let queue = locked.get(&partition).and_then(Weak::upgrade).unwrap_or_default();
+        locked.insert(partition, Arc::downgrade(&queue));
+        queue
+    }
+
+    fn partition_of(&self, record: &Record) -> Option<i32> {
+        record.key().map(|key| part_of(key, self.partitions).cast_signed())
+    }
+
+    /// The partition for the records of a batch that have no key: one for all, since each takes a lock.
+    fn next_partition(&self, locked: &BTreeSet<i32>) -> i32 {
+        let turn = self.appends.turn.fetch_add(1, Ordering::Relaxed) % self.partitions;
+        let mut candidates = (turn..self.partitions).chain(0..turn).map(u32::cast_signed);
+        candidates.find(|partition| !locked.contains(partition)).unwrap_or(turn.cast_signed())
+    }
+}
+
+impl<'a> Batch<'a> {
+    fn push(&mut self, partition: i32, record: &'a Record) {
+        self.partitions.push(partition);
+        self.keys.push(record.key().map(|key| &key[..]));
+        self.payloads.push(record.payload());
+        self.headers.push(Some(headers::encode(record)).filter(|headers| !headers.is_empty()));
+    }
+
+    fn values(&self, stream: &'a i32) -> [Value<'_>; 5] {
+        [
+            (stream, Type::INT4),
+            (&self.partitions, Type::INT4_ARRAY),
+            (&self.keys, Type::BYTEA_ARRAY),
+            (&self.payloads, Type::BYTEA_ARRAY),
+            (&self.headers, Type::BYTEA_ARRAY),
+        ]
+    }
+
+    /// The places of the records, from the first position in each partition. `None` for a partition that was left out.
+    fn places(&self, rows: &[Row]) -> Result<Vec<Option<Place>>> {
+        let mut next = BTreeMap::new();
+        for row in rows {
+            next.insert(column::<i32>("append", row, 0)?, number(column("append", row, 1)?));
+        }
+
+        let places = self.partitions.iter().map(|partition| {
+            let next = next.get_mut(partition)?;
+            *next += 1;
+            Some(Place::numbered(partition.cast_unsigned(), *next - 1))
+        });
+        Ok(places.collect())
+    }
+
+    /// The same for a function that leaves no partition out.
+    fn all_places(&self, rows: &[Row]) -> Result<Vec<Place>> {
+        let places: Option<Vec<Place>> = self.places(rows)?.into_iter().collect();
+        places.ok_or_else(|| Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous))
+    }
+}
+
+/// The number of waiting appends that fit into one transaction, and at least one.
+fn batch_size<T>(waiting: &VecDeque<Job<T>>) -> usize {
+    let (mut records, mut bytes) = (0, 0);
+    let fits = |job: &&Job<T>| {
+        let is_first = records == 0;
+        records += job.records.len();
+        bytes += job.records.iter().map(Record::size).sum::<usize>();
+        is_first || records <= MAX_RECORDS && bytes <= MAX_BYTES
+    };
+    waiting.iter().take_while(fits).count()
+}
+
+/// A transaction that sees the tables as of its start finds the positions taken if another one has appended since. It may be repeated.
+fn stale_snapshot(error: Error) -> Error {
+    if error.kind() == ErrorKind::Conflict { error.with_retry(Retry::Safe) } else { error }
+}
+
+fn overloaded() -> Error {
+    Error::new(ErrorKind::Overloaded, BACKEND, "append", format!("{MAX_WAITING} appends wait"))
+}

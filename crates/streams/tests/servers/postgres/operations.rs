@@ -1,0 +1,104 @@
+//! What operators do to a database in use: upgrades, publications and failovers.
+
+use std::time::Duration;
+
+use backends::{Config, Postgres};
+use streams::{PostgresStream, Record, Stream};
+use testkit::{Failed, PostgresServer, eventually};
+use tokio::task::block_in_place;
+
+use super::{handle, join, record};
+
+const TRUST: &str = "host all all 127.0.0.1/32 trust";
+
+pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &[], TRUST)?;
+    let owner = Postgres::connect(&Config::parse(&server.url())?).await?;
+    owner.migrate("streams", &[include_str!("../../../src/postgres/streams1.sql")]).await?;
+    server.sql(
+        "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA patterns TO app;
+         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA patterns TO app",
+    )?;
+
+    // One connection runs the statements of 0.1.0, before and after the migration.
+    let app =
+        Postgres::connect(&Config::parse(&format!("postgres://app@{}/postgres", server.addr()))?).await?;
+    let former = app.connection().await?;
+    let append = |first: u64| {
+        format!(
+            "SELECT patterns.stream_append1(1, '{{0}}', '{{k1}}', '{{{first}}}', '{{NULL}}');
+             SELECT patterns.stream_append1('orders', 'k1', '{}')",
+            first + 1
+        )
+    };
+    let join_former = "SELECT patterns.stream_open1('orders', 1); SELECT patterns.stream_join1(1, 'former')";
+    former.batch_execute(join_former).await?;
+    former.batch_execute(&append(0)).await?;
+
+    server.sql(&PostgresStream::migration("patterns"))?;
+    former.batch_execute(&append(2)).await?;
+    let stream = PostgresStream::sized(app.clone(), "orders", 1).await?;
+    stream.append_one(record(1, 4)).await?;
+    former.batch_execute(&append(5)).await?;
+
+    let take = "SELECT position, convert_from(payload, 'UTF8')::bigint
+        FROM patterns.stream_take1(1, 'former', 1, '{}', '{}', '{}', '{0}', '{0}', 100, 100)";
+    let rows = former.query(take, &[]).await?;
+    let taken: Vec<(i64, i64)> = rows.iter().map(|row| (row.get(0), row.get(1))).collect();
+    assert!(taken.iter().copied().eq((0..7).zip(0..7)), "{taken:?}");
+
+    let consumer = join(&stream).await?;
+    assert_eq!(handle(&consumer, 7).await?[&b"k1"[..]], [0, 1, 2, 3, 4, 5, 6]);
+
+    // A publication refuses updates and deletions in tables without a replica identity, even of no rows.
+    server.sql(
+        "CREATE PUBLICATION everything FOR ALL TABLES; UPDATE patterns.stream_vacuum1 SET at = at;
+         DELETE FROM patterns.stream_pending2",
+    )?;
+    assert_eq!(consumer.stats().troubles, 0);
+
+    server.sql("REVOKE EXECUTE ON FUNCTION patterns.stream_vacuum1 FROM PUBLIC")?;
+    let is_reported = || consumer.stats().troubles > 0;
+    block_in_place(|| eventually(Duration::from_secs(60), "a failed clean-up is reported", is_reported));
+    Ok(consumer.close().await?)
+}
+
+pub(super) async fn records_of_a_new_primary_are_delivered(program: &str) -> Result<(), Failed> {
+    let mut primary = PostgresServer::start(program, &[], TRUST)?;
+    let standby = primary.standby()?;
+    let postgres = Postgres::connect(&Config::parse(&standby.failover_url())?).await?;
+    let stream = PostgresStream::sized(postgres, "orders", 1).await?;
+    let consumer = join(&stream).await?;
+
+    stream.append(records(1, 5)).await;
+    handle(&consumer, 5).await?;
+    consumer.flush().await?;
+    block_in_place(|| standby.catch_up(&primary).and_then(|()| standby.disconnect()))?;
+
+    // The consumer has handled these, except for one that it still holds.
+    stream.append(records(2, 19)).await;
+    handle(&consumer, 19).await?;
+    stream.append_one(record(2, 19)).await?;
+    let held = consumer.take(1).await?;
+
+    // The new log is longer than the old one from the moment at which it has a new record.
+    block_in_place(|| {
+        primary.kill()?;
+        standby.promote()?;
+        standby.sql(
+            "SELECT patterns.stream_append1(1, array_agg(0), array_agg('k3'::bytea), array_agg(n::text::bytea), '{}')
+             FROM generate_series(0, 29) n",
+        )
+    })?;
+    consumer.ack_all(&held);
+
+    let handled = handle(&consumer, 30).await?;
+    assert!(handled[&b"k3"[..]].iter().copied().eq(0..30), "{handled:?}");
+    consumer.flush().await?;
+    assert_eq!(stream.waiting("g").await?, 0);
+    Ok(consumer.close().await?)
+}
+
+fn records(key: u64, count: u64) -> Vec<Record> {
+    (0..count).map(|number| record(key, number)).collect()
+}
