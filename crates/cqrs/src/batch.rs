@@ -1,6 +1,6 @@
 //! Batches of events in shared memory.
 
-use std::{fmt, ops::Range, sync::Arc};
+use std::{fmt, num::NonZeroU64, ops::Range, sync::Arc};
 
 use crate::{Event, EventError, Kind, Metadata, Position, read_event};
 
@@ -12,6 +12,7 @@ pub struct Batch {
     chunk: Option<Arc<Chunk>>,
     range: Range<usize>,
     is_end: bool,
+    server: Option<NonZeroU64>,
 }
 
 /// An event as it is stored.
@@ -60,11 +61,21 @@ impl Batch {
     }
 
     pub(crate) const fn new(shard: u32, chunk: Arc<Chunk>, range: Range<usize>, is_end: bool) -> Self {
-        Self { shard, chunk: Some(chunk), range, is_end }
+        Self { shard, chunk: Some(chunk), range, is_end, server: None }
     }
 
     pub(crate) const fn empty(shard: u32) -> Self {
-        Self { shard, chunk: None, range: 0..0, is_end: true }
+        Self { shard, chunk: None, range: 0..0, is_end: true, server: None }
+    }
+
+    /// Identifies the run of the server that has returned the batch. Another one may have other events at the same positions.
+    pub(crate) const fn server(&self) -> Option<NonZeroU64> {
+        self.server
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(crate) fn with_server(self, server: Option<NonZeroU64>) -> Self {
+        Self { server, ..self }
     }
 
     /// The number of events.

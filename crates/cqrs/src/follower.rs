@@ -21,6 +21,7 @@ use tokio::{
 
 use crate::{
     Batch, BoxFuture, Capability, DynFeed, Position, Token,
+    history::History,
     notifier::Notifier,
     progress::{Parked, Pass, Progress, first},
     telemetry,
@@ -83,6 +84,8 @@ struct Inner {
     /// Notified when a caller waits.
     caller_waits: Notify,
     trouble: Mutex<Option<Arc<str>>>,
+    /// The last events that the target has seen. It is replaced together with the model of a view.
+    history: Mutex<Arc<History>>,
     /// When to retry the streams that were parked before the start.
     trial: Instant,
     /// Whether they have been retried.
@@ -133,6 +136,7 @@ impl Follower {
             reached: Notifier::default(),
             caller_waits: Notify::new(),
             trouble: Mutex::default(),
+            history: Mutex::default(),
             trial: Instant::now() + trial,
             was_tried: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
@@ -152,10 +156,11 @@ impl Follower {
     ///
     /// # Errors
     ///
-    /// `Timeout` if the reader has not seen the goal `within` this time; `Corrupt` if the stream of the event is parked;
-    /// `Closed` if the store was closed.
+    /// `Timeout` if the reader has not seen the goal `within` this time; `Corrupt` if the stream of the event is parked, or if
+    /// the reader has seen events that the store has lost; `Closed` if the store was closed.
     pub async fn wait(&self, goal: impl Into<Token>, within: Duration) -> Result<()> {
         let (goal, shared, start) = (goal.into(), &*self.shared, Instant::now());
+        shared.check_history()?;
         if !shared.covers(&goal) {
             let reached = shared.reached.until(|| {
                 shared.caller_waits.notify_one();
@@ -165,7 +170,7 @@ impl Follower {
                 } else if is_over {
                     Some(Err(shared.error(ErrorKind::Closed, "the store was closed")))
                 } else {
-                    None
+                    shared.check_history().err().map(Err)
                 }
             });
             timeout(within, reached).await.unwrap_or_else(|_| Err(shared.too_late(&goal, within)))?;
@@ -261,6 +266,11 @@ impl Follower {
         self.shared.turn.lock().await
     }
 
+    /// Continues with the history of a new target. Call it after the target was replaced.
+    pub(crate) fn set_history(&self, history: History) {
+        *self.shared.history.lock() = Arc::new(history);
+    }
+
     /// Notifies waiting callers that the target was changed by others than the reader.
     pub(crate) fn notify(&self) {
         self.shared.reached.notify();
@@ -297,6 +307,7 @@ impl Inner {
                 Err(error) => {
                     telemetry::held_up(&self.name, &error);
                     *self.trouble.lock() = Some(error.to_string().into());
+                    self.reached.notify();
                     sleep(backoff.pause()).await;
                 }
             }
@@ -353,8 +364,11 @@ impl Inner {
         let mut is_behind = false;
         for first in (0..shards).step_by(together) {
             let all = first..shards.min(first + together as u32);
+            // In this order, a new history never meets the positions of a replaced target.
+            let history = Arc::clone(&self.history.lock());
             let seen = self.look(|progress| progress.seen().clone());
-            for batch in join_all(all.map(|shard| self.feed.read_shard(shard, seen.at(shard), BATCH))).await {
+            let reads = all.map(|shard| history.read(&*self.feed, shard, seen.at(shard), BATCH));
+            for batch in join_all(reads).await {
                 let batch = batch?;
                 is_behind |= !batch.is_empty() && !batch.is_end();
                 if !batch.is_empty() {
@@ -385,6 +399,12 @@ impl Inner {
         let mut seen = None;
         self.target.read_progress(&mut |progress| seen = Some(look(progress)));
         seen.unwrap_or_else(|| look(&Progress::default()))
+    }
+
+    /// Positions of new events say nothing to a reader that has seen lost ones there.
+    fn check_history(&self) -> Result<()> {
+        let loss = self.history.lock().loss();
+        loss.map_or(Ok(()), |why| Err(self.error(ErrorKind::Corrupt, &why)))
     }
 
     fn covers(&self, goal: &Token) -> bool {

@@ -19,6 +19,7 @@ mod event;
 mod follower;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod history;
 #[cfg(feature = "json")]
 pub mod json;
 #[cfg(feature = "kafka")]

@@ -2,13 +2,13 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 #[cfg(feature = "tokio-postgres-0_7")]
 use backends::tokio_postgres_0_7::tokio_postgres::GenericClient;
 use backends::{
-    Error, ErrorKind, Postgres, Result,
+    Error, Postgres, Result,
     tokio_postgres_0_7::{
         Value, column, migration, part_of,
         tokio_postgres::{Row, types::Type},
@@ -16,8 +16,8 @@ use backends::{
 };
 
 use crate::{
-    AppendError, Appended, Batch, BatchBuilder, Capability, CommandId, DynRegisters, EventStore, Feed,
-    Memory, NewEvents, Position, Register, Registers, StreamId, Token,
+    AppendError, Appended, Batch, Capability, CommandId, DynRegisters, EventStore, Feed, Memory, NewEvents,
+    Position, Register, Registers, StreamId, Token,
     append_queue::{self, AppendQueue},
     memory::{check_store, closed, revision_conflict},
     notifier::Notifier,
@@ -25,17 +25,18 @@ use crate::{
 };
 
 mod append_batch;
+mod read;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod read_model;
 
 use append_batch::{AppendBatch, run_appends};
 
 const BACKEND: &str = "postgres";
-/// The most events of one read.
-const MOST_READ: usize = 10_000;
+/// Identifies a run of a server. It changes with every restart and every failover.
+const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/events1.sql")];
+const STEPS: &[&str] = &[include_str!("postgres/events1.sql"), include_str!("postgres/events2.sql")];
 /// The column and the function for metadata.
 const METADATA_STEPS: &[&str] = &[include_str!("postgres/metadata1.sql")];
 
@@ -60,6 +61,9 @@ struct Inner {
     store: i32,
     queues: Box<[AppendQueue]>,
     ends: ShardEnds,
+    /// The values of [`SERVER`] when the store was opened, and when the ends were last read.
+    first_server: u64,
+    last_server: AtomicU64,
     notifier: Notifier,
     is_closed: AtomicBool,
 }
@@ -92,16 +96,19 @@ impl PostgresStore {
         postgres.migrate("cqrs", STEPS).await?;
         postgres.migrate("cqrs-metadata", METADATA_STEPS).await?;
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&shards.cast_signed(), Type::INT4)];
-        let sql = "SELECT store, shards FROM patterns.event_store1($1, $2)";
-        let rows = postgres.query("open", sql, &values).await.map_err(Error::of_read)?;
+        let sql = format!("SELECT store, shards, {SERVER} FROM patterns.event_store1($1, $2)");
+        let rows = postgres.query("open", &sql, &values).await.map_err(Error::of_read)?;
         let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
         let shards = column::<i32>("open", row, 1)?.cast_unsigned();
+        let server = column::<i64>("open", row, 2)?.cast_unsigned();
         Ok(Self(Arc::new(Inner {
             store: column("open", row, 0)?,
             postgres,
             name: name.into(),
             queues: (0..shards).map(|_| AppendQueue::default()).collect(),
             ends: ShardEnds::new(shards),
+            first_server: server,
+            last_server: AtomicU64::new(server),
             notifier: Notifier::default(),
             is_closed: AtomicBool::new(false),
         })))
@@ -139,9 +146,9 @@ impl PostgresStore {
 
     /// Appends like [`EventStore::append`], in the transaction `tx`: your rows and the events are committed together.
     ///
-    /// The call locks the shard of the stream until the transaction ends, so make it the last one before the commit. A transaction that
-    /// appends to several streams may wait for another one that does so in another order; PostgreSQL then ends one of them with a
-    /// `Conflict`. Other drivers call the function `event_append1` in the database.
+    /// The call locks the shard of the stream until the transaction ends, so append just before the commit. A transaction that appends to
+    /// several streams calls [`lock_in`](Self::lock_in) first. Under `REPEATABLE READ` and `SERIALIZABLE`, the call returns a `Conflict` if
+    /// the shard has got events since the snapshot. Other drivers call the function `event_append1` in the database.
     ///
     /// # Errors
     ///
@@ -165,6 +172,43 @@ impl PostgresStore {
         let mut batch = AppendBatch::new(shard);
         batch.add(stream, expected, events)?;
         batch.append_in(inner, tx).await?.pop().ok_or_else(|| Error::unlike(BACKEND, "append"))?
+    }
+
+    /// Locks the shards of `streams` until the transaction `tx` ends. Call it before appending to more than one stream.
+    ///
+    /// Without it, two transactions may lock two shards in opposite orders, even if they share no stream. PostgreSQL ends one of them with a
+    /// `Conflict` after `deadlock_timeout`. Other drivers call the function `event_lock2` in the database.
+    ///
+    /// ```no_run
+    /// # use cqrs::{NewEvents, PostgresStore, StreamId};
+    /// # async fn f(postgres: backends::Postgres, bank: PostgresStore, sent: NewEvents, received: NewEvents)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let ann = StreamId::new("account", "ann")?;
+    /// let bob = StreamId::new("account", "bob")?;
+    ///
+    /// let mut connection = postgres.connection().await?;
+    /// let tx = connection.transaction().await?;
+    /// bank.lock_in(&tx, &[&ann, &bob]).await?;
+    /// bank.append_in(&tx, &ann, 3, &sent).await?;
+    /// bank.append_in(&tx, &bob, 8, &received).await?;
+    /// tx.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// `Closed`; the errors of the server. Roll the transaction back then.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, roll the transaction back.
+    #[cfg(feature = "tokio-postgres-0_7")]
+    pub async fn lock_in(&self, tx: &(impl GenericClient + Sync), streams: &[&StreamId]) -> Result<()> {
+        self.0.check("lock")?;
+        let streams: Vec<&str> = streams.iter().map(|stream| stream.as_str()).collect();
+        let values: [Value<'_>; 2] = [(&self.name(), Type::TEXT), (&streams, Type::TEXT_ARRAY)];
+        self.0.postgres.query_in(tx, "lock", "SELECT patterns.event_lock2($1, $2)", &values).await.map(drop)
     }
 
     /// Writes a register like [`Registers::save`], in the transaction `tx`: your rows and the progress are committed together.
@@ -210,70 +254,6 @@ impl Inner {
         self.ends.saw(position.shard, position.number);
         self.notifier.notify();
     }
-
-    /// Asks the server for the ends of the logs.
-    async fn look(&self) -> Result<()> {
-        let before = self.ends.all();
-        let sql = "SELECT s.shard, coalesce(
-                (SELECT max(e.number) FROM patterns.events1 e WHERE e.store = s.store AND e.shard = s.shard), 0)
-             FROM patterns.event_shards1 s WHERE s.store = $1";
-        let rows = self.postgres.query("news", sql, &[(&self.store, Type::INT4)]).await;
-        for row in rows.map_err(Error::of_read)? {
-            let shard = column::<i32>("news", &row, 0)?.cast_unsigned();
-            if let Some(before) = before.get(shard as usize) {
-                self.ends.apply_reply(shard, *before, column::<i64>("news", &row, 1)?.cast_unsigned());
-            }
-        }
-        self.notifier.notify();
-        Ok(())
-    }
-
-    /// Reads events by a condition on `$2` and `$3`, in the order of a column.
-    async fn read(
-        &self,
-        (condition, order): (&str, &str),
-        which: Value<'_>,
-        (shard, after, limit): (u32, u64, usize),
-    ) -> Result<Batch> {
-        // The server adds up the sizes without reading the payloads. One more row shows whether there are more events.
-        let sql = format!(
-            "SELECT number, stream, version, kind, kind_version, payload, metadata FROM (
-                SELECT *, sum(size) OVER (ORDER BY {order}) - size AS before
-                FROM patterns.events1, LATERAL (SELECT octet_length(payload) + coalesce(octet_length(metadata), 0) AS size) sizes
-                WHERE store = $1 AND {condition} AND {order} > $3 ORDER BY {order} LIMIT $4
-             ) events WHERE before < $5 ORDER BY {order}"
-        );
-        let limit = limit.min(MOST_READ);
-        let values: [Value<'_>; 5] = [
-            (&self.store, Type::INT4),
-            which,
-            (&i64::try_from(after).unwrap_or(i64::MAX), Type::INT8),
-            (&(limit as i64 + 1), Type::INT8),
-            (&(BatchBuilder::FULL as i64), Type::INT8),
-        ];
-        let rows = self.postgres.query("read", &sql, &values).await.map_err(Error::of_read)?;
-        let (mut batch, mut bytes) = (Batch::builder(shard), 0);
-        for (place, row) in rows.iter().enumerate() {
-            let number = |place| column::<i64>("read", row, place).map(i64::cast_unsigned);
-            let kind = (column::<&str>("read", row, 3)?, number(4)? as u32);
-            let payload: &[u8] = column("read", row, 5)?;
-            let metadata = column::<Option<&[u8]>>("read", row, 6)?.unwrap_or_default();
-            bytes += payload.len() + metadata.len();
-            if place == limit
-                || !batch.push_with_metadata(
-                    number(0)?,
-                    column("read", row, 1)?,
-                    number(2)?,
-                    kind,
-                    payload,
-                    metadata,
-                )
-            {
-                return Ok(batch.build(false));
-            }
-        }
-        Ok(batch.build(bytes < BatchBuilder::FULL))
-    }
 }
 
 impl Feed for PostgresStore {
@@ -287,25 +267,17 @@ impl Feed for PostgresStore {
         if shard as usize >= inner.queues.len() || limit == 0 {
             return Ok(Batch::empty(shard));
         }
-        let which = (&shard.cast_signed() as _, Type::INT4);
-        let batch = inner.read(("shard = $2", "number"), which, (shard, after, limit)).await?;
-        if batch.is_empty() && after > inner.ends.at(shard) {
-            // A failover to a replica that lags loses events.
-            inner.look().await?;
-            let end = inner.ends.at(shard);
-            if after > end {
-                let text = format!(
-                    "the log of shard {shard} ends at {end}, and {after} was seen: the server has lost events"
-                );
-                return Err(Error::new(ErrorKind::Corrupt, BACKEND, "read", text));
-            }
-        }
-        Ok(batch)
+        inner.read_shard(shard, after, limit).await
     }
 
     async fn news(&self, seen: &Token) -> Result<()> {
         let inner = &*self.0;
-        let look = || inner.check("news").map(|()| inner.ends.has_news(seen));
+        // Another server may have other events at the positions that were seen.
+        let server = inner.last_server.load(Ordering::Relaxed);
+        let look = || {
+            inner.check("news")?;
+            Ok(inner.ends.has_news(seen) || inner.last_server.load(Ordering::Relaxed) != server)
+        };
         inner.ends.pace.until(&inner.notifier, look, || inner.look()).await
     }
 
@@ -343,11 +315,10 @@ impl EventStore for PostgresStore {
     async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
         inner.check("read")?;
-        let shard = inner.shard_of(stream);
         if limit == 0 {
-            return Ok(Batch::empty(shard));
+            return Ok(Batch::empty(inner.shard_of(stream)));
         }
-        inner.read(("stream = $2", "version"), (&stream.as_str(), Type::TEXT), (shard, after, limit)).await
+        inner.read_stream(stream, after, limit).await
     }
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {

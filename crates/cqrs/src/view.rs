@@ -18,6 +18,7 @@ use tokio::sync::Mutex;
 use crate::{
     Batch, BoxFuture, DynFeed, EventError, Feed, Follower, Recorded, Token,
     follower::{BATCH, EventSink},
+    history::History,
     progress::{MOST_PARKED, Pass, Progress, TooManyParked},
     telemetry,
 };
@@ -108,11 +109,12 @@ impl<P: Projection> View<P> {
         let live = &*self.live;
         let _alone = live.rebuilding.lock().await;
         let mut next = Model { projection, progress: Progress::default() };
+        let history = History::default();
         let (mut distance, mut paused) = (u64::MAX, 0);
         loop {
             let behind = next.behind(&live.model.read().progress);
             // If the store has lost events, the new model ends before the old one.
-            if behind <= CLOSE || !live.catch_up(&mut next).await? {
+            if behind <= CLOSE || !live.catch_up(&mut next, &history).await? {
                 break;
             }
             // Where events arrive as fast as they are applied, the new model would never catch up. The old one then pauses for more and
@@ -122,14 +124,15 @@ impl<P: Projection> View<P> {
             if paused > 0 {
                 let _turn = self.follower.turn().await;
                 for _ in 0..paused {
-                    live.catch_up(&mut next).await?;
+                    live.catch_up(&mut next, &history).await?;
                 }
             }
         }
         let turn = self.follower.turn().await;
-        while next.behind(&live.model.read().progress) > 0 && live.catch_up(&mut next).await? {}
+        while next.behind(&live.model.read().progress) > 0 && live.catch_up(&mut next, &history).await? {}
         let count = next.progress.seen().total();
         let before = mem::replace(&mut *live.model.write(), next);
+        self.follower.set_history(history);
         drop(turn);
         self.follower.notify();
         drop(before);
@@ -139,11 +142,11 @@ impl<P: Projection> View<P> {
 
 impl<P: Projection> Inner<P> {
     /// Applies one batch of each shard. Returns whether there were any events.
-    async fn catch_up(&self, model: &mut Model<P>) -> Result<bool> {
+    async fn catch_up(&self, model: &mut Model<P>, history: &History) -> Result<bool> {
         let mut has_moved = false;
         for shard in 0..self.feed.capability().shards {
             let after = model.progress.seen().at(shard);
-            let batch = self.feed.read_shard(shard, after, BATCH).await?;
+            let batch = history.read(&*self.feed, shard, after, BATCH).await?;
             model.take(&self.name, Pass::Next, &batch)?;
             has_moved |= !batch.is_empty();
         }

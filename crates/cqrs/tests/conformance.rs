@@ -9,11 +9,15 @@ use cqrs::{
 use testkit::{Backend, Failed, Setup, Suite};
 
 #[cfg(feature = "tokio-postgres-0_7")]
-use backends::tokio_postgres_0_7::postgres_error;
+use backends::tokio_postgres_0_7::{postgres_error, tokio_postgres::IsolationLevel};
 
 #[cfg(feature = "scylla")]
 #[path = "servers/keyspace.rs"]
 mod keyspace;
+
+#[cfg(feature = "tokio-postgres-0_7")]
+#[path = "servers/postgres/in_transaction.rs"]
+mod in_transaction;
 
 fn main() -> ExitCode {
     let ended = Suite::new(conformance::cases(), |case| case.name)
@@ -24,7 +28,8 @@ fn main() -> ExitCode {
         .on(Backend::RedisCluster, redis())
         .on(Backend::Scylla, cql())
         .on(Backend::ScyllaCluster, cql())
-        .on(Backend::Postgres, postgres())
+        .on_postgres("", || postgres(false))
+        .on_postgres("in_transaction::", || postgres(true))
         .main();
     #[cfg(feature = "scylla")]
     keyspace::drop_all();
@@ -140,17 +145,17 @@ fn cql() -> Setup<Case> {
 }
 
 #[cfg(not(feature = "tokio-postgres-0_7"))]
-fn postgres() -> Setup<Case> {
+fn postgres(_: bool) -> Setup<Case> {
     Setup::not_compiled("tokio-postgres-0_7")
 }
 
 /// Opens the store with two connections, as two processes would.
 #[cfg(feature = "tokio-postgres-0_7")]
-fn postgres() -> Setup<Case> {
+fn postgres(appends_in_transactions: bool) -> Setup<Case> {
     use backends::{Config, Postgres};
     use cqrs::PostgresStore;
 
-    Setup::compiled(|case: &Case, url| {
+    Setup::compiled(move |case: &Case, url| {
         block_on(async {
             let config = Config::parse(url)?;
             let name = testkit::unique("cqrs");
@@ -162,7 +167,12 @@ fn postgres() -> Setup<Case> {
                     let (postgres, store) = held.clone();
                     Box::pin(async move {
                         let mut connection = postgres.connection().await?;
-                        let begun = connection.transaction().await;
+                        // At a stricter level, the case would have to repeat the transaction.
+                        let begun = connection
+                            .build_transaction()
+                            .isolation_level(IsolationLevel::ReadCommitted)
+                            .start()
+                            .await;
                         let tx = begun.map_err(|error| postgres_error("held", error))?;
                         let appended = store.append_in(&tx, &stream, 0, &events).await?;
                         tokio::task::spawn_blocking(wait).await.unwrap_or_else(|e| panic!("{e}"));
@@ -172,7 +182,12 @@ fn postgres() -> Setup<Case> {
                 },
             );
             let registers = Arc::new(store.clone());
-            case.run(Fixture::new(Arc::new(store), Arc::new(other), registers, hold)).await;
+            let store: Arc<dyn cqrs::DynStore> = if appends_in_transactions {
+                Arc::new(in_transaction::InTransaction { postgres: Postgres::connect(&config).await?, store })
+            } else {
+                Arc::new(store)
+            };
+            case.run(Fixture::new(store, Arc::new(other), registers, hold)).await;
             ours.remove().await?;
             Ok(())
         })

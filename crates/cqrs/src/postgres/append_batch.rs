@@ -168,22 +168,34 @@ fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
     waiting.iter().take(MOST).take_while(fits).count()
 }
 
+/// Executes a batch. If the server refuses a value, such as a name outside its encoding, the halves are executed in order, until only the
+/// appends with such values fail.
 async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
-    let mut batch = AppendBatch::new(shard);
-    let added = jobs.iter().try_for_each(|job| batch.add(&job.stream, job.expected, &job.events));
-    let answers = match added {
-        Ok(()) => batch.append(inner).await,
-        Err(error) => Err(error),
-    };
-    match answers {
-        Ok(answers) => {
-            if let Some(last) = answers.iter().rev().find_map(|answer| answer.as_ref().ok()) {
-                inner.saw(last.position);
+    let mut batches = vec![jobs];
+
+    while let Some(mut jobs) = batches.pop() {
+        match execute(inner, shard, &jobs).await {
+            Ok(answers) => {
+                if let Some(last) = answers.iter().rev().find_map(|answer| answer.as_ref().ok()) {
+                    inner.saw(last.position);
+                }
+                for (job, answer) in jobs.into_iter().zip(answers) {
+                    let _ = job.answer.send(answer);
+                }
             }
-            for (job, answer) in jobs.into_iter().zip(answers) {
-                let _ = job.answer.send(answer);
+            Err(error) if error.kind() == ErrorKind::Invalid && jobs.len() > 1 => {
+                let second_half = jobs.split_off(jobs.len() / 2);
+                batches.extend([second_half, jobs]);
             }
+            Err(error) => fail(jobs, BACKEND, &error),
         }
-        Err(error) => fail(jobs, BACKEND, &error),
     }
+}
+
+async fn execute(inner: &Inner, shard: u32, jobs: &[PendingAppend]) -> Result<Vec<Answer>> {
+    let mut batch = AppendBatch::new(shard);
+    for job in jobs {
+        batch.add(&job.stream, job.expected, &job.events)?;
+    }
+    batch.append(inner).await
 }

@@ -9,7 +9,7 @@ use backends::{
     },
 };
 
-use super::{BACKEND, LOAD, PostgresStore, loaded};
+use super::{BACKEND, LOAD, PostgresStore, loaded, read::Read};
 use crate::{Batch, Feed, Token};
 
 const OP: &str = "advance";
@@ -23,7 +23,7 @@ impl PostgresStore {
     ///
     /// Write the rows of the read model in `tx`, and commit: each event then takes effect exactly once, in the order of its stream. After a
     /// rollback or a crash, the next call returns the same events. Several processes may run the same read model; one waits while
-    /// another one has events. The events are read through a connection of the pool.
+    /// another one has events. The events are read in `tx` too, so the call needs no other connection.
     ///
     /// ```no_run
     /// use cqrs::{Batch, Feed, PostgresStore};
@@ -65,7 +65,9 @@ impl PostgresStore {
         loop {
             let mut batches = Vec::new();
             for shard in 0..self.capability().shards {
-                let batch = self.read_shard(shard, checkpoint.at(shard), limit).await?;
+                let read = Read::new(self.0.store, shard, None, checkpoint.at(shard), limit);
+                let batch =
+                    read.batch(&self.0.postgres.query_in(tx, OP, &read.sql(), &read.values()).await?)?;
                 if let Some(last) = batch.last() {
                     checkpoint.see(last.position());
                     batches.push(batch);

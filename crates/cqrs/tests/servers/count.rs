@@ -40,8 +40,10 @@ impl Event for Counted {
 }
 
 /// An event of this many bytes.
+#[cfg(any(feature = "redis", feature = "scylla", feature = "kafka"))]
 pub(crate) struct Zeros(pub(crate) usize);
 
+#[cfg(any(feature = "redis", feature = "scylla", feature = "kafka"))]
 impl Event for Zeros {
     fn kind(&self) -> Kind {
         Kind::new("zeros", 1)

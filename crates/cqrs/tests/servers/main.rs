@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use testkit::Trials;
 
-#[cfg(any(feature = "redis", feature = "scylla", feature = "kafka"))]
+#[cfg(any(feature = "redis", feature = "scylla", feature = "kafka", feature = "tokio-postgres-0_7"))]
 mod count;
 #[cfg(feature = "scylla")]
 mod cql;

@@ -6,7 +6,7 @@ use backends::{
     Config, Postgres,
     tokio_postgres_0_7::{
         Value, column, postgres_error,
-        tokio_postgres::{IsolationLevel, types::Type},
+        tokio_postgres::{IsolationLevel, error::SqlState, types::Type},
     },
 };
 use cqrs::{
@@ -16,6 +16,8 @@ use cqrs::{
 use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Setup, Suite, Trials, unique};
 use tokio::{sync::watch, task::JoinSet};
 
+mod operations;
+
 pub(crate) fn trials() -> Trials {
     let cases = vec![
         "no_event_of_a_slow_writer_is_skipped",
@@ -23,6 +25,9 @@ pub(crate) fn trials() -> Trials {
         "a_read_model_in_tables_counts_each_event_once",
         "an_early_snapshot_is_a_conflict",
         "other_drivers_append_by_a_function",
+        "a_read_model_needs_one_connection",
+        "transfers_with_locks_do_not_deadlock",
+        "tables_of_0_1_0_are_migrated_while_it_runs",
     ];
     let shared = Setup::asynchronous(async |case: &&str, url: &str| {
         let postgres = Postgres::connect(&Config::parse(url)?).await?;
@@ -34,17 +39,32 @@ pub(crate) fn trials() -> Trials {
                 each_event_counts_once(&postgres, &store).await?;
             }
             "an_early_snapshot_is_a_conflict" => an_early_snapshot_is_a_conflict(&postgres, &store).await?,
+            "a_read_model_needs_one_connection" => a_read_model_needs_one_connection(url).await?,
+            "transfers_with_locks_do_not_deadlock" => transfers_do_not_deadlock(&postgres, &store).await?,
+            "tables_of_0_1_0_are_migrated_while_it_runs" => {
+                operations::tables_of_0_1_0_are_migrated_while_it_runs(url).await?
+            }
             _ => other_drivers_append_by_a_function(&postgres, &store).await?,
         }
         Ok(store.remove().await?)
     });
-    let own = Setup::asynchronous(async |_: &&str, program: &str| events_survive_faults(program).await);
+    let own = Setup::asynchronous(async |case: &&str, program: &str| match *case {
+        "a_name_outside_the_encoding_fails_alone" => {
+            operations::a_name_outside_the_encoding_fails_alone(program).await
+        }
+        "readers_notice_lost_events_in_a_longer_log" => {
+            operations::readers_notice_lost_events_in_a_longer_log(program).await
+        }
+        _ => events_survive_faults(program).await,
+    });
+    let own_cases = vec![
+        "events_survive_killed_servers_and_clients_and_lost_answers",
+        "a_name_outside_the_encoding_fails_alone",
+        "readers_notice_lost_events_in_a_longer_log",
+    ];
     Suite::new(cases, |case| case)
         .on(Backend::Postgres, shared)
-        .and(
-            Suite::new(vec!["events_survive_killed_servers_and_clients_and_lost_answers"], |case| case)
-                .on(Backend::Postgres, own.at(PostgresServer::find())),
-        )
+        .and(Suite::new(own_cases, |case| case).on(Backend::Postgres, own.at(PostgresServer::find())))
         .into()
 }
 
@@ -198,15 +218,80 @@ async fn each_event_counts_once(postgres: &Postgres, store: &PostgresStore) -> R
     Ok(())
 }
 
+async fn a_read_model_needs_one_connection(url: &str) -> Result<(), Failed> {
+    // Serializable transactions of other tests could fail this one if they shared its tables.
+    let schema = unique("models").replace('-', "_");
+    let separator = if url.contains('?') { '&' } else { '?' };
+    let url = format!("{url}{separator}max_connections=1&schema={schema}");
+    let postgres = Postgres::connect(&Config::parse(&url)?).await?;
+    let store = PostgresStore::open(postgres.clone(), "bank").await?;
+
+    let levels =
+        [IsolationLevel::ReadCommitted, IsolationLevel::RepeatableRead, IsolationLevel::Serializable];
+    for (version, level) in (0..).zip(levels) {
+        store.append(&stream(1), version, &paid(version, None)).await?;
+
+        let mut connection = postgres.connection().await?;
+        let tx = connection.build_transaction().isolation_level(level).start().await?;
+        let (batches, _) = store.advance_in(&tx, "versions", 10).await?;
+        tx.commit().await?;
+
+        let versions: Vec<u64> = batches.iter().flat_map(Batch::iter).map(|event| event.version()).collect();
+        assert_eq!(versions, [version + 1]);
+    }
+    Ok(postgres.connection().await?.batch_execute(&format!("DROP SCHEMA {schema} CASCADE")).await?)
+}
+
+/// Each writer has streams of its own, whose shards come in any order.
+async fn transfers_do_not_deadlock(postgres: &Postgres, store: &PostgresStore) -> Result<(), Failed> {
+    const WRITERS: u64 = 8;
+    const EACH: u64 = 10;
+    let mut writers = JoinSet::new();
+    for writer in 0..WRITERS {
+        let (postgres, store) = (postgres.clone(), store.clone());
+        writers.spawn(async move {
+            let streams = [0, 1, 2].map(|index| stream(3 * writer + index));
+            let mut connection = postgres.connection().await.unwrap();
+
+            for version in 0..EACH {
+                let tx = connection.transaction().await.unwrap();
+                store.lock_in(&tx, &streams.each_ref()).await.unwrap();
+                for stream in streams.iter().cycle().skip(version as usize).take(3) {
+                    store.append_in(&tx, stream, version, &paid(version, None)).await.unwrap();
+                }
+                tx.commit().await.unwrap();
+            }
+        });
+    }
+
+    writers.join_all().await;
+    assert_whole(&follow(store.clone(), (3 * WRITERS * EACH) as usize).await?, 3 * WRITERS, EACH);
+    Ok(())
+}
+
 async fn an_early_snapshot_is_a_conflict(postgres: &Postgres, store: &PostgresStore) -> Result<(), Failed> {
-    let mut connection = postgres.connection().await?;
-    let repeatable = connection.build_transaction().isolation_level(IsolationLevel::RepeatableRead);
-    let tx = repeatable.start().await?;
-    postgres.query_in(&tx, "read", "SELECT 1", &[]).await?;
-    store.append(&stream(1), 0, &paid(1, None)).await?;
-    match store.append_in(&tx, &stream(1), 0, &paid(2, None)).await {
-        Err(AppendError::Failed(error)) => assert_eq!(error.retry(), Retry::Safe, "{error:?}"),
-        other => return Err(format!("{other:?}").into()),
+    let mut ours = postgres.connection().await?;
+    let mut theirs = postgres.connection().await?;
+
+    for (version, level) in (0..).zip([IsolationLevel::RepeatableRead, IsolationLevel::Serializable]) {
+        let ours = ours.build_transaction().isolation_level(level).start().await?;
+        let theirs = theirs.build_transaction().isolation_level(level).start().await?;
+        ours.batch_execute("SELECT 1").await?;
+        theirs.batch_execute("SELECT 1").await?;
+        store.append(&stream(1), version, &paid(1, None)).await?;
+
+        match store.append_in(&ours, &stream(1), version, &paid(2, None)).await {
+            Err(AppendError::Failed(error)) => assert_eq!(error.retry(), Retry::Safe, "{error:?}"),
+            other => return Err(format!("{other:?}").into()),
+        }
+        ours.rollback().await?;
+
+        let name = store.name();
+        let append = format!(
+            "SELECT patterns.event_append1('{name}', 'account-1', {version}, '{{paid}}', '{{1}}', '{{x}}')"
+        );
+        let error = theirs.batch_execute(&append).await.unwrap_err();
+        assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE), "{error:?}");
     }
     Ok(())
 }

@@ -1,0 +1,164 @@
+//! Reads of the events of a shard or a stream.
+
+use std::{num::NonZeroU64, sync::atomic::Ordering};
+
+use backends::{
+    Error, ErrorKind, Result,
+    tokio_postgres_0_7::{
+        Value, column,
+        tokio_postgres::{Row, types::Type},
+    },
+};
+
+use super::{BACKEND, Inner, SERVER};
+use crate::{Batch, BatchBuilder, StreamId};
+
+/// The most events of one read.
+const MAX_READ: usize = 10_000;
+
+/// A statement that reads events, with its arguments.
+pub(super) struct Read<'a> {
+    store: i32,
+    shard: i32,
+    /// `None` for all events of the shard.
+    stream: Option<&'a str>,
+    after: i64,
+    /// One more than the number of events to return, which shows whether there are more.
+    rows: i64,
+}
+
+impl<'a> Read<'a> {
+    pub(super) fn new(store: i32, shard: u32, stream: Option<&'a str>, after: u64, limit: usize) -> Self {
+        let after = i64::try_from(after).unwrap_or(i64::MAX);
+        Self { store, shard: shard.cast_signed(), stream, after, rows: limit.min(MAX_READ) as i64 + 1 }
+    }
+
+    /// The statement. If there are no events, it returns one row with the server alone.
+    pub(super) fn sql(&self) -> String {
+        let (column, order) = if self.stream.is_some() { ("stream", "version") } else { ("shard", "number") };
+        let full = BatchBuilder::FULL;
+
+        // The server adds up the sizes without reading the payloads.
+        format!(
+            "SELECT number, stream, version, kind, kind_version, payload, server, metadata
+             FROM (SELECT {SERVER} AS server OFFSET 0) always
+             LEFT JOIN (
+                SELECT *, sum(size) OVER (ORDER BY {order}) - size AS before
+                FROM patterns.events1, LATERAL (SELECT octet_length(payload) + coalesce(octet_length(metadata), 0) AS size) sizes
+                WHERE store = $1 AND {column} = $2 AND {order} > $3 ORDER BY {order} LIMIT $4
+             ) events ON before < {full} ORDER BY {order}"
+        )
+    }
+
+    pub(super) fn values(&self) -> [Value<'_>; 4] {
+        let which: Value<'_> = match &self.stream {
+            Some(stream) => (stream, Type::TEXT),
+            None => (&self.shard, Type::INT4),
+        };
+        [(&self.store, Type::INT4), which, (&self.after, Type::INT8), (&self.rows, Type::INT8)]
+    }
+
+    /// The events in the rows that the statement has returned.
+    pub(super) fn batch(&self, rows: &[Row]) -> Result<Batch> {
+        let first = rows.first().ok_or_else(|| Error::unlike(BACKEND, "read"))?;
+        let server = NonZeroU64::new(unsigned(first, 6)?);
+        let has_events = column::<Option<i64>>("read", first, 0)?.is_some();
+        let rows = if has_events { rows } else { &[] };
+
+        let mut batch = Batch::builder(self.shard.cast_unsigned());
+        let mut bytes = 0;
+        for (count, row) in (1..).zip(rows) {
+            let stream = column("read", row, 1)?;
+            let kind = (column::<&str>("read", row, 3)?, unsigned(row, 4)? as u32);
+            let payload: &[u8] = column("read", row, 5)?;
+            let metadata = column::<Option<&[u8]>>("read", row, 7)?.unwrap_or_default();
+            bytes += payload.len() + metadata.len();
+
+            if count == self.rows
+                || !batch.push_with_metadata(
+                    unsigned(row, 0)?,
+                    stream,
+                    unsigned(row, 2)?,
+                    kind,
+                    payload,
+                    metadata,
+                )
+            {
+                return Ok(batch.build(false).with_server(server));
+            }
+        }
+        Ok(batch.build(bytes < BatchBuilder::FULL).with_server(server))
+    }
+}
+
+impl Inner {
+    /// Reads the events of a shard after the number `after`.
+    pub(super) async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
+        let batch = self.read(&Read::new(self.store, shard, None, after, limit)).await?;
+
+        if batch.is_empty() && after > self.ends.at(shard) {
+            // A failover to a replica that lags loses events.
+            self.look().await?;
+            let end = self.ends.at(shard);
+            if after > end {
+                return Err(lost(&format!("the log of shard {shard}"), end, after));
+            }
+        }
+        Ok(batch)
+    }
+
+    /// Reads the events of a stream after the version `after`.
+    pub(super) async fn read_stream(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
+        let read = Read::new(self.store, self.shard_of(stream), Some(stream.as_str()), after, limit);
+        let batch = self.read(&read).await?;
+
+        // An aggregate in memory may have events that another server lacks. The error makes it start over.
+        if batch.is_empty() && after > 0 && batch.server() != NonZeroU64::new(self.first_server) {
+            let sql =
+                "SELECT coalesce(max(version), 0) FROM patterns.events1 WHERE store = $1 AND stream = $2";
+            let rows = self.postgres.query("read", sql, &read.values()[..2]).await.map_err(Error::of_read)?;
+            let end = unsigned(rows.first().ok_or_else(|| Error::unlike(BACKEND, "read"))?, 0)?;
+            if after > end {
+                return Err(lost(&format!("the stream {stream}"), end, after));
+            }
+        }
+        Ok(batch)
+    }
+
+    /// Asks the server for the ends of the logs.
+    pub(super) async fn look(&self) -> Result<()> {
+        let before = self.ends.all();
+        let sql = format!(
+            "SELECT s.shard, coalesce((SELECT max(e.number) FROM patterns.events1 e WHERE e.store = s.store AND e.shard = s.shard), 0),
+                {SERVER}
+             FROM patterns.event_shards1 s WHERE s.store = $1"
+        );
+        let rows = self.postgres.query("news", &sql, &[(&self.store, Type::INT4)]).await;
+
+        for row in rows.map_err(Error::of_read)? {
+            let shard = column::<i32>("news", &row, 0)?.cast_unsigned();
+            if let Some(before) = before.get(shard as usize) {
+                self.ends.apply_reply(shard, *before, unsigned(&row, 1)?);
+            }
+            self.last_server.store(unsigned(&row, 2)?, Ordering::Relaxed);
+        }
+
+        self.notifier.notify();
+        Ok(())
+    }
+
+    async fn read(&self, read: &Read<'_>) -> Result<Batch> {
+        let rows = self.postgres.query("read", &read.sql(), &read.values()).await;
+        read.batch(&rows.map_err(Error::of_read)?)
+    }
+}
+
+fn unsigned(row: &Row, index: usize) -> Result<u64> {
+    column::<i64>("read", row, index).map(i64::cast_unsigned)
+}
+
+/// The error for a log or a stream that is shorter than before.
+fn lost(what: &str, end: u64, after: u64) -> Error {
+    let text = format!("{what} ends at {end}, and {after} was seen: the server has lost events");
+    Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
+}

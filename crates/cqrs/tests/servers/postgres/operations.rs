@@ -1,0 +1,114 @@
+//! What operators do to a database in use: upgrades, other encodings and failovers.
+
+use backends::{Config, ErrorKind, Postgres};
+use cqrs::{Aggregates, AppendError, EventStore, Position, PostgresStore, StreamId, View};
+use futures_util::future::join_all;
+use testkit::{Failed, PostgresServer, eventually};
+use tokio::task::block_in_place;
+
+use super::{follow, paid, stream};
+use crate::count::{Counter, Counts, SOON, Up};
+
+const TRUST: &str = "host all all 127.0.0.1/32 trust";
+
+pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(url: &str) -> Result<(), Failed> {
+    let schema = testkit::unique("events").replace('-', "_");
+    let separator = if url.contains('?') { '&' } else { '?' };
+    let postgres = Postgres::connect(&Config::parse(&format!("{url}{separator}schema={schema}"))?).await?;
+    postgres.migrate("cqrs", &[include_str!("../../../src/postgres/events1.sql")]).await?;
+
+    let former = postgres.connection().await?;
+    let append = |version: u64| {
+        format!(
+            "SELECT {schema}.events_append1(1, 0, '{{account-1}}', '{{{version}}}', '{{1}}', '{{paid}}', '{{1}}', '{{x}}', '{{0}}', '{{}}', '{{}}');
+             SELECT {schema}.event_append1('bank', 'account-1', {version} + 1, '{{paid}}', '{{1}}', '{{x}}')"
+        )
+    };
+    former.batch_execute(&format!("SELECT {schema}.event_store1('bank', 1)")).await?;
+    former.batch_execute(&append(0)).await?;
+
+    let store = PostgresStore::open(postgres.clone(), "bank").await?;
+    store.append(&stream(1), 2, &paid(0, None)).await?;
+    former.batch_execute(&append(3)).await?;
+
+    let versions: Vec<u64> = follow(store, 5).await?.into_iter().map(|(_, version)| version).collect();
+    assert_eq!(versions, [1, 2, 3, 4, 5]);
+    Ok(former.batch_execute(&format!("DROP SCHEMA {schema} CASCADE")).await?)
+}
+
+pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &[], TRUST)?;
+    server.sql("CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0")?;
+    let postgres = Postgres::connect(&Config::parse(&format!("{}/latin", server.url()))?).await?;
+    let store = PostgresStore::sized(postgres, "bank", 1).await?;
+
+    // The appends to one stream succeed only in their order.
+    let zoe = StreamId::new("account", "Zoë")?;
+    let lukasz = StreamId::new("account", "Łukasz")?;
+    let events = paid(1, None);
+    let mut appends: Vec<_> = (0..20).map(|version| store.append(&zoe, version, &events)).collect();
+    appends.insert(13, store.append(&lukasz, 0, &events));
+
+    let mut results = join_all(appends).await;
+    let refused = results.remove(13);
+    assert!(
+        matches!(&refused, Err(AppendError::Failed(error)) if error.kind() == ErrorKind::Invalid),
+        "{refused:?}"
+    );
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    Ok(())
+}
+
+pub(super) async fn readers_notice_lost_events_in_a_longer_log(program: &str) -> Result<(), Failed> {
+    let mut primary = PostgresServer::start(program, &[], TRUST)?;
+    let standby = primary.standby()?;
+    let postgres = Postgres::connect(&Config::parse(&standby.failover_url())?).await?;
+    let [damaged, intact] = [
+        PostgresStore::sized(postgres.clone(), "damaged", 1).await?,
+        PostgresStore::sized(postgres, "intact", 1).await?,
+    ];
+    let counters = Aggregates::<Counter, _>::new(&damaged);
+    let view = View::follow(&damaged, Counts::default());
+    let intact_view = View::follow(&intact, Counts::default());
+
+    counters.execute("ann", Up).await.unwrap();
+    Aggregates::<Counter, _>::new(&intact).execute("ann", Up).await.unwrap();
+    intact_view.wait(position(1), SOON).await?;
+    block_in_place(|| standby.catch_up(&primary).and_then(|()| standby.disconnect()))?;
+
+    counters.execute("ann", Up).await.unwrap();
+    counters.execute("bob", Up).await.unwrap();
+    view.wait(position(3), SOON).await?;
+
+    // The last event that the view has seen is the same again, and the log is longer than before.
+    block_in_place(|| {
+        primary.kill()?;
+        standby.promote()?;
+        standby.sql(
+            "SELECT patterns.event_append1(store, 'counter-' || key, 0, '{counted}', '{1}', '{1}')
+             FROM (VALUES ('damaged', 'cid'), ('damaged', 'bob'), ('damaged', 'dan'), ('intact', 'bob')) events (store, key)",
+        )
+    })?;
+
+    let has_stopped = || view.status().trouble.is_some_and(|trouble| trouble.contains("has other events"));
+    block_in_place(|| eventually(SOON, "the view reports the loss", has_stopped));
+    for number in [2, 4] {
+        assert_eq!(view.wait(position(number), SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
+    }
+    assert_eq!(view.read(|counts| counts.0.len()), 2, "the view has applied events of the new log");
+    intact_view.wait(position(2), SOON).await?;
+
+    // The aggregate in memory continues from the remaining events.
+    counters.execute("ann", Up).await.unwrap();
+    view.rebuild(Counts::default()).await?;
+    counters.execute("dan", Up).await.unwrap();
+    let counts = view.read_after(position(6), SOON, |counts| counts.0.clone()).await?;
+    let expected =
+        [("ann", 2), ("bob", 1), ("cid", 1), ("dan", 2)].map(|(key, count)| (key.to_owned(), count));
+    assert_eq!(counts, expected.into());
+    Ok(())
+}
+
+fn position(number: u64) -> Position {
+    Position { shard: 0, number }
+}
