@@ -39,11 +39,13 @@ const MOST_WAITING: usize = 65_536;
 /// How many states a process remembers, and for how long it extrapolates the time of the server.
 const MOST_KNOWN: usize = 65_536;
 const TIME_LASTS: Duration = Duration::from_secs(1);
+/// The longest key whose state is remembered, in bytes.
+const MAX_KNOWN_KEY: usize = 2_400;
 /// How often keys with a full quota are removed, in microseconds.
 const SWEEP_EVERY: u64 = 60_000_000;
 
 /// The table and its functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/limits1.sql")];
+const STEPS: &[&str] = &[include_str!("postgres/limits1.sql"), include_str!("postgres/limits2.sql")];
 
 /// A store in PostgreSQL, with a row for each key. After a crash or a failover of the server, all keys have their full quota.
 ///
@@ -326,7 +328,9 @@ impl Inner {
         }
         for (place, (key, state)) in (1..).zip(changed) {
             if written.binary_search(&place).is_ok() {
-                known.insert(key, (state.state, state.now));
+                if key.0.len() <= MAX_KNOWN_KEY {
+                    known.insert(key, (state.state, state.now));
+                }
             } else {
                 known.remove(&key);
                 lost.push(key);
@@ -345,9 +349,15 @@ impl Inner {
         let (postgres, name) = (self.postgres.clone(), self.name.clone());
         tokio::spawn(async move {
             let delete = "DELETE FROM patterns.limits1 WHERE name = $1 AND fresh < $2";
-            // If this fails, the next one removes them.
-            let _ =
+            let swept =
                 postgres.query("sweep", delete, &[(&&*name, Type::TEXT), (&signed(now), Type::INT8)]).await;
+
+            // The next sweep removes them, unless the cause lasts, such as a missing right.
+            #[cfg(feature = "tracing")]
+            if let Err(error) = &swept {
+                tracing::warn!(store = &*name, %error, "the rows of idle keys were not deleted");
+            }
+            drop(swept);
         });
     }
 

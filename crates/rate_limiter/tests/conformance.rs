@@ -15,7 +15,7 @@ fn main() -> ExitCode {
         .on(Backend::Redis, redis())
         .on(Backend::Valkey, redis())
         .on(Backend::RedisCluster, redis())
-        .on(Backend::Postgres, postgres())
+        .on_postgres("", postgres)
         .on(Backend::Scylla, scylla::setup())
         .on(Backend::ScyllaCluster, scylla::setup())
         .main();

@@ -29,6 +29,7 @@ pub(super) fn cases() -> Vec<Case> {
         TokenBucket: a_cost_of_zero_is_invalid,
         TokenBucket: keys_do_not_share_their_quota,
         TokenBucket: keys_may_be_any_bytes,
+        TokenBucket: long_keys_have_quotas_of_their_own,
         TokenBucket: health_answers,
         TokenBucket: a_closed_store_says_so,
     ]
@@ -213,6 +214,23 @@ async fn keys_may_be_any_bytes(f: Fixture) {
         f.advance(Duration::from_secs(1)).await;
         assert_eq!(f.drain(key, &limit).await, 1, "{key:?}");
     }
+}
+
+async fn long_keys_have_quotas_of_their_own(f: Fixture) {
+    // Like a bearer token, it does not compress.
+    let token: String = (1..=400_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
+    let keys = [format!("{token}a"), format!("{token}b"), "short".to_owned()];
+    let limit = f.limit("1/s burst 2");
+
+    let mut callers = tokio::task::JoinSet::new();
+    for key in keys.clone() {
+        let (f, limit) = (f.clone(), limit.clone());
+        callers.spawn(async move { f.drain(&key, &limit).await });
+    }
+    assert_eq!(callers.join_all().await, [2, 2, 2]);
+
+    f.advance(Duration::from_secs(1)).await;
+    assert_eq!(f.drain(&keys[0], &limit).await, 1);
 }
 
 async fn health_answers(f: Fixture) {

@@ -7,6 +7,8 @@ use testkit::Trials;
 mod cql;
 mod lua;
 mod open;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod redis;
 
 fn main() -> ExitCode {
@@ -19,5 +21,7 @@ fn main() -> ExitCode {
     trials.add("lua", lua::trials());
     trials.add("cql", cql::trials());
     trials.add("open", open::trials());
+    #[cfg(feature = "postgres")]
+    trials.add("postgres", postgres::trials());
     trials.main()
 }
