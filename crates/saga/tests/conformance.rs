@@ -24,7 +24,7 @@ fn main() -> ExitCode {
         .on(Backend::KafkaCluster, kafka())
         .on(Backend::Scylla, cql())
         .on(Backend::ScyllaCluster, cql())
-        .on(Backend::Postgres, postgres())
+        .on_postgres("", postgres)
         .main();
     #[cfg(feature = "scylla")]
     keyspace::tidy();

@@ -10,7 +10,10 @@ use std::{
 
 use backends::{
     Config, ErrorKind, Postgres,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
+    tokio_postgres_0_7::{
+        Value, column,
+        tokio_postgres::{IsolationLevel, types::Type},
+    },
 };
 use saga::{
     Backoff, Call, Ended, Engine, Fail, Key, Lease, PostgresLog, Saga, SagaId, SagaLog as _, StepResult,
@@ -28,6 +31,7 @@ pub(crate) fn trials() -> Trials {
         "an_effect_commits_once_with_its_mark" => an_effect_commits_once(url).await,
         "other_drivers_act_by_functions" => other_drivers_act_by_functions(url).await,
         "a_saga_in_an_unknown_phase_does_not_count_as_ended" => an_unknown_phase_is_an_error(url).await,
+        "an_old_snapshot_repeats_no_effect" => an_old_snapshot_repeats_no_effect(url).await,
         _ => a_lost_commit_is_found_out(url).await,
     });
     let own = Setup::asynchronous(async |_: &&str, program: &str| sagas_survive_kills(program).await);
@@ -35,6 +39,7 @@ pub(crate) fn trials() -> Trials {
         "an_effect_commits_once_with_its_mark",
         "other_drivers_act_by_functions",
         "a_saga_in_an_unknown_phase_does_not_count_as_ended",
+        "an_old_snapshot_repeats_no_effect",
         "a_lost_commit_is_found_out",
     ];
     Suite::new(cases, |case| case)
@@ -130,6 +135,31 @@ async fn an_effect_commits_once(url: &str) -> Result<(), Failed> {
     assert_eq!(bank.payments().await?, (1, 1));
     assert_eq!(bank.barrier.forget(u64::MAX).await?, 3);
     drop(connection);
+    bank.drop_schema().await
+}
+
+/// A transaction that cannot see the mark of a step fails in a way that has it repeated.
+async fn an_old_snapshot_repeats_no_effect(url: &str) -> Result<(), Failed> {
+    let bank = Bank::open(url, &schema()).await?;
+    let mut connection = bank.postgres.connection().await?;
+
+    for (saga, level) in [("one", IsolationLevel::RepeatableRead), ("two", IsolationLevel::Serializable)] {
+        let key = |is_undo| Key { saga, step: "charge", is_undo };
+
+        let tx = connection.build_transaction().isolation_level(level).start().await?;
+        tx.batch_execute("SELECT 1").await?;
+        bank.charge(key(false)).await.unwrap();
+        let acted = bank.barrier.act_in(&tx, key(false), async { Ok(0) }).await;
+        assert!(acted.as_ref().is_err_and(|fail| !matches!(fail, Fail::Refused(_))), "{acted:?}");
+        tx.rollback().await?;
+
+        let tx = connection.build_transaction().isolation_level(level).start().await?;
+        tx.batch_execute("SELECT 1").await?;
+        bank.refund(key(true)).await.unwrap();
+        let undone = bank.barrier.undo_in(&tx, key(true), async |_: i64| Ok(())).await;
+        assert!(undone.as_ref().is_err_and(|fail| !matches!(fail, Fail::Refused(_))), "{undone:?}");
+        tx.rollback().await?;
+    }
     bank.drop_schema().await
 }
 
