@@ -42,7 +42,7 @@ pub(crate) fn trials() -> Trials {
             "a_read_model_needs_one_connection" => a_read_model_needs_one_connection(url).await?,
             "transfers_with_locks_do_not_deadlock" => transfers_do_not_deadlock(&postgres, &store).await?,
             "tables_of_0_1_0_are_migrated_while_it_runs" => {
-                operations::tables_of_0_1_0_are_migrated_while_it_runs(url).await?
+                operations::tables_of_0_1_0_are_migrated_while_it_runs(url).await?;
             }
             _ => other_drivers_append_by_a_function(&postgres, &store).await?,
         }

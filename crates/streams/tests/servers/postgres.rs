@@ -44,19 +44,19 @@ pub(crate) fn trials() -> Trials {
             "other_drivers_append_by_a_function" => other_drivers(&postgres, &stream).await?,
             "handled_records_leave_no_rows" => handled_records_leave_no_rows(&postgres, &stream).await?,
             "an_old_snapshot_loses_no_record" => {
-                transactions::an_old_snapshot_loses_no_record(&postgres, &stream).await?
+                transactions::an_old_snapshot_loses_no_record(&postgres, &stream).await?;
             }
             "places_are_final_without_other_writers" => {
-                transactions::places_are_final_without_other_writers(url).await?
+                transactions::places_are_final_without_other_writers(url).await?;
             }
             "an_open_transaction_delays_only_its_partition" => {
-                transactions::an_open_transaction_delays_only_its_partition(&postgres, &stream).await?
+                transactions::an_open_transaction_delays_only_its_partition(&postgres, &stream).await?;
             }
             "appends_in_opposite_orders_do_not_deadlock" => {
-                transactions::appends_in_opposite_orders_do_not_deadlock(&postgres, &stream).await?
+                transactions::appends_in_opposite_orders_do_not_deadlock(&postgres, &stream).await?;
             }
             "pending_records_count_and_come_before_later_ones" => {
-                transactions::pending_records_count_and_come_before_later_ones(&postgres, &stream).await?
+                transactions::pending_records_count_and_come_before_later_ones(&postgres, &stream).await?;
             }
             _ => room_is_used_again(url).await?,
         }

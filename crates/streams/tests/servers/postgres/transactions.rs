@@ -8,7 +8,7 @@ use backends::{
     },
 };
 use futures_util::future::join_all;
-use streams::{PostgresStream, Record, Stream};
+use streams::{Delivery, PostgresStream, Record, Stream};
 use testkit::Failed;
 
 use super::{handle, join, record};
@@ -110,7 +110,7 @@ pub(super) async fn places_are_final_without_other_writers(url: &str) -> Result<
     let mut delivered = Vec::new();
     while delivered.len() < places.len() {
         let deliveries = consumer.take(100).await?;
-        delivered.extend(deliveries.iter().map(|delivery| delivery.place()));
+        delivered.extend(deliveries.iter().map(Delivery::place));
         consumer.ack_all(&deliveries);
     }
 
