@@ -43,7 +43,7 @@ impl From<Error> for (StatusCode, String) {
     }
 }
 
-/// Makes an error a response of axum, with the status of [`Error::http_status`].
+/// Makes an error a response of axum, with the status of [`Error::http_status`], and [`Error::retry_after`] as the header `Retry-After`.
 ///
 /// The body of a 4xx response is the text of the error. That of a 5xx response is only the name of the status, because the text may name
 /// servers and files. Both have an `Arc<Error>` among their extensions, for a layer that logs it.
@@ -63,6 +63,9 @@ pub fn error_response(status: StatusCode, error: Error) -> Response {
     };
 
     let mut response = (status, body).into_response();
+    if let Some(delay) = error.retry_after() {
+        response = with_retry_after(response, delay);
+    }
     response.extensions_mut().insert(Arc::new(error));
     response
 }

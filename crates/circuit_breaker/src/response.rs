@@ -2,14 +2,14 @@
 
 use std::fmt::Display;
 
-use backends::http::{IntoResponse, Response, StatusCode, error_response, with_retry_after};
+use backends::http::{IntoResponse, Response, StatusCode, error_response};
 
 use crate::{CallError, Error, Rejection};
 
 /// 503 with `Retry-After`.
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
-        with_retry_after(Error::later(self).into_response(), self.retry_after)
+        Error::later(self).with_retry_after(self.retry_after).into_response()
     }
 }
 
