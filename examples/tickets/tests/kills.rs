@@ -77,7 +77,8 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
     let log = File::create(scratch.path().join("log"))?;
     let ports = free_ports(copies);
     let start = |copy: usize| {
-        let flags = format!("'{storage}' {} {url} {name}", ports[copy % copies]);
+        let flags =
+            format!("--storage '{storage}' --port {} --bank {url} --name {name}", ports[copy % copies]);
         let mut command = Binary::new(env!("CARGO_BIN_EXE_tickets")).command(&flags);
         Ok::<_, Failed>(Shop(command.stderr(log.try_clone()?).spawn()?))
     };
@@ -116,6 +117,7 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
         let end: Vec<_> = log.lines().rev().take(40).collect();
         format!("{why}\nthe log ends, latest line first:\n{}", end.join("\n"))
     })?;
+    check_at_the_door(ports[0], &sold).await?;
     drop(shops);
     if at.starts_with("scylla:") { keyspace::remove(&storage, &name).await } else { Ok(()) }
 }
@@ -142,6 +144,29 @@ async fn buy(ports: &[u16], path: &str) -> Option<String> {
         }
     }
     None
+}
+
+/// Checks that a ticket that was sold is valid, and that a forged one and one that was not paid are not.
+async fn check_at_the_door(port: u16, sold: &HashMap<String, String>) -> Result<(), Failed> {
+    let (order, seat) = sold.iter().next().ok_or("nothing was sold")?;
+    let mut pace = interval(Duration::from_millis(100));
+    let is_valid = async {
+        while !show_ticket(port, order).await.is_ok_and(|text| text.trim() == seat) {
+            pace.tick().await;
+        }
+    };
+    timeout(PATIENCE, is_valid).await.map_err(|_| format!("the ticket of {order} is not valid"))?;
+
+    // The bank declines orders that end with 7.
+    for order in ["abba.nobody.1", "blur.customer7.7"] {
+        assert_eq!(show_ticket(port, order).await?, "no such ticket\n", "{order}");
+    }
+    Ok(())
+}
+
+async fn show_ticket(port: u16, order: &str) -> reqwest::Result<String> {
+    let url = format!("http://127.0.0.1:{port}/{}", order.replace('.', "/"));
+    reqwest::get(url).await?.text().await
 }
 
 /// Checks that every copy shows how many seats are left.
