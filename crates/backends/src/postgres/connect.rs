@@ -67,10 +67,7 @@ impl Connector {
 
         let mut search = Search { target: self.config.postgres().target, fallback: None, error: None };
         for host in hosts {
-            // The driver limits only the time until the host accepts the connection.
-            let found =
-                timeout(self.config.connect_deadline(), self.search_host(op, host, &mut search)).await;
-            if let Ok(Some(session)) = found {
+            if let Some(session) = self.search_host(op, host, &mut search).await {
                 return Ok(session);
             }
         }
@@ -81,15 +78,33 @@ impl Connector {
 
     /// Tries each address of `host`.
     async fn search_host(&self, op: &'static str, host: &Host, search: &mut Search) -> Option<Session> {
-        let peers = self.resolve(op, host).await.map_err(|error| search.fail(error)).ok()?;
+        let lookups = async { (self.resolve(op, host).await, self.password_from_file(host).await) };
+        let (peers, password) = timeout(self.config.connect_deadline(), lookups).await.ok()?;
+        let peers = peers.map_err(|error| search.fail(error)).ok()?;
 
         let mut driver = self.driver.clone();
-        if let Some(password) = self.password_from_file(host).await {
+        if let Some(password) = password {
             driver.password(password);
         }
 
+        self.search_peers(op, &driver, peers, search).await
+    }
+
+    /// Gives each address the whole time-out, so that a silent one does not hide the others.
+    async fn search_peers(
+        &self,
+        op: &'static str,
+        driver: &Driver,
+        peers: Vec<Peer>,
+        search: &mut Search,
+    ) -> Option<Session> {
         for peer in peers {
-            match self.log_in(&driver, host.port, peer).await {
+            // The driver limits only the time until the host accepts the connection.
+            let Ok(opened) = timeout(self.config.connect_deadline(), self.log_in(driver, peer)).await else {
+                continue;
+            };
+
+            match opened {
                 Ok(session) => {
                     if let Some(session) = search.offer(op, session) {
                         return Some(session);
@@ -140,19 +155,18 @@ impl Connector {
     }
 
     /// Logs in with TLS, without it, or in both ways, as `sslmode` says.
-    async fn log_in(&self, driver: &Driver, port: u16, peer: Peer) -> Result<Session, tokio_postgres::Error> {
+    async fn log_in(&self, driver: &Driver, peer: Peer) -> Result<Session, tokio_postgres::Error> {
         let mut driver = driver.clone();
-        driver.port(port);
 
         let tls = match &peer {
             Peer::Tcp { address, name } => {
-                driver.host(name).hostaddr(address.ip());
+                driver.host(name).hostaddr(address.ip()).port(address.port());
                 self.tls.as_ref()
             }
             // No server encrypts a socket.
             #[cfg(unix)]
-            Peer::Unix { directory, .. } => {
-                driver.host_path(directory);
+            Peer::Unix { directory, port } => {
+                driver.host_path(directory).port(*port);
                 None
             }
         };
@@ -258,4 +272,30 @@ fn driver_config(config: &Config) -> Driver {
     driver.tcp_user_timeout(tcp.user_timeout.unwrap_or(Duration::from_secs(60)));
 
     driver
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_next_one() {
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let peers = listeners
+            .iter()
+            .map(|listener| Peer::Tcp { address: listener.local_addr().unwrap(), name: "db".into() })
+            .collect();
+        let config = Config::parse("postgres://db?sslmode=disable&connect_timeout=500ms").unwrap();
+        let connector = Connector::new(&config).unwrap();
+
+        let mut search = Search { target: Target::Any, fallback: None, error: None };
+        assert!(connector.search_peers("connect", &connector.driver, peers, &mut search).await.is_none());
+
+        for listener in listeners {
+            listener.set_nonblocking(true).unwrap();
+            listener.accept().expect("each address was tried");
+        }
+    }
 }
