@@ -103,7 +103,7 @@ impl<K, V> PostgresSource<K, V> {
     /// # Errors
     ///
     /// `Config` if the table or its column `key` does not exist, if `key` alone is not unique, or if the column `row_version` or its trigger
-    /// is missing. The message has the statement that adds it. Also the errors of the connection.
+    /// is missing, also in a table that inherits from it. The message has the statement that adds it. Also the errors of the connection.
     ///
     /// # Cancel safety
     ///

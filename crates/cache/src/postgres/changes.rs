@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{BACKEND, PostgresSource, snapshot::Snapshot, version};
+use super::{BACKEND, PostgresSource, key::KeyType, snapshot::Snapshot, version};
 use crate::{Cache, Floor, Key, Source, Store, WriteError};
 
 const OP: &str = "follow";
@@ -82,9 +82,9 @@ where
     ///
     /// # Errors
     ///
-    /// `Config` if the table lacks the trigger, or the user may not read the changes; `Corrupt` if a key of the table is not a valid key
-    /// of the cache. It continues after errors of the connection, of the store, and of deleting old changes. The feature `tracing` logs
-    /// all of them.
+    /// `Config` if the table lacks the trigger, has children by `INHERITS`, or the user may not read the changes; `Corrupt` if a key of the
+    /// table is not a valid key of the cache, unless it is an integer outside the range of `K`. It continues after errors of the
+    /// connection, of the store, and of deleting old changes. The feature `tracing` logs all of them.
     ///
     /// # Cancel safety
     ///
@@ -144,7 +144,8 @@ where
 
         let mut tasks = JoinSet::new();
         for chunk in latest.chunks(CHUNK) {
-            let keys = chunk.iter().map(|change| self.key_and_floor(change)).collect::<Result<Vec<_>>>()?;
+            let keys = chunk.iter().filter_map(|change| self.key_and_floor(change).transpose());
+            let keys = keys.collect::<Result<Vec<_>>>()?;
             let cache = self.clone();
             tasks.spawn(async move {
                 for (key, floor) in keys {
@@ -168,13 +169,19 @@ where
         Ok(())
     }
 
-    fn key_and_floor(&self, change: &Change) -> Result<(K, Floor)> {
-        let literal = self.source().table.key_type.literal(&change.key);
-        let Some(key) = literal.and_then(|literal| literal.parse().ok()) else {
+    /// Returns `None` for a row that can have no entry, such as the row -1 in a cache of `u64`.
+    fn key_and_floor(&self, change: &Change) -> Result<Option<(K, Floor)>> {
+        let key_type = self.source().table.key_type;
+        let Some(key) = key_type.literal(&change.key).and_then(|literal| literal.parse().ok()) else {
+            // A type that parses no number at all does not suit the column.
+            if key_type == KeyType::Integer && "1".parse::<K>().is_ok() {
+                return Ok(None);
+            }
+
             let text = format!("{:?} is not a valid key of the cache", change.key);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));
         };
-        Ok((key, Floor::below(version(change.version)?)))
+        Ok(Some((key, Floor::below(version(change.version)?))))
     }
 
     /// Checks the triggers and deletes old changes, if that is due.
@@ -182,7 +189,14 @@ where
         let source = self.source();
 
         if progress.maintained.is_none_or(|(at, _)| at.elapsed() >= MAINTENANCE_INTERVAL) {
-            let [notes_rows, notes_truncation] = source.triggers().await?;
+            let [notes_rows, notes_truncation, has_children] = source.triggers().await?;
+            if has_children {
+                let text = format!(
+                    "writes to tables that inherit from {} cannot be followed; use PARTITION BY, or a cache for each of them",
+                    source.name
+                );
+                return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
+            }
             if !notes_rows {
                 return Err(source.missing_trigger("writes"));
             }
@@ -276,10 +290,12 @@ impl<K, V> PostgresSource<K, V> {
         Ok(changes)
     }
 
-    /// Whether triggers note the keys of written rows, and those of truncated ones.
-    async fn triggers(&self) -> Result<[bool; 2]> {
+    /// Whether triggers note the keys of written rows, and those of truncated ones; and whether the table has children that are not
+    /// partitions, whose rows its triggers do not see.
+    async fn triggers(&self) -> Result<[bool; 3]> {
         let sql = "SELECT coalesce(bool_or(tgfoid = 'patterns.row_changed1'::regproc), false),
-                coalesce(bool_or(tgfoid = 'patterns.rows_truncated1'::regproc), false)
+                coalesce(bool_or(tgfoid = 'patterns.rows_truncated1'::regproc), false),
+                EXISTS (SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE inhparent = to_regclass($1) AND NOT c.relispartition)
             FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgenabled IN ('O', 'A')
                 AND tgargs = convert_to($2, getdatabaseencoding()) || decode('00', 'hex')";
         let rows = self
@@ -287,7 +303,7 @@ impl<K, V> PostgresSource<K, V> {
             .query(OP, sql, &[(&self.table.name, Type::TEXT), (&self.table.key, Type::TEXT)])
             .await?;
         let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, OP))?;
-        Ok([column(OP, row, 0)?, column(OP, row, 1)?])
+        Ok([column(OP, row, 0)?, column(OP, row, 1)?, column(OP, row, 2)?])
     }
 
     fn missing_trigger(&self, event: &str) -> Error {

@@ -15,14 +15,21 @@ use super::{BACKEND, key::KeyType};
 const OP: &str = "open";
 const VERSION: &str = "row_version";
 
-/// `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
+/// The last value is the first table that lacks the trigger, of this one and those that inherit from it. Only partitions get the triggers
+/// of their parent. `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
 const RELATION: &str = "
+WITH RECURSIVE family (oid, depth) AS (
+    SELECT to_regclass($1)::oid, 0
+    UNION
+    SELECT inhrelid, depth + 1 FROM family JOIN pg_inherits ON inhparent = family.oid
+        JOIN pg_class child ON child.oid = inhrelid AND NOT child.relispartition
+)
 SELECT c.oid, n.nspname::text, c.relname::text, c.relkind IN ('r', 'p'), pg_is_in_recovery(),
     (SELECT pronamespace::regnamespace::text FROM pg_proc WHERE oid = 'patterns.row_version1'::regproc),
-    EXISTS (
-        SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgfoid = 'patterns.row_version1'::regproc AND tgenabled IN ('O', 'A')
+    (SELECT CASE WHEN depth = 0 THEN $1 ELSE family.oid::regclass::text END FROM family WHERE NOT EXISTS (
+        SELECT FROM pg_trigger WHERE tgrelid = family.oid AND tgfoid = 'patterns.row_version1'::regproc AND tgenabled IN ('O', 'A')
             AND tgtype & 23 = 23 AND tgqual IS NULL AND cardinality(tgattr::int2[]) = 0
-    )
+    ) ORDER BY depth, family.oid LIMIT 1)
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = to_regclass($1)";
 
 /// Each column with the type below its domains. The last value is NULL unless the column alone is unique.
@@ -93,7 +100,7 @@ impl Table {
         let relation = relations.first().ok_or_else(|| refusal(format!("there is no table {name}")))?;
         let oid: u32 = column(OP, relation, 0)?;
         let our_schema: String = column(OP, relation, 5)?;
-        let has_trigger: bool = column(OP, relation, 6)?;
+        let without_trigger: Option<&str> = column(OP, relation, 6)?;
         // A view has neither indexes nor triggers of its own.
         let is_table: bool = column(OP, relation, 3)?;
 
@@ -111,7 +118,7 @@ impl Table {
                 "{key} alone is not unique in {name}; choose another key, or run: {remedy}"
             )));
         }
-        check_versions(name, &our_schema, columns.get(VERSION), has_trigger || !is_table)?;
+        check_versions(name, &our_schema, columns.get(VERSION), without_trigger.filter(|_| is_table))?;
 
         // An integer that is too large for its column matches no row.
         let key_type = key_column.key_type;
@@ -258,19 +265,24 @@ pub(super) fn add_version_trigger(schema: &str, table: &str) -> String {
     )
 }
 
-fn check_versions(table: &str, schema: &str, versions: Option<&Column>, has_trigger: bool) -> Result<()> {
-    let trigger = add_version_trigger(schema, table);
-    let text = match versions {
-        None => format!("{table} has no column {VERSION}; run: {} {trigger}", add_versions(table)),
-        Some(_) if !has_trigger => format!(
+fn check_versions(
+    table: &str,
+    schema: &str,
+    versions: Option<&Column>,
+    without_trigger: Option<&str>,
+) -> Result<()> {
+    let trigger = add_version_trigger(schema, without_trigger.unwrap_or(table));
+    let text = match (versions, without_trigger) {
+        (None, _) => format!("{table} has no column {VERSION}; run: {} {trigger}", add_versions(table)),
+        (_, Some(table)) => format!(
             "no trigger of the cache sets {VERSION} in {table}; if another program uses this column, rename it, otherwise run: {trigger}"
         ),
-        Some(column) if column.base_type != "bigint" => {
+        (Some(column), None) if column.base_type != "bigint" => {
             format!(
                 "{VERSION} in {table} is not a bigint; run: ALTER TABLE {table} ALTER {VERSION} TYPE bigint;"
             )
         }
-        Some(_) => return Ok(()),
+        (Some(_), None) => return Ok(()),
     };
     Err(refusal(text))
 }

@@ -28,6 +28,8 @@ pub(crate) fn trials() -> Trials {
         "spellings_of_a_key_share_an_entry",
         "columns_of_any_kind_are_written_back",
         "a_refusal_has_the_statement_that_mends_it",
+        "tables_that_inherit_need_the_trigger",
+        "a_key_out_of_range_does_not_end_following",
         "bulk_writes_and_truncate_are_followed",
     ];
     let setup = Setup::asynchronous(async |case: &&str, url: &str| {
@@ -37,6 +39,8 @@ pub(crate) fn trials() -> Trials {
             "spellings_of_a_key_share_an_entry" => spellings(&shop).await?,
             "columns_of_any_kind_are_written_back" => columns(&shop).await?,
             "a_refusal_has_the_statement_that_mends_it" => refusals(&shop).await?,
+            "tables_that_inherit_need_the_trigger" => inheritance(&shop).await?,
+            "a_key_out_of_range_does_not_end_following" => key_out_of_range(&shop).await?,
             _ => bulk_writes(&shop).await?,
         }
         shop.run(&format!("DROP SCHEMA {}, {} CASCADE", shop.tables, shop.schema)).await
@@ -269,6 +273,54 @@ fn remedy(error: &cache::Error, cause: &str) -> Result<String, Failed> {
     let text = error.to_string();
     let statement = text.split_once("run: ").and_then(|(_, rest)| rest.strip_suffix(" (config)"));
     Ok(statement.filter(|_| text.contains(cause)).ok_or_else(|| format!("not {cause}: {text}"))?.to_owned())
+}
+
+async fn inheritance(shop: &Shop) -> Result<(), Failed> {
+    let _: Rows<i64, Named> = shop.cache("a", "CREATE TABLE a (id bigint PRIMARY KEY, name text)").await?;
+    shop.run(
+        "CREATE TABLE b () INHERITS (a); CREATE TABLE c () INHERITS (b); INSERT INTO c VALUES (1, 'ann')",
+    )
+    .await?;
+
+    for child in ["b", "c"] {
+        let error = Sql::open(shop.postgres.clone(), &shop.table("a"), "id").await.unwrap_err();
+        shop.run(&remedy(&error, &format!("row_version in {}", shop.table(child)))?).await?;
+    }
+
+    let cache: Rows<i64, Named> = shop.open("a").await?;
+    assert_eq!(cache.get(&1).await?, Some(named("ann")));
+    cache.write(&1, named("eve")).await?;
+    assert_eq!(cache.get(&1).await?, Some(named("eve")));
+
+    let error = timeout(DEADLINE, cache.follow_changes()).await?.unwrap_err();
+    assert!(error.kind() == ErrorKind::Config && error.to_string().contains("inherit"), "{error}");
+    Ok(())
+}
+
+async fn key_out_of_range(shop: &Shop) -> Result<(), Failed> {
+    let cache: Rows<u32, Named> =
+        shop.cache("a", "CREATE TABLE a (id bigint PRIMARY KEY, name text)").await?;
+    assert_eq!(cache.get(&1).await?, None);
+    shop.run("INSERT INTO a VALUES (-1, 'nobody'), (4294967296, 'bob'), (1, 'ann')").await?;
+
+    let caught_up = async {
+        while cache.stats().invalidations == 0 {
+            shop.postgres.health().await?;
+        }
+        Ok::<_, Failed>(())
+    };
+    tokio::select! {
+        ended = cache.follow_changes() => return Err(format!("following ended: {ended:?}").into()),
+        caught_up = timeout(DEADLINE, caught_up) => caught_up??,
+    }
+    assert_eq!(cache.get(&1).await?, Some(named("ann")));
+
+    // In a column of text, the type of the key may be the wrong one.
+    let unsuitable: Rows<u32, Named> =
+        shop.cache("b", "CREATE TABLE b (id text PRIMARY KEY, name text)").await?;
+    shop.run("INSERT INTO b VALUES ('ann', 'ann')").await?;
+    assert_eq!(timeout(DEADLINE, unsuitable.follow_changes()).await?.unwrap_err().kind(), ErrorKind::Corrupt);
+    Ok(())
 }
 
 async fn bulk_writes(shop: &Shop) -> Result<(), Failed> {
