@@ -18,9 +18,11 @@ use tokio::{sync::Notify, task::AbortHandle, time::timeout};
 
 use crate::{Consumer, Options, Record, Stream, telemetry};
 
+mod counted;
 mod live;
 mod replay;
 
+use counted::CountedHints;
 use live::LatencyMeans;
 
 /// The receiver of messages: another service, a node, a queue.
@@ -111,8 +113,9 @@ struct Inner<T> {
     target: T,
     hints: Arc<dyn crate::DynStream>,
     limits: HandoffBuilder,
-    /// Marks the hints of this run.
+    /// Marks the hints of this run. In a hint, its number follows.
     run: Box<str>,
+    counted: Mutex<CountedHints>,
     /// Number of hints of each key.
     keys: Box<[Mutex<HashMap<u64, u32>>]>,
     state: CachePadded<State>,
@@ -228,7 +231,8 @@ impl HandoffBuilder {
             target,
             hints: Arc::new(hints),
             limits: self,
-            run: format!("{now:x}-{:x}", std::process::id()).into(),
+            run: format!("{now:x}-{:x}-", std::process::id()).into(),
+            counted: Mutex::default(),
             keys: (0..SHARDS).map(|_| Mutex::default()).collect(),
             state: CachePadded(State { is_away: AtomicBool::new(false), open: old.into(), old: old.into() }),
             oldest: AtomicU64::new(0),
@@ -280,13 +284,10 @@ impl<T: Target> Handoff<T> {
                 }
             }
         };
-        let kept = shared.store_hint(record).await;
-        match &kept {
-            Ok(()) => reservation.keep_reserved(),
-            Err(_) => {
-                shared.counts.rejected.fetch_add(1, Ordering::Relaxed);
-                telemetry::hint(shared.hints.name(), "rejected");
-            }
+        let kept = shared.store_hint(record, reservation).await;
+        if kept.is_err() {
+            shared.counts.rejected.fetch_add(1, Ordering::Relaxed);
+            telemetry::hint(shared.hints.name(), "rejected");
         }
         kept.map(|()| Sent::Hinted)
     }
@@ -351,14 +352,27 @@ impl<T> Drop for Handoff<T> {
     }
 }
 
-/// A reserved position after the existing hints of a key. It is released on drop, unless the message was stored as a hint.
+/// A reserved position after the existing hints of a key, and room for a hint. Both are released on drop, unless the message was stored.
 struct KeyReservation<'a, T> {
     shared: &'a Inner<T>,
+    number: u64,
     lane: u64,
+    bytes: u64,
     is_kept: bool,
 }
 
-impl<T> KeyReservation<'_, T> {
+impl<'a, T> KeyReservation<'a, T> {
+    fn new(shared: &'a Inner<T>, lane: u64) -> Self {
+        let number = shared.counted.lock().add();
+        Self { shared, number, lane, bytes: 0, is_kept: false }
+    }
+
+    /// Reserves room, and returns how much other hints have.
+    fn reserve_bytes(&mut self, bytes: u64) -> u64 {
+        self.bytes += bytes;
+        self.shared.counts.bytes.fetch_add(bytes, Ordering::AcqRel)
+    }
+
     /// Called when the hint is stored. Its replay releases the position.
     fn keep_reserved(mut self) {
         self.is_kept = true;
@@ -367,8 +381,8 @@ impl<T> KeyReservation<'_, T> {
 
 impl<T> Drop for KeyReservation<'_, T> {
     fn drop(&mut self) {
-        if !self.is_kept {
-            self.shared.release(self.lane);
+        if !self.is_kept && self.shared.release(self.number, self.lane, self.bytes) {
+            self.shared.remove_hints(1);
         }
     }
 }
@@ -390,7 +404,7 @@ impl<T> Inner<T> {
         *keys.get_mut(&lane)? += 1;
         drop(keys);
         self.state.open.fetch_add(1, Ordering::AcqRel);
-        Some(KeyReservation { shared: self, lane, is_kept: false })
+        Some(KeyReservation::new(self, lane))
     }
 
     fn reserve(&self, lane: u64) -> KeyReservation<'_, T> {
@@ -399,13 +413,17 @@ impl<T> Inner<T> {
         if lane != 0 {
             *self.shard(lane).lock().entry(lane).or_default() += 1;
         }
-        KeyReservation { shared: self, lane, is_kept: false }
+        KeyReservation::new(self, lane)
     }
 
-    /// Removes a hint of the key.
-    fn release(&self, lane: u64) {
-        self.release_key(lane);
-        self.remove_hints(1);
+    /// Releases the position and the room of a hint of this run. Returns `false` if they were released already.
+    fn release(&self, number: u64, lane: u64, bytes: u64) -> bool {
+        let was_counted = self.counted.lock().remove(number);
+        if was_counted {
+            self.release_key(lane);
+            self.counts.bytes.fetch_sub(bytes, Ordering::AcqRel);
+        }
+        was_counted
     }
 
     fn release_key(&self, lane: u64) {
@@ -426,7 +444,7 @@ impl<T> Inner<T> {
         let open = &self.state.open;
         let before =
             open.fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| Some(open.saturating_sub(count)));
-        if before.is_ok_and(|before| (1..=count).contains(&before)) {
+        if before.is_ok_and(|before| before <= count) {
             self.oldest.store(0, Ordering::Release);
             self.drained.notify_waiters();
         }
@@ -442,16 +460,15 @@ impl<T> Inner<T> {
     }
 
     /// Stores a message as a hint.
-    async fn store_hint(&self, record: Record) -> Result<()> {
-        let (now, size) = (self.now(), record.size() as u64);
+    async fn store_hint(&self, record: Record, mut reservation: KeyReservation<'_, T>) -> Result<()> {
+        let (now, size) = (self.now(), record.size_if(|name| !name.starts_with(PREFIX)) as u64);
         let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
         let begun = self.oldest.compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
         if begun.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.limits.window)) {
             let text = "the target has been unavailable for longer than hints are kept";
             return Err(refusal(ErrorKind::Unavailable, text));
         }
-        let mut room = ReservedBytes { all: &self.counts.bytes, size, is_used: false };
-        let others = room.all.fetch_add(size, Ordering::AcqRel);
+        let others = reservation.reserve_bytes(size);
         // Hints of earlier runs are assumed to be as large as this one.
         let old = self.state.old.load(Ordering::Acquire).saturating_mul(size);
         if others.saturating_add(size).saturating_add(old) > self.limits.bytes {
@@ -460,30 +477,15 @@ impl<T> Inner<T> {
         let hint = record
             .with_header(AT, now.to_string())
             .with_header(LASTS, millis(self.limits.expiry).to_string())
-            .with_header(RUN, String::from(&*self.run));
+            .with_header(RUN, format!("{}{}", self.run, reservation.number));
         match self.hints.append(vec![hint]).await.pop() {
             Some(kept) => kept?,
             None => return Err(refusal(ErrorKind::Corrupt, "the stream gave no receipt")),
         };
-        room.is_used = true;
+        reservation.keep_reserved();
         self.counts.hinted.fetch_add(1, Ordering::Relaxed);
         telemetry::hint(self.hints.name(), "hinted");
         Ok(())
-    }
-}
-
-/// Reserved bytes, which are released on drop unless they are used.
-struct ReservedBytes<'a> {
-    all: &'a AtomicU64,
-    size: u64,
-    is_used: bool,
-}
-
-impl Drop for ReservedBytes<'_> {
-    fn drop(&mut self) {
-        if !self.is_used {
-            self.all.fetch_sub(self.size, Ordering::AcqRel);
-        }
     }
 }
 

@@ -34,15 +34,13 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
         };
         shared.latencies.set_busy(true);
         let took = shared.deliver(&consumer, &taken, &mut pace).await;
-        consumer.ack_all(&taken);
-        shared.release_delivered(&taken);
-        let count = taken.len() as u64;
+        let count = shared.release_delivered(&consumer, &taken);
         if shared.state.open.load(Ordering::Acquire) <= count {
             // Callers of `drained` may rely on stored acknowledgements. Live messages are delivered meanwhile.
             let _ = timeout(QUIET, consumer.flush()).await;
         }
         shared.remove_hints(count);
-        let is_growing = flow.count(shared.counts.hinted.load(Ordering::Relaxed), count);
+        let is_growing = flow.count(shared.counts.hinted.load(Ordering::Relaxed), taken.len() as u64);
         owed += Duration::from_nanos(pace.rest(took, shared.latencies.live(), is_growing));
         if shared.state.open.load(Ordering::Acquire) == 0 {
             shared.latencies.set_busy(false);
@@ -143,22 +141,33 @@ impl<T: Target> Inner<T> {
         }
     }
 
-    /// Removes delivered hints from the counts of their keys.
-    fn release_delivered(&self, hints: &[Delivery]) {
-        let (mut bytes, mut old) = (0, 0);
+    /// Acknowledges delivered hints, and releases their keys. Returns how many of them were counted.
+    fn release_delivered(&self, consumer: &Consumer, hints: &[Delivery]) -> u64 {
+        let (mut own, mut old) = (0, 0);
         for hint in hints {
-            if hint.header(RUN) == Some(self.run.as_bytes()) {
-                bytes += hint.size_if(|name| !name.starts_with(PREFIX)) as u64;
-                self.release_key(hint.lane());
-            } else {
-                old += 1;
+            let is_acknowledged = consumer.ack(hint);
+            match self.number(hint) {
+                Some(number) => {
+                    let bytes = hint.size_if(|name| !name.starts_with(PREFIX)) as u64;
+                    own += u64::from(self.release(number, hint.lane(), bytes));
+                }
+                // After a late acknowledgement, the hint comes again, and is counted then.
+                None => old += u64::from(is_acknowledged),
             }
         }
-        self.counts.bytes.fetch_sub(bytes, Ordering::AcqRel);
+
+        // Only the replay changes this count.
+        let old = old.min(self.state.old.load(Ordering::Acquire));
         if old > 0 {
-            let less = |before: u64| Some(before.saturating_sub(old));
-            let _ = self.state.old.fetch_update(Ordering::AcqRel, Ordering::Acquire, less);
+            self.state.old.fetch_sub(old, Ordering::AcqRel);
         }
+        own + old
+    }
+
+    /// The number of a hint; `None` if it is from an earlier run.
+    fn number(&self, hint: &Delivery) -> Option<u64> {
+        let number = hint.header(RUN)?.strip_prefix(self.run.as_bytes())?;
+        str::from_utf8(number).ok()?.parse().ok()
     }
 
     /// Asks the stream again whether old hints are left, because some backends return an estimate.
