@@ -11,6 +11,7 @@ mod logs;
 mod metadata;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod operations;
 mod reactors;
 mod services;
 #[cfg(feature = "rusqlite-0_39")]

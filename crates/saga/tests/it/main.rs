@@ -14,6 +14,7 @@ mod kills;
 mod left;
 #[cfg(feature = "tracing")]
 mod logs;
+mod operations;
 mod orders;
 mod parked;
 mod recovery;

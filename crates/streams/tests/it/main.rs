@@ -8,6 +8,7 @@ mod handoff;
 mod inbox;
 mod letters;
 mod longest;
+mod operations;
 mod relay;
 mod run;
 mod shaper;

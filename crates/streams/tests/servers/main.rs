@@ -9,6 +9,7 @@ mod faults;
 mod kills;
 #[cfg(all(feature = "disk", feature = "redis"))]
 mod open;
+mod operations;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
 
@@ -19,6 +20,7 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
     trials.add("faults", faults::trials());
+    trials.add("operations", operations::trials());
     trials.add("kills", kills::trials());
     #[cfg(feature = "tokio-postgres-0_7")]
     trials.add("postgres", postgres::trials());

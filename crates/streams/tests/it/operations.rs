@@ -1,0 +1,19 @@
+//! Seeded histories of hinted handoff and of shapers. Those of consumers run on every backend, in the test program `servers`.
+
+use streams::Record;
+use testkit::operations::Item;
+
+mod handoff;
+mod shaper;
+
+fn record(item: &Item) -> Record {
+    let record = Record::new(item.id.to_string());
+    match item.key {
+        Some(key) => record.with_key(key.to_string()),
+        None => record,
+    }
+}
+
+fn id(record: &Record) -> usize {
+    str::from_utf8(record.payload()).unwrap().parse().unwrap()
+}

@@ -1,0 +1,218 @@
+//! Seeded histories of what happens to a service in production, and a model that checks them.
+//!
+//! A [`History`] appends items, starts, stops and kills processes, and injects faults of the server. It also says how each call of the
+//! handler behaves: it succeeds, fails, is slow, computes without yielding, or hangs. An adapter implements [`Service`] for the pattern
+//! under test, and passes each delivery to [`Process::handle`]. The model then checks the recorded events against its [`Guarantees`]:
+//!
+//! - Every accepted item is handled, or becomes a dead letter.
+//! - The items of a key are handled in order, and one at a time.
+//! - The number of an attempt equals the number of calls.
+//! - No retry comes before its time.
+//! - An item becomes a dead letter after the configured number of real failures, and no sooner.
+//! - After clean stops alone, nothing is handled twice.
+//!
+//! `HISTORIES=1000` sets the number of histories, and `HISTORY_SEED=17` the first seed. A failure prints its seed and its events. A seed
+//! fixes the operations, but not the scheduling of tasks.
+
+use std::{
+    env,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use libtest_mimic::Failed;
+use tokio::runtime::{Builder, Runtime};
+
+mod history;
+mod model;
+mod process;
+mod runner;
+mod trace;
+
+pub use history::{Fault, History, Item, Outcome, Profile, Time};
+pub use model::Guarantees;
+pub use process::{Process, RequestError};
+use runner::Runner;
+use trace::Trace;
+pub use trace::{DeadLetter, Receipt};
+
+/// The adapter between histories and a pattern. It lives for one history, and owns the storage that outlives processes.
+#[expect(async_fn_in_trait, reason = "a history runs on one task, so its futures need not be `Send`")]
+pub trait Service {
+    /// What runs in one process: a consumer, an engine, a reactor.
+    type Instance;
+
+    /// What the pattern promises with the settings of this history.
+    fn guarantees(&self) -> Guarantees;
+
+    /// Starts an instance that passes its deliveries to `process`.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot start, which fails the history.
+    async fn start(&mut self, process: Process) -> Result<Self::Instance, Failed>;
+
+    /// Stops an instance as a deployment does.
+    ///
+    /// # Errors
+    ///
+    /// If the stop was not clean. That fails a history without faults.
+    async fn stop(&mut self, instance: Self::Instance) -> Result<(), Failed>;
+
+    /// Ends an instance as a crash does. The calls and requests of its [`Process`] hang already.
+    async fn kill(&mut self, instance: Self::Instance) {
+        drop(instance);
+    }
+
+    /// Submits items in their order, and returns a receipt for each. `instance` is one that runs, if any does.
+    async fn append(&mut self, instance: Option<&Self::Instance>, items: &[Item]) -> Vec<Receipt>;
+
+    /// Begins a fault of a real server. [`Process::request`] simulates faults by itself.
+    ///
+    /// # Errors
+    ///
+    /// If the server cannot be controlled.
+    fn inject(&mut self, _fault: Fault) -> Result<(), Failed> {
+        Ok(())
+    }
+
+    /// Ends that fault, and returns when the server answers again.
+    ///
+    /// # Errors
+    ///
+    /// If the server cannot be controlled.
+    async fn heal(&mut self, _fault: Fault) -> Result<(), Failed> {
+        Ok(())
+    }
+
+    /// The dead letters that have appeared since the last call.
+    async fn dead_letters(&mut self) -> Vec<DeadLetter> {
+        Vec::new()
+    }
+
+    /// Does what an operator has to do for all work to end, such as a replay. Called repeatedly at the end of a history.
+    ///
+    /// # Errors
+    ///
+    /// If that is refused, which fails the history.
+    async fn tend(&mut self, _instance: &Self::Instance) -> Result<(), Failed> {
+        Ok(())
+    }
+
+    /// Checks that no work is left. Called repeatedly at the end of a history.
+    ///
+    /// # Errors
+    ///
+    /// Says what is left.
+    async fn check_idle(&mut self, instance: &Self::Instance) -> Result<(), Failed>;
+
+    /// Checks what only this pattern promises, and removes what the history has stored.
+    ///
+    /// # Errors
+    ///
+    /// Says which promise was broken.
+    async fn finish(&mut self) -> Result<(), Failed> {
+        Ok(())
+    }
+}
+
+/// A series of histories with consecutive seeds.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Histories {
+    profile: Profile,
+    count: u64,
+    concurrency: u64,
+}
+
+impl Histories {
+    /// A series of `count` histories, unless the variable `HISTORIES` has another number.
+    pub fn new(profile: Profile, count: u64) -> Self {
+        Self { profile, count: Self::requested().unwrap_or(count), concurrency: 1 }
+    }
+
+    /// The number in the variable `HISTORIES`.
+    #[must_use]
+    pub fn requested() -> Option<u64> {
+        variable("HISTORIES")
+    }
+
+    /// A time limit for a trial that runs a series.
+    #[must_use]
+    pub fn deadline() -> Duration {
+        Duration::from_secs(300 + 60 * Self::requested().unwrap_or(0))
+    }
+
+    /// Runs this many histories at the same time. In real time, a history mostly waits.
+    pub fn concurrency(self, concurrency: u64) -> Self {
+        Self { concurrency, ..self }
+    }
+
+    /// Runs each history on a runtime of its own, with the service that `open` returns for it.
+    ///
+    /// # Errors
+    ///
+    /// The first history that fails, with its seed and its events.
+    pub fn run<S: Service>(
+        &self,
+        open: impl AsyncFn(&History) -> Result<S, Failed> + Sync,
+    ) -> Result<(), Failed> {
+        let first = variable("HISTORY_SEED").unwrap_or(0);
+        let next = AtomicU64::new(0);
+        let failure = OnceLock::new();
+
+        thread::scope(|scope| {
+            for _ in 0..self.concurrency.min(self.count) {
+                scope.spawn(|| {
+                    while failure.get().is_none() {
+                        let index = next.fetch_add(1, Ordering::Relaxed);
+                        if index >= self.count {
+                            break;
+                        }
+                        if let Err(failed) = self.run_one(first + index, &open) {
+                            let _ = failure.set(failed);
+                        }
+                    }
+                });
+            }
+        });
+
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+
+    fn run_one<S: Service>(
+        &self,
+        seed: u64,
+        open: &impl AsyncFn(&History) -> Result<S, Failed>,
+    ) -> Result<(), Failed> {
+        let history = History::generate(seed, &self.profile);
+        let runtime = runtime(self.profile.time)?;
+        let trace = runtime.block_on(async { Trace::new(&history) });
+
+        let run = async { Runner::new(open(&history).await?, &history, &trace).run().await };
+        let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(run)));
+        let Err(failed) = result.unwrap_or_else(|_| Err("the history panicked".into())) else {
+            return Ok(());
+        };
+
+        let reason = failed.message().unwrap_or_default();
+        Err(format!("{trace}\nHISTORY_SEED={seed} HISTORIES=1 fails: {reason}").into())
+    }
+}
+
+fn runtime(time: Time) -> std::io::Result<Runtime> {
+    match time {
+        Time::Paused => Builder::new_current_thread().enable_time().start_paused(true).build(),
+        Time::Real => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
+    }
+}
+
+fn variable(name: &str) -> Option<u64> {
+    let text = env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
+}

@@ -1,0 +1,332 @@
+//! Generates histories from seeds.
+
+use std::{ops::Range, time::Duration};
+
+use crate::SplitMix64;
+
+/// The number of operations that are drawn for a history.
+const OPERATIONS: u64 = 24;
+/// The number of keys. Few keys make items wait for each other.
+const KEYS: u64 = 5;
+/// The number of items in a backlog whose handlers only compute.
+const BACKLOG: usize = 100;
+
+/// The clock on which histories run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Time {
+    /// The paused clock of a single-threaded runtime, for storage in memory. Waiting costs nothing.
+    Paused,
+    /// The clock of the machine, for disks, servers and threads.
+    Real,
+}
+
+/// A fault of the server that stores the items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The server executes requests, and its replies are lost.
+    LostReplies,
+    /// The server crashes, and starts again on its data.
+    Restart,
+    /// The server crashes, and a standby takes its place.
+    Failover,
+}
+
+/// What a history may contain.
+#[derive(Clone, Debug)]
+pub struct Profile {
+    /// The clock.
+    pub time: Time,
+    /// The maximum number of processes at a time.
+    pub max_processes: usize,
+    /// Whether items are submitted through a process, so that one has to run.
+    pub appends_need_process: bool,
+    /// The maximum duration of a slow call; zero for none.
+    pub max_latency: Duration,
+    /// Whether calls may return [`Outcome::Failed`].
+    pub failures: bool,
+    /// Whether calls may return [`Outcome::Refused`] and [`Outcome::Deferred`].
+    pub refusals: bool,
+    /// Whether calls may hang until they are dropped.
+    pub hangs: bool,
+    /// How long a computing call blocks its thread; zero for none.
+    pub compute_time: Duration,
+    /// The faults of the server. On the paused clock, every third history has them. In real time all have, since they need a private server.
+    pub faults: Vec<Fault>,
+}
+
+/// A unit of work: a record, a message, an event, a saga.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// Its number, from 0 in the order of submission.
+    pub id: usize,
+    /// Items of one key are ordered.
+    pub key: Option<u64>,
+}
+
+/// The result of a call of the handler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The item is handled.
+    Done,
+    /// The attempt has failed.
+    Failed,
+    /// The item has failed for good.
+    Refused,
+    /// The item is to be delivered again after this time, without using an attempt.
+    Deferred(Duration),
+}
+
+/// The operations on a service, and the behaviour of its handler.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct History {
+    seed: u64,
+    pub(super) time: Time,
+    pub(super) operations: Vec<Operation>,
+    pub(super) items: Vec<Item>,
+    /// For each item, what its calls do. Further calls succeed at once.
+    pub(super) scripts: Vec<Vec<Call>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Append(Range<usize>),
+    Start,
+    /// Stops the process at this index among those that run.
+    Stop(usize),
+    Kill(usize),
+    Wait(Duration),
+    Inject(Fault),
+    Heal(Fault),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Call {
+    pub(super) work: Work,
+    pub(super) outcome: Outcome,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    None,
+    Sleep(Duration),
+    Compute(Duration),
+    Hang,
+}
+
+impl Profile {
+    /// Up to three processes with slow and failing calls, on a server without faults.
+    #[must_use]
+    pub fn new(time: Time) -> Self {
+        Self {
+            time,
+            max_processes: 3,
+            appends_need_process: false,
+            max_latency: time.unit() / 2,
+            failures: true,
+            refusals: false,
+            hangs: false,
+            compute_time: Duration::ZERO,
+            faults: Vec::new(),
+        }
+    }
+}
+
+impl Time {
+    /// The typical time between two operations.
+    fn unit(self) -> Duration {
+        match self {
+            Self::Paused => Duration::from_secs(1),
+            Self::Real => Duration::from_millis(100),
+        }
+    }
+}
+
+impl History {
+    /// The history of a seed. Every third one has clean stops alone; the others have kills, too.
+    #[must_use]
+    pub fn generate(seed: u64, profile: &Profile) -> Self {
+        let history =
+            Self { seed, time: profile.time, operations: Vec::new(), items: Vec::new(), scripts: Vec::new() };
+        let has_kills = seed % 3 != 1;
+        let mut generator = Generator { random: SplitMix64(seed), profile, history, has_kills, running: 0 };
+
+        let has_faults = seed.is_multiple_of(3) || profile.time == Time::Real;
+        let faults = if has_faults { &profile.faults[..] } else { &[] };
+        let mut faults: Vec<_> =
+            faults.iter().map(|fault| (generator.random.below(OPERATIONS), *fault)).collect();
+
+        generator.start();
+        for step in 0..OPERATIONS {
+            generator.operation();
+            for (_, fault) in faults.extract_if(.., |(at, _)| *at == step) {
+                generator.outage(fault);
+            }
+        }
+        if generator.running == 0 {
+            generator.start();
+        }
+        generator.history
+    }
+
+    /// Random numbers for the settings of the service, which depend only on the seed.
+    #[must_use]
+    pub fn random(&self) -> SplitMix64 {
+        SplitMix64(!self.seed)
+    }
+
+    /// The clock on which it runs.
+    #[must_use]
+    pub fn time(&self) -> Time {
+        self.time
+    }
+
+    /// Whether the server has faults.
+    #[must_use]
+    pub fn has_faults(&self) -> bool {
+        self.operations.iter().any(|operation| matches!(operation, Operation::Inject(_)))
+    }
+}
+
+impl Call {
+    pub(super) const DONE: Self = Self { work: Work::None, outcome: Outcome::Done };
+}
+
+struct Generator<'a> {
+    random: SplitMix64,
+    profile: &'a Profile,
+    history: History,
+    has_kills: bool,
+    running: usize,
+}
+
+impl Generator<'_> {
+    fn operation(&mut self) {
+        match self.random.below(100) {
+            0..30 => self.append(),
+            30 => self.append_backlog(),
+            31..46 => self.start(),
+            46..54 => self.end(Operation::Stop),
+            54..62 => {
+                // A deployment.
+                self.end(Operation::Stop);
+                self.start();
+            }
+            62..72 if self.has_kills => self.end(Operation::Kill),
+            _ => self.wait(),
+        }
+    }
+
+    /// Processes neither start nor stop cleanly without their server, so they only work and crash meanwhile.
+    fn outage(&mut self, fault: Fault) {
+        if self.running == 0 {
+            self.start();
+        }
+        self.append();
+
+        self.push(Operation::Inject(fault));
+        for _ in 0..=self.random.below(4) {
+            match self.random.below(8) {
+                0..3 if self.running > 0 => self.append(),
+                3 if self.has_kills => self.end(Operation::Kill),
+                _ => {
+                    // Some outages are longer than a lease.
+                    let time = self.duration(self.profile.time.unit() * 12);
+                    self.push(Operation::Wait(time));
+                }
+            }
+        }
+        self.push(Operation::Heal(fault));
+    }
+
+    fn start(&mut self) {
+        if self.running < self.profile.max_processes {
+            self.running += 1;
+            self.push(Operation::Start);
+        }
+    }
+
+    fn end(&mut self, operation: fn(usize) -> Operation) {
+        if self.running > 0 {
+            let index = self.random.below(self.running as u64) as usize;
+            self.running -= 1;
+            self.push(operation(index));
+        }
+    }
+
+    /// Short waits end in the middle of calls and requests, and long ones in the pauses between attempts.
+    fn wait(&mut self) {
+        let unit = self.profile.time.unit();
+        let max = self.random.of(&[unit / 100, unit, unit * 4]);
+        let time = self.duration(max);
+        self.push(Operation::Wait(time));
+    }
+
+    fn append(&mut self) {
+        let count = 1 + self.random.below(8);
+        let scripts = (0..count).map(|_| self.script()).collect();
+        self.append_items(scripts);
+    }
+
+    fn append_backlog(&mut self) {
+        let call = Call { work: self.computation(), outcome: Outcome::Done };
+        self.append_items(vec![vec![call]; BACKLOG]);
+    }
+
+    fn append_items(&mut self, scripts: Vec<Vec<Call>>) {
+        if self.profile.appends_need_process && self.running == 0 {
+            self.start();
+        }
+
+        let first = self.history.items.len();
+        let ids = first..first + scripts.len();
+        for id in ids.clone() {
+            let key = Some(self.random.below(KEYS + 1)).filter(|key| *key < KEYS);
+            self.history.items.push(Item { id, key });
+        }
+        self.history.scripts.extend(scripts);
+        self.push(Operation::Append(ids));
+    }
+
+    fn script(&mut self) -> Vec<Call> {
+        let failures =
+            if self.profile.failures { self.random.of(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 5]) } else { 0 };
+        let mut script: Vec<_> = (0..failures).map(|_| self.failure()).collect();
+
+        script.push(Call { work: self.work(), outcome: Outcome::Done });
+        script
+    }
+
+    fn failure(&mut self) -> Call {
+        let outcome = match self.random.below(10) {
+            0 if self.profile.hangs => return Call { work: Work::Hang, outcome: Outcome::Failed },
+            1 if self.profile.refusals => Outcome::Refused,
+            2 | 3 if self.profile.refusals => Outcome::Deferred(self.duration(self.profile.time.unit() * 4)),
+            _ => Outcome::Failed,
+        };
+        Call { work: self.work(), outcome }
+    }
+
+    fn work(&mut self) -> Work {
+        match self.random.below(6) {
+            0 | 1 if !self.profile.max_latency.is_zero() => {
+                Work::Sleep(self.duration(self.profile.max_latency))
+            }
+            2 => self.computation(),
+            _ => Work::None,
+        }
+    }
+
+    fn computation(&self) -> Work {
+        let time = self.profile.compute_time;
+        if time.is_zero() { Work::None } else { Work::Compute(time) }
+    }
+
+    /// Whole milliseconds up to `max`.
+    fn duration(&mut self, max: Duration) -> Duration {
+        Duration::from_millis(self.random.below(max.as_millis() as u64 + 1))
+    }
+
+    fn push(&mut self, operation: Operation) {
+        self.history.operations.push(operation);
+    }
+}

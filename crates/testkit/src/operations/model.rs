@@ -1,0 +1,352 @@
+//! Checks the events of a history against the guarantees of a service.
+//!
+//! A crash may lose what a process has not stored yet, so each one lets the counts of the items before it be off by one. A fault of the
+//! server does so at its beginning and at its end. Without either, every count is exact.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::{
+    history::{Outcome, Time},
+    trace::{DeadLetter, Event, Receipt},
+};
+
+/// Stored times are rounded, and a server has a clock of its own.
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
+/// On the paused clock, the time of a retry survives a crash that comes this long after the failure.
+const STORE_TIME: Duration = Duration::from_secs(1);
+
+/// What a service promises beyond handling every accepted item, and repeating none after clean stops.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Guarantees {
+    /// The items of a key are handled in order, and one at a time.
+    pub is_ordered: bool,
+    /// An item becomes a dead letter after this many attempts; `None` if it never does.
+    pub max_attempts: Option<u32>,
+    /// The pause after the first failure, which doubles with each further one.
+    pub first_pause: Duration,
+    /// The longest pause.
+    pub max_pause: Duration,
+    /// The count of attempts and the time of the next one survive a crash.
+    pub is_durable: bool,
+}
+
+/// Checks a whole history. Returns the first violation.
+pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time: Time) -> Result<(), String> {
+    let mut model = Model {
+        guarantees,
+        time,
+        has_faults: events.iter().any(|(_, event)| matches!(event, Event::Injected(_))),
+        has_crashed: false,
+        accepted: accepted(events).collect(),
+        items: BTreeMap::new(),
+    };
+
+    for (at, event) in events {
+        model
+            .apply(*at, event)
+            .map_err(|reason| format!("{reason}, at {:.3} {event:?}", at.as_secs_f64()))?;
+    }
+    check_complete(events)
+}
+
+/// Checks that every accepted item is handled or dead.
+pub(super) fn check_complete(events: &[(Duration, Event)]) -> Result<(), String> {
+    let mut missing: BTreeSet<usize> = accepted(events).collect();
+    for (_, event) in events {
+        if let Event::Returned { id, outcome: Some(Outcome::Done), .. }
+        | Event::Found(DeadLetter { id, .. }) = event
+        {
+            missing.remove(id);
+        }
+    }
+
+    if missing.is_empty() { Ok(()) } else { Err(format!("lost: the items {missing:?} were never handled")) }
+}
+
+fn accepted(events: &[(Duration, Event)]) -> impl Iterator<Item = usize> {
+    events.iter().filter_map(|(_, event)| match event {
+        Event::Answered { id, receipt: Receipt::Accepted } => Some(*id),
+        _ => None,
+    })
+}
+
+struct Model<'a> {
+    guarantees: &'a Guarantees,
+    time: Time,
+    /// With faults, a process may lose its lease and go on beside its successor.
+    has_faults: bool,
+    has_crashed: bool,
+    accepted: BTreeSet<usize>,
+    items: BTreeMap<usize, ItemState>,
+}
+
+#[derive(Default)]
+struct ItemState {
+    key: Option<u64>,
+    /// Calls that have used an attempt, including those in progress.
+    attempts: u32,
+    /// The number that the last call stated, or else its count.
+    last_attempt: u32,
+    failures: u32,
+    /// By how much counts may be off.
+    slack: u32,
+    /// Whether a process crashed before the submission. Its successor may suspect that it had fetched the item, and skip one number.
+    is_suspect: bool,
+    /// The processes with a call in progress.
+    callers: Vec<usize>,
+    retry: Option<Retry>,
+    is_done: bool,
+    is_refused: bool,
+    is_dead: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Retry {
+    failed_at: Duration,
+    due: Duration,
+}
+
+impl Model<'_> {
+    fn apply(&mut self, at: Duration, event: &Event) -> Result<(), String> {
+        match *event {
+            Event::Submitted(item) => {
+                let state = ItemState {
+                    key: item.key,
+                    slack: self.has_faults.into(),
+                    is_suspect: self.has_crashed,
+                    ..ItemState::default()
+                };
+                self.items.insert(item.id, state);
+            }
+            Event::Called { id, process, attempt } => {
+                self.check_order(id)?;
+                self.call(at, id, process, attempt)?;
+            }
+            Event::Returned { id, process, outcome } => self.end_call(at, id, process, outcome)?,
+            Event::Found(letter) => self.dead_letter(letter)?,
+            Event::Stopped { error: Some(_), .. } if !self.has_faults => {
+                return Err("unclean stop: nothing was wrong with the server".to_owned());
+            }
+            Event::Killed { process } | Event::Stopped { process, error: Some(_) } => self.crash(at, process),
+            Event::Stopped { process, error: None } => {
+                if self.items.values().any(|item| item.callers.contains(&process)) && !self.has_faults {
+                    return Err("unclean stop: a call is still in progress".to_owned());
+                }
+            }
+            Event::Injected(_) | Event::Healed(_) => self.items.values_mut().for_each(|item| item.slack += 1),
+            Event::Answered { .. } | Event::Started { .. } | Event::Stopping { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn check_order(&self, id: usize) -> Result<(), String> {
+        let key = self.items.get(&id).and_then(|item| item.key).filter(|_| self.guarantees.is_ordered);
+
+        for (&other, item) in &self.items {
+            let is_related = other == id || key.is_some() && item.key == key;
+            if is_related && !item.callers.is_empty() && !self.has_faults {
+                return Err(format!("overlap: a call of item {other} is in progress"));
+            }
+
+            let is_earlier = is_related && other < id && self.accepted.contains(&other);
+            if is_earlier && !item.is_done && !item.may_be_dead(self.guarantees, self.time) {
+                return Err(format!("out of order: item {other} of the same key is not handled"));
+            }
+        }
+        Ok(())
+    }
+
+    fn call(&mut self, at: Duration, id: usize, process: usize, attempt: Option<u32>) -> Result<(), String> {
+        let Self { guarantees, has_faults, .. } = *self;
+        let item = self.item(id)?;
+        item.attempts += 1;
+        item.last_attempt = attempt.unwrap_or(item.attempts);
+        item.callers.push(process);
+
+        if (item.is_done || item.is_refused) && item.slack == 0 {
+            return Err("handled twice: there was no crash".to_owned());
+        }
+
+        let is_counted = guarantees.is_durable || item.slack == 0;
+        if is_counted && !item.agrees_with(item.last_attempt) {
+            return Err(format!("wrong attempt: this is call {}", item.attempts));
+        }
+        if is_counted && guarantees.max_attempts.is_some_and(|max| item.attempts > max + item.slack) {
+            return Err(format!("too many attempts: this is call {}", item.attempts));
+        }
+
+        match item.retry.take() {
+            Some(retry) if at + CLOCK_TOLERANCE < retry.due && !has_faults => {
+                Err(format!("early retry: it is due at {:.3}", retry.due.as_secs_f64()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn end_call(
+        &mut self,
+        at: Duration,
+        id: usize,
+        process: usize,
+        outcome: Option<Outcome>,
+    ) -> Result<(), String> {
+        let guarantees = self.guarantees;
+        let item = self.item(id)?;
+        item.callers.retain(|caller| *caller != process);
+
+        match outcome {
+            Some(Outcome::Done) => item.is_done = true,
+            Some(Outcome::Refused) => item.is_refused = true,
+            Some(Outcome::Failed) => {
+                item.failures += 1;
+                let counted = item.failures.saturating_sub(item.slack).min(item.last_attempt);
+                item.retry = Some(Retry { failed_at: at, due: at + guarantees.pause(counted) });
+            }
+            Some(Outcome::Deferred(pause)) => {
+                item.attempts -= 1;
+                item.retry = Some(Retry { failed_at: at, due: at + pause });
+            }
+            // The pause began when the time was over, which may be before the call was dropped.
+            None => item.failures += 1,
+        }
+        Ok(())
+    }
+
+    fn dead_letter(&mut self, letter: DeadLetter) -> Result<(), String> {
+        let Self { guarantees, time, .. } = *self;
+        let item = self.item(letter.id)?;
+
+        if !item.may_be_dead(guarantees, time) {
+            return Err(format!("early dead letter: there were {} calls", item.attempts));
+        }
+        if (item.is_done || item.is_dead) && item.slack == 0 {
+            return Err("needless dead letter: the item was handled or dead already".to_owned());
+        }
+        if letter.attempts.is_some_and(|attempts| !item.agrees_with(attempts)) {
+            return Err(format!("wrong attempt: there were {} calls", item.attempts));
+        }
+
+        item.is_dead = true;
+        Ok(())
+    }
+
+    fn crash(&mut self, at: Duration, process: usize) {
+        self.has_crashed = true;
+        // In real time, nothing bounds how long a write takes.
+        let keeps_pauses = self.guarantees.is_durable && self.time == Time::Paused;
+
+        for item in self.items.values_mut() {
+            item.slack += 1;
+            item.callers.retain(|caller| *caller != process);
+            item.retry.take_if(|retry| !keeps_pauses || at < retry.failed_at + STORE_TIME);
+        }
+    }
+
+    fn item(&mut self, id: usize) -> Result<&mut ItemState, String> {
+        self.items.get_mut(&id).ok_or_else(|| "unknown item: it was never submitted".to_owned())
+    }
+}
+
+impl ItemState {
+    /// Whether a number of attempts that the service states fits the calls so far.
+    fn agrees_with(&self, stated: u32) -> bool {
+        let max = self.attempts + self.slack + u32::from(self.is_suspect);
+        (self.attempts.saturating_sub(self.slack)..=max).contains(&stated)
+    }
+
+    /// Whether the service may have given it up. A handler has to have seen it, unless a second crash may have come between the write of its
+    /// last attempt and the call. On the paused clock, no time passes between the two.
+    fn may_be_dead(&self, guarantees: &Guarantees, time: Time) -> bool {
+        // A suspicion alone ends no item.
+        let crashes = self.slack + u32::from(self.is_suspect && self.slack > 0);
+        let may_be_seen = self.last_attempt > 0 || time == Time::Real && crashes >= 2;
+        let is_exhausted = |max| may_be_seen && self.attempts + crashes >= max;
+        guarantees.max_attempts.is_some_and(|max| self.is_refused || is_exhausted(max))
+    }
+}
+
+impl Guarantees {
+    /// The pause after this many failures.
+    fn pause(&self, failures: u32) -> Duration {
+        let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+        self.first_pause.saturating_mul(factor).min(self.max_pause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operations::Item;
+
+    const GUARANTEES: Guarantees = Guarantees {
+        is_ordered: true,
+        max_attempts: Some(2),
+        first_pause: Duration::from_secs(10),
+        max_pause: Duration::from_secs(10),
+        is_durable: true,
+    };
+
+    /// The verdict on two items of one key. `a1` calls the first with attempt 1; `a+` and `a-` end the call; `a!` is its dead letter; `kill`
+    /// and `stop` end the process; `.` is five seconds.
+    fn verdict(text: &str) -> String {
+        let (mut events, mut at, mut process) = (Vec::new(), Duration::ZERO, 0);
+        for id in 0..2 {
+            events.push((at, Event::Submitted(Item { id, key: Some(0) })));
+            events.push((at, Event::Answered { id, receipt: Receipt::Accepted }));
+        }
+
+        for word in text.split(' ') {
+            let id = usize::from(word.starts_with('b'));
+            let event = match (word, &word[1..]) {
+                (".", _) => {
+                    at += Duration::from_secs(5);
+                    continue;
+                }
+                ("kill", _) => Event::Killed { process },
+                ("stop", _) => Event::Stopped { process, error: None },
+                (_, "+") => Event::Returned { id, process, outcome: Some(Outcome::Done) },
+                (_, "-") => Event::Returned { id, process, outcome: Some(Outcome::Failed) },
+                (_, "!") => Event::Found(DeadLetter { id, attempts: None }),
+                (_, attempt) => Event::Called { id, process, attempt: attempt.parse().ok() },
+            };
+            process += usize::from(matches!(word, "kill" | "stop"));
+            events.push((at, event));
+        }
+
+        match check(&events, &GUARANTEES, Time::Paused) {
+            Ok(()) => "ok".to_owned(),
+            Err(reason) => reason.split(':').next().unwrap().to_owned(),
+        }
+    }
+
+    #[test]
+    fn each_broken_guarantee_is_named() {
+        let cases = [
+            ("a1 a+ b1 b+", "ok"),
+            ("a1 a- . stop . a2 a- b1 b+ a!", "ok"),
+            ("a1 a+ kill a2 a+ b1 b+", "ok"),
+            ("a1 a- kill a1 a+ b1 b+", "ok"),
+            ("a1 a+", "lost"),
+            ("b1", "out of order"),
+            ("a1 a- b1", "out of order"),
+            ("a1 . . a2", "overlap"),
+            ("stop a2", "wrong attempt"),
+            ("a1 a- . stop . a1", "wrong attempt"),
+            ("a1 a- . stop a2", "early retry"),
+            ("a1 a- . kill a2", "early retry"),
+            ("a1 a- a!", "early dead letter"),
+            ("kill kill a!", "early dead letter"),
+            ("a1 a- . . a2 a+ a!", "needless dead letter"),
+            ("a1 a- . . a2 a- . . a3", "too many attempts"),
+            ("a1 a+ stop a2", "handled twice"),
+            ("a1 stop", "unclean stop"),
+        ];
+
+        for (history, expected) in cases {
+            assert_eq!(verdict(history), expected, "{history}");
+        }
+    }
+}

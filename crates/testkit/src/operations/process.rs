@@ -1,0 +1,137 @@
+//! The handler and the network of one simulated process.
+
+use std::{
+    future::pending,
+    pin::pin,
+    task::{Context, Waker},
+    thread,
+    time::Duration,
+};
+
+use tokio::time::{advance, sleep};
+
+use super::{
+    history::{Call, Fault, Outcome, Time, Work},
+    trace::{Event, Trace},
+};
+
+/// A process of the service. Once it has ended, its calls and requests hang, so tasks that outlive it have no effect.
+#[derive(Clone, Debug)]
+pub struct Process {
+    number: usize,
+    trace: Trace,
+}
+
+/// Why a simulated request has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestError {
+    /// The server is down, and has not executed it.
+    Unavailable,
+    /// The server has executed it, and the reply was lost.
+    Timeout,
+}
+
+impl Process {
+    pub(super) fn new(number: usize, trace: Trace) -> Self {
+        Self { number, trace }
+    }
+
+    /// The handler: does what the history says for this call of item `id`. `attempt` is the number that the pattern states, from 1.
+    ///
+    /// A dropped call is recorded as a failure.
+    pub async fn handle(&self, id: usize, attempt: Option<u32>) -> Outcome {
+        let Some(call) = self.begin(id, attempt) else { return pending().await };
+        let mut guard = CallGuard { process: self, id, outcome: None };
+
+        match call.work {
+            Work::None => {}
+            Work::Sleep(time) => sleep(time).await,
+            Work::Compute(time) => self.compute(time),
+            Work::Hang => pending().await,
+        }
+
+        self.hang_if_ended().await;
+        guard.outcome = Some(call.outcome);
+        call.outcome
+    }
+
+    /// A handler that cannot wait or fail. Returns `false` if the process has ended.
+    #[must_use]
+    pub fn handle_now(&self, id: usize, attempt: Option<u32>) -> bool {
+        let is_running = self.begin(id, attempt).is_some();
+        drop(CallGuard { process: self, id, outcome: Some(Outcome::Done) });
+        is_running
+    }
+
+    /// Runs a call of a storage in memory as a request to a server: it takes time in both directions, and meets the current fault.
+    ///
+    /// # Errors
+    ///
+    /// During a fault.
+    pub async fn request<T>(&self, request: impl Future<Output = T>) -> Result<T, RequestError> {
+        if matches!(self.travel().await, Some(Fault::Restart | Fault::Failover)) {
+            return Err(RequestError::Unavailable);
+        }
+
+        let response = request.await;
+        match self.travel().await {
+            Some(_) => Err(RequestError::Timeout),
+            None => Ok(response),
+        }
+    }
+
+    /// Returns at once, or never if the process has ended.
+    pub async fn hang_if_ended(&self) {
+        if self.trace.lock().ended.contains(&self.number) {
+            pending::<()>().await;
+        }
+    }
+
+    fn begin(&self, id: usize, attempt: Option<u32>) -> Option<Call> {
+        let mut state = self.trace.lock();
+        if state.ended.contains(&self.number) {
+            return None;
+        }
+
+        state.record(Event::Called { id, process: self.number, attempt });
+        Some(state.next_call(id))
+    }
+
+    /// Lets time pass without yielding to the runtime.
+    fn compute(&self, duration: Duration) {
+        let time = self.trace.lock().time;
+        match time {
+            // The first poll moves the clock. Only the rest of the future yields.
+            Time::Paused => _ = pin!(advance(duration)).poll(&mut Context::from_waker(Waker::noop())),
+            Time::Real => thread::sleep(duration),
+        }
+    }
+
+    /// Waits for the latency of the network, and returns the fault at the arrival.
+    async fn travel(&self) -> Option<Fault> {
+        let latency = self.trace.lock().random.of(&[0, 0, 1, 5]);
+        if latency > 0 {
+            sleep(Duration::from_millis(latency)).await;
+        }
+
+        self.hang_if_ended().await;
+        self.trace.lock().fault
+    }
+}
+
+/// Records the end of a call, also if it is dropped.
+struct CallGuard<'a> {
+    process: &'a Process,
+    id: usize,
+    outcome: Option<Outcome>,
+}
+
+impl Drop for CallGuard<'_> {
+    fn drop(&mut self) {
+        let process = self.process.number;
+        let mut state = self.process.trace.lock();
+        if !state.ended.contains(&process) {
+            state.record(Event::Returned { id: self.id, process, outcome: self.outcome });
+        }
+    }
+}

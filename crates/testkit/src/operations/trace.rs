@@ -1,0 +1,134 @@
+//! Records what happens during a history.
+
+use std::{
+    collections::HashSet,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::history::{Call, Fault, History, Item, Outcome, Time};
+use crate::SplitMix64;
+
+/// What the submitter of an item was told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Receipt {
+    /// The item has to be handled.
+    Accepted,
+    /// The item may be handled.
+    Ambiguous,
+}
+
+/// An item that the service has given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeadLetter {
+    /// The id of the item.
+    pub id: usize,
+    /// The number of attempts that the letter states, if it does.
+    pub attempts: Option<u32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    Submitted(Item),
+    Answered {
+        id: usize,
+        receipt: Receipt,
+    },
+    Started {
+        process: usize,
+    },
+    Stopping {
+        process: usize,
+    },
+    Stopped {
+        process: usize,
+        error: Option<String>,
+    },
+    Killed {
+        process: usize,
+    },
+    Injected(Fault),
+    Healed(Fault),
+    Called {
+        id: usize,
+        process: usize,
+        attempt: Option<u32>,
+    },
+    /// The outcome is `None` if the call was dropped.
+    Returned {
+        id: usize,
+        process: usize,
+        outcome: Option<Outcome>,
+    },
+    /// A letter was found, some time after it was written.
+    Found(DeadLetter),
+}
+
+/// The events of a history so far, and the state of its simulated world. Clones share them.
+#[derive(Clone, Debug)]
+pub(super) struct Trace(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) time: Time,
+    pub(super) events: Vec<(Duration, Event)>,
+    /// Processes that were stopped or killed.
+    pub(super) ended: HashSet<usize>,
+    pub(super) fault: Option<Fault>,
+    pub(super) random: SplitMix64,
+    /// The calls that each item has left, last one first.
+    scripts: Vec<Vec<Call>>,
+    origin: Instant,
+}
+
+impl Trace {
+    pub(super) fn new(history: &History) -> Self {
+        let scripts = history.scripts.iter().map(|script| script.iter().rev().copied().collect()).collect();
+        Self(Arc::new(Mutex::new(State {
+            time: history.time,
+            events: Vec::new(),
+            ended: HashSet::new(),
+            fault: None,
+            random: history.random(),
+            scripts,
+            origin: Instant::now(),
+        })))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn record(&self, event: Event) {
+        self.lock().record(event);
+    }
+}
+
+impl State {
+    pub(super) fn record(&mut self, event: Event) {
+        match event {
+            Event::Stopped { process, .. } | Event::Killed { process } => _ = self.ended.insert(process),
+            Event::Injected(fault) => self.fault = Some(fault),
+            Event::Healed(_) => self.fault = None,
+            _ => {}
+        }
+        self.events.push((self.origin.elapsed(), event));
+    }
+
+    /// What the next call of an item does.
+    pub(super) fn next_call(&mut self, id: usize) -> Call {
+        self.scripts.get_mut(id).and_then(Vec::pop).unwrap_or(Call::DONE)
+    }
+}
+
+impl fmt::Display for Trace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.lock()
+            .events
+            .iter()
+            .try_for_each(|(at, event)| writeln!(f, "{:9.3} {event:?}", at.as_secs_f64()))
+    }
+}
