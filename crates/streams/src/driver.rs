@@ -212,8 +212,13 @@ impl Driver {
         let mut queue = self.shared.queue.lock();
         let count = queue.tick(self.shared.now());
         let timed_out = queue.take_late();
+        let is_ready = queue.is_ready();
         drop(queue);
 
+        // A last chance may have come to need a taker, or one that had reserved the takers may be gone.
+        if is_ready {
+            self.shared.ready.notify_waiters();
+        }
         self.shared.counts.failed.fetch_add(count, Ordering::Relaxed);
         for (place, attempt) in timed_out {
             self.shared.telemetry.failed(place, attempt, LATE);

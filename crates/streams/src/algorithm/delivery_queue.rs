@@ -150,7 +150,8 @@ impl DeliveryQueue {
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        !self.is_paused && (!self.ready.is_empty() || !self.open.is_empty() || self.retries.has_ready())
+        let has_new = (!self.ready.is_empty() || !self.open.is_empty()) && !self.retries.reserves_takers();
+        !self.is_paused && (has_new || self.retries.has_ready() || self.retries.needs_taker())
     }
 
     /// Delivers up to `most` entries as a batch.
@@ -167,6 +168,11 @@ impl DeliveryQueue {
         {
             taken.push(self.in_flight.take(item, batch));
         }
+
+        if taken.is_empty() {
+            self.retries.offer_taker();
+        }
+        let most = if self.retries.reserves_takers() { taken.len() } else { most };
 
         let count = (most - taken.len()).min(self.ready.len());
         for item in self.ready.drain(..count) {

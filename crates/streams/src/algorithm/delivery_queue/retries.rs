@@ -22,6 +22,8 @@ pub(super) struct Retries {
     /// Due entries that another crash would end. One of them is in progress at a time, so that a crash ends no other.
     last_chances: VecDeque<QueuedEntry>,
     is_last_chance_in_progress: bool,
+    /// Whether a handler is free for the next of them. If one was stored while all are busy, a crash would end it without a call.
+    has_taker: bool,
     /// Entries whose next attempt is being stored. It is stored before it starts, because the entry may crash its consumer.
     starting: VecDeque<QueuedEntry>,
     /// Entries whose next attempt is stored.
@@ -39,6 +41,7 @@ impl Retries {
             due: VecDeque::new(),
             last_chances: VecDeque::new(),
             is_last_chance_in_progress: false,
+            has_taker: false,
             starting: VecDeque::new(),
             ready: VecDeque::new(),
             batch: FIRST_BATCH,
@@ -84,8 +87,28 @@ impl Retries {
 
     /// A batch starts when handlers have taken the previous one. This limits the attempts that a crash counts although no handler got them.
     pub(super) fn can_start(&self) -> bool {
-        let has_last_chance = !self.last_chances.is_empty() && !self.is_last_chance_in_progress;
-        (has_last_chance || !self.due.is_empty()) && self.starting.is_empty() && self.ready.is_empty()
+        let has_batch = if self.is_last_chance_next() { self.has_taker } else { !self.due.is_empty() };
+        has_batch && self.starting.is_empty() && self.ready.is_empty()
+    }
+
+    /// Whether a last chance waits for a free handler.
+    pub(super) fn needs_taker(&self) -> bool {
+        self.is_last_chance_next() && !self.has_taker
+    }
+
+    /// Notes that a free handler has found no stored attempt.
+    pub(super) fn offer_taker(&mut self) {
+        self.has_taker = self.is_last_chance_next();
+    }
+
+    /// Whether free handlers have to wait for a last chance that is being stored.
+    pub(super) fn reserves_takers(&self) -> bool {
+        self.has_taker && self.is_last_chance_next()
+            || self.starting.front().is_some_and(|item| item.attempts.is_last_chance(&self.policy))
+    }
+
+    fn is_last_chance_next(&self) -> bool {
+        !self.last_chances.is_empty() && !self.is_last_chance_in_progress
     }
 
     /// The entries whose next attempt has to be stored now.
@@ -116,7 +139,9 @@ impl Retries {
     }
 
     pub(super) fn pop_ready(&mut self) -> Option<QueuedEntry> {
-        self.ready.pop_front()
+        let item = self.ready.pop_front()?;
+        self.has_taker = false;
+        Some(item)
     }
 
     /// Notes that the attempt of an entry is over.
@@ -131,6 +156,8 @@ impl Retries {
         &mut self,
         is_removed: impl Fn(&QueuedEntry) -> bool,
     ) -> (VecDeque<QueuedEntry>, VecDeque<QueuedEntry>) {
+        self.has_taker = false;
+
         let mut started = extract(&mut self.ready, &is_removed);
         started.extend(extract(&mut self.starting, &is_removed));
         started.iter().for_each(|item| self.ended(item));

@@ -164,12 +164,29 @@ fn those_with_a_last_chance_have_it_alone() {
     push(&mut queue, "x", 3, 1);
     push(&mut queue, "y", 4, 5);
     assert_eq!(queue.dead().len(), 1, "its consumer has died five times");
+    assert!(take(&mut queue, at(0), 10).is_empty());
     assert_eq!(queue.start_retries(), [(Place::numbered(0, 0), 5), (Place::numbered(0, 3), 2)]);
     queue.retries_stored();
     assert!(queue.start_retries().is_empty());
     let taken = take(&mut queue, at(0), 10);
     queue.ack(taken[0].ticket);
+    assert!(take(&mut queue, at(0), 10).is_empty());
     assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), 5)]);
+}
+
+#[test]
+fn a_last_chance_is_stored_only_for_a_free_handler() {
+    let mut queue = queue(2);
+    push(&mut queue, "a", 0, 1);
+    push(&mut queue, "b", 1, 0);
+    assert!(queue.start_retries().is_empty() && queue.is_ready());
+
+    assert!(take(&mut queue, at(0), 1).is_empty() && !queue.is_ready());
+    assert_eq!(queue.start_retries(), [(Place::numbered(0, 0), 2)]);
+    assert!(take(&mut queue, at(0), 1).is_empty(), "the handler has to stay free");
+
+    queue.retries_stored();
+    assert_eq!(numbers(&take(&mut queue, at(0), 2)), [0, 1]);
 }
 
 #[test]
