@@ -337,7 +337,8 @@ impl DeliveryQueue {
 
     /// Notes that `count` acknowledgements are stored.
     pub(crate) fn settled(&mut self, count: usize) {
-        self.unsettled -= count;
+        // The queue may have ended on another thread during the request.
+        self.unsettled = self.unsettled.saturating_sub(count);
     }
 
     pub(crate) fn unsettled(&self) -> usize {
