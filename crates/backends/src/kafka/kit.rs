@@ -5,6 +5,6 @@ pub use super::{
     partition_reader::{Continuity, PartitionReader},
     position::{first_kept, leader_epochs, set_leader_epochs},
     producer::flush,
-    rebalance::{Rebalance, Rebalances, refresh_topics},
+    rebalance::{Rebalance, Rebalances, commit_offsets, refresh_topics},
     topic::{Admin, Shape, Topic, admin},
 };

@@ -1,14 +1,19 @@
 //! Rebalances of consumer groups.
 
-use std::sync::{
-    Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
 };
 
 use rdkafka::{
     ClientConfig, ClientContext, TopicPartitionList,
-    consumer::{BaseConsumer, Consumer as _, ConsumerContext},
-    types::RDKafkaRespErr,
+    consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext},
+    error::KafkaResult,
+    types::{RDKafkaErrorCode as Code, RDKafkaRespErr},
 };
 
 /// The context of a member of a consumer group. The callback of the driver only notes a rebalance, and the owner of the consumer answers it.
@@ -64,6 +69,34 @@ impl Rebalance {
             Self::Revoked(partitions) => consumer.incremental_unassign(partitions),
         };
     }
+}
+
+/// How often a commit is repeated during a rebalance, and the pause before each repetition.
+const COMMIT_RETRIES: u32 = 100;
+const COMMIT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Commits offsets. A synchronous commit blocks, and is repeated while brokers refuse it because of a rebalance: the member keeps its
+/// partitions through the rebalance, and their next owner would repeat records.
+///
+/// # Errors
+///
+/// The errors of the driver.
+pub fn commit_offsets(
+    consumer: &BaseConsumer<Rebalances>,
+    offsets: &TopicPartitionList,
+    mode: CommitMode,
+) -> KafkaResult<()> {
+    for _ in 0..COMMIT_RETRIES {
+        let Err(error) = consumer.commit(offsets, mode) else { return Ok(()) };
+
+        let is_rebalance =
+            matches!(error.rdkafka_error_code(), Some(Code::RebalanceInProgress | Code::IllegalGeneration));
+        if !is_rebalance || consumer.assignment_lost() {
+            return Err(error);
+        }
+        thread::sleep(COMMIT_PAUSE);
+    }
+    consumer.commit(offsets, mode)
 }
 
 /// How often members of a group look for new topics and partitions.

@@ -14,7 +14,7 @@ use backends::{
     ErrorKind, Result,
     rdkafka_0_39::{
         kafka_error,
-        kit::{Rebalance, leader_epochs, set_leader_epochs},
+        kit::{Rebalance, commit_offsets, leader_epochs, set_leader_epochs},
     },
 };
 use hashbrown::HashSet;
@@ -152,7 +152,7 @@ impl Poller {
         }
         if new.count() > 0 {
             // From now on, the group is not new for members that join later, even if this one leaves at once.
-            let _ = self.consumer.commit(&new, CommitMode::Sync);
+            let _ = commit_offsets(&self.consumer, &new, CommitMode::Sync);
         }
         self.pause_new(&partitions);
         self.state.joined.close();
@@ -298,6 +298,6 @@ fn commit(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
     if list.count() > 0 {
         set_leader_epochs(&mut list, &epochs);
         // Messages whose commit fails are delivered again.
-        let _ = consumer.commit(&list, mode);
+        let _ = commit_offsets(consumer, &list, mode);
     }
 }

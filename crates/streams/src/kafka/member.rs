@@ -7,7 +7,8 @@ use backends::{
     rdkafka_0_39::{
         Fetched as Queue, Record, kafka_error,
         kit::{
-            Continuity, PartitionReader, Rebalance, Rebalances, blocking, leader_epochs, set_leader_epochs,
+            Continuity, PartitionReader, Rebalance, Rebalances, blocking, commit_offsets, leader_epochs,
+            set_leader_epochs,
         },
     },
 };
@@ -316,7 +317,7 @@ impl KafkaMember {
                 element.set_metadata(metadata);
             }
             set_leader_epochs(&mut list, &epochs);
-            consumer.commit(&list, if waits { CommitMode::Sync } else { CommitMode::Async })
+            commit_offsets(&consumer, &list, if waits { CommitMode::Sync } else { CommitMode::Async })
         };
         let committed = if waits {
             blocking("ack", commit).await
