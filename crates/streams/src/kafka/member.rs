@@ -260,6 +260,8 @@ impl KafkaMember {
         if !unknown.is_empty() {
             telemetry::begins(&self.group, &unknown);
         }
+        // Every rebalance ends here. Brokers have refused the asynchronous commits during it.
+        self.assigned.values_mut().for_each(|held| held.is_dirty = true);
         self.assigned.extend(begun);
         self.cut = cut.or(self.cut.take());
         if !self.assigned.is_empty() {
