@@ -174,6 +174,21 @@ mod tests {
         }
     }
 
+    /// The limit on Kafka that the README states.
+    #[test]
+    fn scattered_retries_fit_into_the_metadata_of_a_commit() {
+        let mut progress = Progress::new(0);
+        for number in 0..120_000 {
+            if number % 1_000 == 0 {
+                progress.set_attempts(number, failed(1_800_000_000_000 + number * 7_919 % 86_400_000));
+            } else {
+                progress.finish(number);
+            }
+        }
+        let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
+        assert_eq!((stored.open(120_000), stored.attempts.len()), (120, 120));
+    }
+
     /// Release 0.1.0 reads the header, the bitmap and runs of 16 bytes, and finds no entry in a run of length 0.
     #[test]
     fn the_stored_form_begins_as_in_the_first_release() {
