@@ -86,6 +86,8 @@ pub struct Stats {
 /// The state that a consumer shares with its driver.
 pub(crate) struct ConsumerState {
     pub(crate) backend: &'static str,
+    /// Members get their partitions by renewing a lease. Otherwise the servers assign them, at any time.
+    pub(crate) has_leases: bool,
     pub(crate) group: Box<str>,
     pub(crate) handling: Duration,
     /// How many entries [`Consumer::run`] handles at the same time.
@@ -152,6 +154,7 @@ impl Consumer {
         let member = stream.join(group, options.lease).await?;
         let shared = Arc::new(ConsumerState {
             backend,
+            has_leases: stream.capability().leases,
             group: group.into(),
             handling: options.rules().handling,
             parallel: options.parallel,

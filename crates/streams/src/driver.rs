@@ -24,6 +24,8 @@ use crate::{
 
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), MAX_BACKOFF);
+/// How often a member without partitions asks for them, if the servers assign them.
+const ASSIGNMENT_POLL: Duration = Duration::from_millis(50);
 /// This many acknowledgements are stored without waiting for more.
 const MAX_UNSTORED_ACKS: usize = 4_096;
 /// The number of entries that are added to the queue before its lock is released.
@@ -181,6 +183,9 @@ impl Driver {
         self.released.clear();
         self.lease_end = now + self.options.lease;
         self.next_heartbeat = now + self.options.lease / 4;
+        if assignment.partitions.is_empty() && !self.shared.has_leases {
+            self.next_heartbeat = self.next_heartbeat.min(now + ASSIGNMENT_POLL);
+        }
 
         // A revoked partition is given up even if the backend no longer asks for it: its fetched entries were dropped, and only a new
         // owner fetches them again.
