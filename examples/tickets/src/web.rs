@@ -11,7 +11,7 @@ use axum::{
 };
 use cache::SimpleCache;
 use cqrs::View;
-use rate_limiter::{DynStore, RateLimiter};
+use rate_limiter::SharedLimiter;
 use saga::Ended;
 use tokio::time::timeout;
 
@@ -19,8 +19,6 @@ use crate::{
     concert::{CONCERTS, SEATS, Sold},
     sale::{Sale, Sales, order_id},
 };
-
-type SharedLimiter = RateLimiter<Arc<dyn DynStore>>;
 
 /// How long a customer waits for an order before being told to ask again.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
