@@ -227,19 +227,30 @@ impl CqlStore {
     ) -> Result<T> {
         let by = self.statements("acquire").await?;
         let session = self.cql.session()?;
-        // With the name of the limit. Without one, the key is that of releases without named limits.
-        let name = limit.name();
-        let named = if name == 0 { key.to_vec() } else { [key, &name.to_be_bytes()].concat() };
+        let own_key = row_key(key, limit.stored_name());
+
+        // A limit without a row takes over the state of 0.1.0, or else that of an unnamed limit.
+        let mut former_keys = vec![row_key(key, limit.name()), key.to_vec()];
+        former_keys.dedup();
+        former_keys.retain(|former_key| *former_key != own_key);
+
         for _ in 0..ATTEMPTS {
-            let mut found = self.find(&session, by, &named).await?;
-            if found.0.bytes.is_none() && name != 0 {
-                let before = self.find(&session, by, key).await?;
-                (found.0.state, found.0.now) = (before.0.state, found.0.now.max(before.0.now));
+            let mut found = self.find(&session, by, &own_key).await?;
+            if found.0.bytes.is_none() {
+                for former_key in &former_keys {
+                    let (former, _) = self.find(&session, by, former_key).await?;
+                    found.0.now = found.0.now.max(former.now);
+                    if former.bytes.is_some() {
+                        found.0.state = former.state;
+                        break;
+                    }
+                }
             }
-            let (mut next, now) = (found.0.state.clone(), found.0.now);
-            limit.mend(&mut next, now);
-            let result = change(&mut next, now);
-            if next == found.0.state || self.replace(&session, by, &named, &found, &next).await? {
+
+            let now = found.0.now;
+            let mut next = found.0.state.clone();
+            let result = limit.change_stored(&mut next, now, |state| change(state, now));
+            if next == found.0.state || self.replace(&session, by, &own_key, &found, &next).await? {
                 return Ok(result);
             }
         }
@@ -250,7 +261,7 @@ impl CqlStore {
 
 impl Store for CqlStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND).linearizable().server_clock().durable()
+        Capability::new(BACKEND).linearizable().server_clock().durable().rolling_updates()
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
@@ -271,6 +282,11 @@ impl Store for CqlStore {
         self.cql.close().await;
         Ok(())
     }
+}
+
+/// The primary key of the state of `key` for the limit with this name. The name 0 stands for none.
+fn row_key(key: &[u8], name: u64) -> Vec<u8> {
+    if name == 0 { key.to_vec() } else { [key, &name.to_be_bytes()].concat() }
 }
 
 fn check(key: &[u8], cost: u32) -> Result<()> {

@@ -115,7 +115,7 @@ mod scylla {
 
     /// The cases are brief, unless the variable `LIMITER_CQL_FULL` is set.
     pub(super) fn setup() -> Setup<Case> {
-        let capability = Capability::new("scylla").linearizable().server_clock().durable();
+        let capability = Capability::new("scylla").linearizable().server_clock().durable().rolling_updates();
         Setup::asynchronous(async |case: &Case, url| {
             let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
             let time = clock.clone();
