@@ -166,6 +166,11 @@ impl<K: Eq + Hash, V> Leader<K, V> {
         Step(self.flight.steps.fetch_add(1, SeqCst) + 1)
     }
 
+    /// Returns whether callers can still join the flight: it was neither detached nor replaced.
+    pub(crate) fn is_attached(&self) -> bool {
+        self.shard.lock().get(&self.key).is_some_and(|flight| Arc::ptr_eq(flight, &self.flight))
+    }
+
     /// Returns whether a caller has joined the flight so far.
     pub(crate) fn has_followers(&self) -> bool {
         self.flight.progress.lock().has_followers

@@ -6,7 +6,10 @@ use std::{
     future::{pending, ready},
     hash::Hash,
     num::NonZeroU64,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use backends::Result;
@@ -104,7 +107,8 @@ where
         let answer = match self.shared.memory.take_over_lease(key, token) {
             Some(entry) => LeaseAnswer::Filled(entry.value, step),
             None => {
-                let lease = MemoryLease { entries: self, key, token, has_ended: false };
+                let has_waited = AtomicBool::new(false);
+                let lease = MemoryLease { entries: self, leader, token, has_waited, has_ended: false };
                 LeaseAnswer::Lease(Box::new(lease) as BoxLease<'a, V>)
             }
         };
@@ -137,21 +141,48 @@ where
 
 struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
     entries: &'a MemoryEntries<K, V>,
-    key: &'a K,
+    leader: &'a Leader<K, V>,
     token: Token,
+    /// Whether the load had to wait, so that the leases of many others may have displaced this one.
+    has_waited: AtomicBool,
     has_ended: bool,
+}
+
+impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
+    /// Takes the lease again if a full store has evicted it. Otherwise, many concurrent loads would evict each other's
+    /// leases, and none of their values would be cached.
+    ///
+    /// Every change detaches the flight before it revokes the lease, which tells it from an eviction.
+    fn restore(&self) {
+        let memory = &self.entries.shared.memory;
+        let key = self.leader.key();
+        if !self.leader.is_attached() {
+            return;
+        }
+
+        memory.take_over_lease(key, self.token);
+
+        // A change since the first check may have come too early to revoke the new lease.
+        if !self.leader.is_attached() {
+            memory.release_now(key, self.token);
+        }
+    }
 }
 
 impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for MemoryLease<'_, K, V> {
     fn renew_until(&self, _: Instant) -> BoxFuture<'_, Infallible> {
         // The lease does not expire.
+        self.has_waited.store(true, Relaxed);
         Box::pin(pending())
     }
 
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
         let MemoryEntries { shared, expiry, counters, .. } = self.entries;
 
-        let filled = shared.memory.fill_now(self.key, self.token, expiry.fill(value));
+        if self.has_waited.load(Relaxed) {
+            self.restore();
+        }
+        let filled = shared.memory.fill_now(self.leader.key(), self.token, expiry.fill(value));
         self.has_ended = true;
 
         if let Filled::Refused(refusal) = filled {
@@ -164,7 +195,7 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
 impl<K: Clone + Eq + Hash, V: Clone> Drop for MemoryLease<'_, K, V> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.entries.shared.memory.release_now(self.key, self.token);
+            self.entries.shared.memory.release_now(self.leader.key(), self.token);
         }
     }
 }

@@ -202,6 +202,31 @@ async fn entries_expire_by_a_clock_of_the_user() {
     assert_eq!(ages.get("ann").await, None);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_full_cache_keeps_the_values_of_many_concurrent_loads() {
+    let ages: SimpleCache<u32, u32> = SimpleCache::new(100);
+    for key in 100..200 {
+        ages.insert(key, 0).await.unwrap();
+    }
+
+    // The store has room for the leases of only some of these loads.
+    let mut readers = JoinSet::new();
+    for key in 0..50 {
+        let ages = ages.clone();
+        readers.spawn(async move { ages.get_with(&key, slow(2, 37)).await });
+    }
+    sleep(SECOND).await;
+    ages.invalidate(&0).await.unwrap();
+    ages.insert(1, 38).await.unwrap();
+    readers.join_all().await;
+
+    assert_eq!(ages.get(&0).await, None);
+    assert_eq!(ages.get(&1).await, Some(38));
+    for key in 2..50 {
+        assert_eq!(ages.get(&key).await, Some(37), "key {key}");
+    }
+}
+
 #[tokio::test]
 async fn the_capacity_and_the_weight_are_limits() {
     let weighed = SimpleCache::builder().max_weight(20, |_, _| 4).build();
