@@ -46,7 +46,7 @@ pub use event::{Cause, Event};
 pub use headers::Headers;
 pub use memory::Memory;
 pub use message::{Message, Origin};
-pub use open::open;
+pub use open::{SharedBus, open};
 pub use options::{Acks, Options, Overflow, Start};
 pub use pattern::Pattern;
 pub use position::Position;

@@ -8,6 +8,11 @@ use crate::KafkaBus;
 use crate::RedisBus;
 use crate::{DynBus, Memory};
 
+/// A bus on a backend that is chosen at run time, as [`open`] returns it. Clones are the same bus.
+///
+/// Import [`Bus`](crate::Bus) for its methods. With [`DynBus`] in scope as well, calls are ambiguous.
+pub type SharedBus = Arc<dyn DynBus>;
+
 /// Opens the bus `name` where `backend` says: on Redis, on Kafka, or in the memory of this process. A folder cannot carry
 /// messages, so memory stands for it.
 ///
@@ -16,13 +21,13 @@ use crate::{DynBus, Memory};
 /// refuse is replaced by its [substitute](Name::or_substitute). Buses on different databases of a Redis server are separate as well.
 ///
 /// ```
-/// use pubsub::{Bus, Event, Message, Options};
+/// use pubsub::{Backend, Bus, Event, Message, Options, SharedBus};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// // Or "redis://10.0.0.1", "kafka://10.0.0.1", ..
-/// let backend = backends::Backend::open("memory:").await?;
-/// let bus = pubsub::open(&backend, "shop").await?;
+/// let backend = Backend::open("memory:").await?;
+/// let bus: SharedBus = pubsub::open(&backend, "shop").await?;
 /// let mut orders = bus.subscribe(&"orders.*".parse()?, Options::default()).await?;
 /// bus.publish(Message::new(&"orders.books".parse()?, "3 books")).await?;
 /// let Some(Event::Message(order)) = orders.next().await else { return Err("no message".into()) };
@@ -39,7 +44,7 @@ use crate::{DynBus, Memory};
 /// # Cancel safety
 ///
 /// Cancel safe.
-pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynBus>> {
+pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
     let name = Name::new(name)?;
 
     Ok(match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {

@@ -60,7 +60,7 @@ pub use groups::Group;
 pub use handoff::Handoff;
 pub use inbox::Inbox;
 pub use memory::Memory;
-pub use open::open;
+pub use open::{SharedStream, open};
 pub use options::Options;
 pub use place::{Place, Position};
 pub use record::Record;

@@ -17,6 +17,11 @@ use crate::{DynStream, Memory};
 #[cfg(feature = "redis")]
 mod redis;
 
+/// A stream on a backend that is chosen at run time, as [`open`] returns it. Clones are the same stream.
+///
+/// Import [`Stream`](crate::Stream) for its methods. With [`DynStream`] in scope as well, calls are ambiguous.
+pub type SharedStream = Arc<dyn DynStream>;
+
 /// Opens the stream `name` where `backend` says: in memory, in a folder, on Redis, Kafka or PostgreSQL. A missing stream is created.
 ///
 /// The stream is the one that `DiskStream::open`, `KafkaStream::builder().open` and the others open under this name, or under its
@@ -28,7 +33,7 @@ mod redis;
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> streams::Result<()> {
 /// // Or "./data", "redis://10.0.0.1", "kafka://10.0.0.1", ..
-/// let backend = backends::Backend::open("memory:").await?;
+/// let backend = streams::Backend::open("memory:").await?;
 /// let orders = streams::open(&backend, "orders").await?;
 /// orders.append(vec![Record::new("3 books").with_key("ann")]).await.remove(0)?;
 ///
@@ -58,7 +63,7 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
     Box::pin(choose_and_open(backend, name))
 }
 
-async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> {
     let name = Name::new(name)?;
 
     Ok(match backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])? {
