@@ -99,6 +99,9 @@ where
     /// timeout around this call ends it unless it blocks the thread. It may read the cache. If it would wait for its
     /// own result, the inner call runs its load without the cache.
     ///
+    /// `load` must not read before it is polled, or its value may be older than an invalidation. So put a call that
+    /// starts at once, such as `spawn_blocking`, into an `async` block.
+    ///
     /// # Errors
     ///
     /// Returns the error of `load`, and no other. Errors are neither cached nor shared: after a failure, one of the

@@ -105,6 +105,9 @@ where
 
     /// Sets how long other callers wait for a load, from its start; 30 seconds by default. One of them then runs its
     /// own load. The overdue load continues for its caller, but its value may no longer be cached.
+    ///
+    /// Callers in other processes wait for half of this time, and for 3 seconds at most. They then run a load whose
+    /// value is not cached.
     pub fn load_timeout(self, timeout: Duration) -> Self {
         Self { load_timeout: timeout.min(LONGEST), ..self }
     }
