@@ -175,6 +175,7 @@ impl DeliveryQueue {
         let most = if self.retries.reserves_takers() { taken.len() } else { most };
 
         let count = (most - taken.len()).min(self.ready.len());
+        self.retries.note_new(count, self.ready.len() - count);
         for item in self.ready.drain(..count) {
             if self.rules.together > 1
                 && mode.is_in_order

@@ -155,6 +155,42 @@ async fn a_rejected_record_is_kept_if_there_are_no_dead_letters() {
     assert_eq!((consumer.stats().failed, orders.waiting("g").await.unwrap()), (4, 1));
 }
 
+/// Some endpoints are down, and their calls take longer than their pauses. So a retry is due at any time.
+#[tokio::test(start_paused = true)]
+async fn retries_and_new_records_take_turns() {
+    let orders = Memory::new("orders");
+    orders.append((0..10).map(|number| Record::new("down").with_key(number.to_string())).collect()).await;
+    let options = Options::new().pauses(Duration::from_secs(1), Duration::from_secs(1));
+    let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+
+    let handle = async |delivery: Delivery| {
+        pass(1).await;
+        if delivery.payload() == "down" { Err("no answer") } else { Ok(()) }
+    };
+    let stop = async {
+        pass(20).await;
+        orders.append((0..100).map(|_| Record::new("up")).collect()).await;
+        pass(100).await;
+    };
+    consumer.run_until(stop, handle).await.unwrap();
+
+    let stats = consumer.stats();
+    assert!((40..=60).contains(&stats.acked), "{stats:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_longest_delay_outlasts_a_restart() {
+    let orders = Memory::new("orders");
+    orders.append_one(order("a")).await.unwrap();
+
+    for expected in [1, 0] {
+        let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+        let handle = async |_| Err(Error::later("429").with_retry_after(Duration::MAX));
+        consumer.run_until(pass(60), handle).await.unwrap();
+        assert_eq!(consumer.stats().delivered, expected);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() {
     let orders = Memory::new("orders");

@@ -30,6 +30,8 @@ pub(super) struct Retries {
     ready: VecDeque<QueuedEntry>,
     /// How many attempts are stored at once. It grows with each success.
     batch: usize,
+    /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always due would starve them.
+    new_turns: usize,
 }
 
 impl Retries {
@@ -45,6 +47,7 @@ impl Retries {
             starting: VecDeque::new(),
             ready: VecDeque::new(),
             batch: FIRST_BATCH,
+            new_turns: 0,
         }
     }
 
@@ -87,7 +90,8 @@ impl Retries {
 
     /// A batch starts when handlers have taken the previous one. This limits the attempts that a crash counts although no handler got them.
     pub(super) fn can_start(&self) -> bool {
-        let has_batch = if self.is_last_chance_next() { self.has_taker } else { !self.due.is_empty() };
+        let has_turn = !self.due.is_empty() && self.new_turns == 0;
+        let has_batch = if self.is_last_chance_next() { self.has_taker } else { has_turn };
         has_batch && self.starting.is_empty() && self.ready.is_empty()
     }
 
@@ -141,7 +145,13 @@ impl Retries {
     pub(super) fn pop_ready(&mut self) -> Option<QueuedEntry> {
         let item = self.ready.pop_front()?;
         self.has_taker = false;
+        self.new_turns += 1;
         Some(item)
+    }
+
+    /// Notes that `taken` new entries were delivered, and that `waiting` others could be.
+    pub(super) fn note_new(&mut self, taken: usize, waiting: usize) {
+        self.new_turns = self.new_turns.saturating_sub(taken).min(waiting);
     }
 
     /// Notes that the attempt of an entry is over.
@@ -157,6 +167,7 @@ impl Retries {
         is_removed: impl Fn(&QueuedEntry) -> bool,
     ) -> (VecDeque<QueuedEntry>, VecDeque<QueuedEntry>) {
         self.has_taker = false;
+        self.new_turns = 0;
 
         let mut started = extract(&mut self.ready, &is_removed);
         started.extend(extract(&mut self.starting, &is_removed));
