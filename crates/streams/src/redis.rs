@@ -116,11 +116,17 @@ impl RedisStream {
         let head = format!("{{{name}}}:streams1");
         let mut connection = redis.connection()?;
         let mut ask = async |command: &Cmd| {
-            let asked = command.query_async::<i64>(&mut connection).await;
+            let asked = command.query_async::<Option<i64>>(&mut connection).await;
             asked.map_err(|error| redis_error(backend, "open", error))
         };
-        ask(cmd("HSETNX").arg(&head).arg("partitions").arg(partitions)).await?;
+        let created = ask(cmd("HSETNX").arg(&head).arg("partitions").arg(partitions)).await;
+        // A full server refuses to write, also if the stream exists.
+        let refusal = match created {
+            Err(error) if !is_full(&error) => return Err(error),
+            created => created.err(),
+        };
         let found = ask(cmd("HGET").arg(&head).arg("partitions")).await?;
+        let found = found.ok_or_else(|| refusal.unwrap_or_else(|| Error::unlike(backend, "open")))?;
         if found != i64::from(partitions) {
             let text = format!("the stream {name} has {found} partitions, not {partitions}");
             return Err(Error::new(ErrorKind::Config, backend, "open", text));
@@ -222,13 +228,24 @@ impl Inner {
         for key in &self.keys {
             batch.push(cmd("XGROUP").arg("CREATE").arg(key).arg(group).arg(0).arg("MKSTREAM"));
         }
-        for made in self.send("join", &batch).await? {
+        for (key, made) in self.keys.iter().zip(self.send("join", &batch).await?) {
             match made {
+                // A full server refuses the command before it looks for the group.
+                Err(error) if is_full(&error) && self.has_group(key, group).await => {}
                 Err(error) if code(&error) != Some("BUSYGROUP") => return Err(error),
                 _ => {}
             }
         }
         Ok(())
+    }
+
+    /// Whether the partition with this key is known to have the group.
+    async fn has_group(&self, key: &str, group: &str) -> bool {
+        let mut batch = Batch::with_capacity(1);
+        batch.push(cmd("XINFO").arg("GROUPS").arg(key));
+
+        let replies = self.send("join", &batch).await.unwrap_or_default();
+        replies.iter().flatten().flat_map(reply::names).any(|name| name == group)
     }
 }
 
@@ -347,6 +364,11 @@ fn push(batch: &mut Batch, key: &str, record: &Record) {
 /// The error code of the server's reply.
 fn code(error: &Error) -> Option<&str> {
     std::error::Error::source(error)?.downcast_ref::<::redis::RedisError>()?.code()
+}
+
+/// Whether the server has refused a command because it has reached `maxmemory`.
+fn is_full(error: &Error) -> bool {
+    code(error) == Some("OOM")
 }
 
 impl Drop for Inner {

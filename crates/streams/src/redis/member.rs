@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Inner, attempts::AttemptHash, code, reply};
+use super::{Inner, attempts::AttemptHash, code, is_full, reply};
 use crate::{Ask, Attempts, BoxFuture, Entry, Fetched, Hold, Member, Place, Position, Record};
 
 pub(super) struct RedisMember {
@@ -379,6 +379,8 @@ impl RedisMember {
                 match purpose {
                     Purpose::Acks(places) => self.spare.unsettled.extend(places),
                     Purpose::Note => found.is_noted = false,
+                    // A full server still counts deliveries. If retries waited for room, none would be made.
+                    Purpose::SaveAttempts(_) if matches!(&seen, Some(Err(error)) if is_full(error)) => {}
                     // Retries must not start before they are stored. Other attempts go with the next exchange.
                     Purpose::SaveAttempts(_) => found.is_noted &= ask.again.is_empty(),
                     Purpose::DeleteAttempts => {}

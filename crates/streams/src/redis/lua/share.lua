@@ -14,6 +14,8 @@ if not now then
     local time = redis.call('TIME')
     now = time[1] * 1000 + math.floor(time[2] / 1000)
 end
+-- A full server refuses HSET, unless the script has called a write command before. Only consumers make room, so leases must go on.
+redis.call('HDEL', KEYS[1], '')
 local given_up = {}
 for i = 5, #ARGV do
     given_up[tonumber(ARGV[i])] = true

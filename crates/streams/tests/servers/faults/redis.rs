@@ -18,11 +18,12 @@ const RIGHTS: &str = "on >secret resetchannels ~{orders* &orders* +ping +hello +
                       +get +set +pexpire +hget +hset +hsetnx +hdel +hgetall +xadd +xlen +xrange +xtrim +xgroup +xinfo \
                       +xreadgroup +xack +xclaim +xpending +unlink";
 
-pub(crate) const CASES: [Case; 6] = [
+pub(crate) const CASES: [Case; 7] = [
     ("a_user_with_the_rights_of_a_stream_needs_no_others", |program| Box::pin(narrow(program))),
     ("records_whose_reply_was_lost_come_before_later_ones", |program| Box::pin(lost_reply(program))),
     ("what_was_fetched_before_a_long_outage_is_handled_after_it", |program| Box::pin(outage(program))),
     ("a_server_that_may_evict_records_is_told", |program| Box::pin(evicting(program))),
+    ("consumers_start_and_drain_a_server_that_is_full", |program| Box::pin(full(program))),
     ("the_script_shares_partitions_as_the_rule_does", |program| Box::pin(shares(program))),
     ("permits_go_on_after_the_clock_of_the_server_was_set_back", |program| Box::pin(set_back(program))),
 ];
@@ -130,6 +131,34 @@ async fn evicting(program: String) -> Result<(), Failed> {
     }
     server.ask(&["PEXPIRE", "{orders:0}:streams1", "600000"])?;
     assert!(health().await.is_err_and(|it| it.1.contains("{orders:0}:streams1 expires")));
+    Ok(())
+}
+
+/// A backlog has filled the server, and only consumers can make room.
+async fn full(program: String) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let publisher = open(&server.url(), PATIENCE).await?;
+    Consumer::join(&publisher, "billing", Options::new()).await?.close().await?;
+    append(&publisher, ["paid", "shipped"].map(str::to_owned)).await?;
+    server.ask(&["CONFIG", "SET", "maxmemory", "1", "maxmemory-policy", "noeviction"])?;
+    let refusal = publisher.append_one(Record::new("more")).await.expect_err("the server is full");
+    assert_eq!(refusal.kind(), ErrorKind::Overloaded);
+
+    let stream = open(&server.url(), PATIENCE).await?;
+    let refusal = Consumer::join(&stream, "new", Options::new()).await.expect_err("the server is full");
+    assert_eq!(refusal.kind(), ErrorKind::Overloaded);
+
+    let consumer = Consumer::join(&stream, "billing", Options::new()).await?;
+    let first = tokio::time::timeout(PATIENCE, consumer.take(1)).await??.remove(0);
+    assert!(consumer.fail(&first, "busy"));
+    for (payload, attempt) in [("paid", 2), ("shipped", 1)] {
+        let next = tokio::time::timeout(PATIENCE, consumer.take(1)).await??.remove(0);
+        assert_eq!((&next.payload()[..], next.attempt()), (payload.as_bytes(), attempt));
+        assert!(consumer.ack(&next));
+    }
+
+    let length = || server.ask(&["XLEN", "{orders:0}:streams1"]).ok()?.integer();
+    eventually("the records are deleted", || length() == Some(0));
     Ok(())
 }
 
