@@ -196,6 +196,12 @@ impl Error {
         (text, FIRST_DISPLAYED.take())
     }
 
+    /// Lets [`describe`](Self::describe) find an error of this kind. Call it from `Display`.
+    #[doc(hidden)]
+    pub fn note_displayed(kind: ErrorKind, retry_after: Option<Duration>) {
+        FIRST_DISPLAYED.set(FIRST_DISPLAYED.get().or(Some((kind, retry_after))));
+    }
+
     /// Marks the error as that of a request that changes nothing, which is never ambiguous.
     #[must_use]
     pub fn of_read(self) -> Self {
@@ -278,7 +284,7 @@ impl fmt::Display for Error {
         }
 
         let Inner { kind, retry_after, backend, op, message, .. } = &*self.0;
-        FIRST_DISPLAYED.set(FIRST_DISPLAYED.get().or(Some((*kind, *retry_after))));
+        Self::note_displayed(*kind, *retry_after);
 
         if !backend.is_empty() {
             write!(f, "{backend} {op}: ")?;

@@ -50,6 +50,9 @@ pub struct Rejection {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { state, retry_after } = self;
+        // A consumer of a stream then waits for the circuit, without using an attempt.
+        backends::Error::note_displayed(backends::ErrorKind::Unavailable, Some(*retry_after));
+
         write!(f, "the circuit is {state}; retry after {retry_after:?}")
     }
 }
@@ -113,5 +116,22 @@ impl<E: Error + 'static> Error for CallError<E> {
             Self::Open(_) => "open",
             Self::Failed(error) => error.description(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejection_tells_a_consumer_when_to_try_again() {
+        let retry_after = Duration::from_secs(30);
+        let delay_of = |error: CallError<fmt::Error>| {
+            let boxed: Box<dyn Error> = error.into();
+            backends::Error::describe(&boxed).1.and_then(|(_, delay)| delay)
+        };
+
+        assert_eq!(delay_of(Rejection { state: State::Open, retry_after }.into()), Some(retry_after));
+        assert_eq!(delay_of(CallError::Failed(fmt::Error)), None);
     }
 }

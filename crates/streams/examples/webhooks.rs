@@ -25,7 +25,7 @@ async fn main() -> anyhow::Result<()> {
     if let Some(url) = env::args().nth(2) {
         let webhook = Webhook { id: "order-7-paid".into(), url: url.clone(), body: "paid".into() };
         // With the URL as the key, each endpoint gets its webhooks in order, and delays no other.
-        webhooks.append_one(Record::json(&webhook)?.with_key(url)).await?;
+        webhooks.append_one(Record::from_json(&webhook)?.with_key(url)).await?;
     }
 
     let options = Options::new()

@@ -19,7 +19,7 @@ impl Record {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> streams::Result<()> {
     /// let orders = Memory::new("orders");
-    /// orders.append_one(Record::json(&Paid { cents: 990 })?.with_key("order-7")).await?;
+    /// orders.append_one(Record::from_json(&Paid { cents: 990 })?.with_key("order-7")).await?;
     ///
     /// let billing = Consumer::join(&orders, "billing", Options::new()).await?;
     /// let paid: Paid = billing.take(1).await?[0].json()?;
@@ -31,7 +31,7 @@ impl Record {
     /// # Errors
     ///
     /// `Invalid` if JSON cannot hold the value, such as a map whose keys are structs.
-    pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
+    pub fn from_json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
         match serde_json::to_vec(value) {
             Ok(payload) => Ok(Self::new(payload)),
             Err(error) => Err(Error::never(format_args!("the value cannot be written as json: {error}"))),

@@ -301,7 +301,7 @@ async fn a_handover_that_is_called_off_skips_no_record() {
 #[tokio::test(start_paused = true)]
 async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
     let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
-    orders.append(vec![Record::json(&("ann", 7)).unwrap(), Record::new("[7]")]).await;
+    orders.append(vec![Record::from_json(&("ann", 7)).unwrap(), Record::new("[7]")]).await;
     let consumer = Consumer::join(&orders, "g", Options::new().dead_letters(dead)).await.unwrap();
 
     let handle = async |delivery: Delivery| {
@@ -311,5 +311,5 @@ async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
     consumer.run_until(pass(60), handle).await.unwrap();
     let stats = consumer.stats();
     assert_eq!((stats.acked, stats.failed, stats.dead), (1, 1, 1));
-    assert_eq!(Record::json(&HashMap::from([((1, 2), 3)])).unwrap_err().kind(), ErrorKind::Invalid);
+    assert_eq!(Record::from_json(&HashMap::from([((1, 2), 3)])).unwrap_err().kind(), ErrorKind::Invalid);
 }
