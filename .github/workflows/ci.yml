@@ -10,10 +10,12 @@ permissions:
 
 concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
-  cancel-in-progress: true
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 env:
   CARGO_INCREMENTAL: "0"
+  # A newer compiler has new lints, and may write documentation that cargo-semver-checks cannot read.
+  RUSTUP_TOOLCHAIN: 1.95.0
   CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
 jobs:
@@ -29,6 +31,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       - run: scripts/check ${{ matrix.check }}
 
   scripts:

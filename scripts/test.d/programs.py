@@ -16,6 +16,8 @@ CARGO = os.environ.get("CARGO", "cargo")
 
 # A program that takes longer is considered to hang, and is killed.
 TIMEOUT_S = 1200
+# How long output is still read after a program has ended.
+LAST_OUTPUT_S = 5
 
 FINISHED = re.compile(r"test (.*?)(?: - should panic)? +\.\.\. (?:ok|FAILED|ignored)")
 SUMMARY = re.compile(r"^test result: .*?(\d+) passed; (\d+) failed; (\d+) ignored", re.MULTILINE)
@@ -93,18 +95,26 @@ def run_doctests(selection: list[str]) -> Outcome:
 def execute(command: list[str], directory: Path) -> tuple[int, list[tuple[float, str]]]:
     """Returns the exit status, and the lines of output, each with the seconds since the start."""
     start = time.monotonic()
-    with subprocess.Popen(command, cwd=directory, env=environment(directory), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                          stderr=subprocess.STDOUT, text=True, errors="replace") as process:
-        watchdog = threading.Timer(TIMEOUT_S, process.kill)
-        watchdog.daemon = True
-        watchdog.start()
-        lines = [(time.monotonic() - start, line) for line in process.stdout or []]
-        status = process.wait()
-        watchdog.cancel()
+    lines: list[tuple[float, str]] = []
+    process = subprocess.Popen(command, cwd=directory, env=environment(directory), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                               stderr=subprocess.STDOUT, text=True, errors="replace")
 
+    def read() -> None:
+        for line in process.stdout or []:
+            lines.append((time.monotonic() - start, line))
+
+    reader = threading.Thread(target=read, daemon=True)
+    reader.start()
+    try:
+        process.wait(TIMEOUT_S)
+    except subprocess.TimeoutExpired:
+        process.kill()
+    status = process.wait()
     seconds = time.monotonic() - start
-    lines.append((seconds, f"exit status {status} after {seconds:.0f} s\n"))
-    return status, lines
+
+    # A child that the program has left behind may keep the pipe open.
+    reader.join(LAST_OUTPUT_S)
+    return status, [*lines, (seconds, f"exit status {status} after {seconds:.0f} s\n")]
 
 
 def durations(tests: list[str], threads: int, lines: list[tuple[float, str]]) -> dict[str, float]:
