@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::Result;
 
 #[cfg(feature = "json")]
-mod lossless;
+pub(crate) mod lossless;
 
 /// Converts values to bytes and back.
 ///
@@ -111,10 +111,8 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     }
 
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()> {
-        if value.serialize(lossless::Lossless::default()).is_err() {
-            let message = "the value cannot be restored from JSON: a number in it is not finite, or a `Some` in it holds nothing";
-            return Err(crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message));
-        }
+        lossless::check(value)
+            .map_err(|message| crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message))?;
         serde_json::to_writer(out, value).map_err(|error| {
             crate::Error::new(
                 crate::ErrorKind::Invalid,

@@ -13,7 +13,7 @@ use backends::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value as Json};
 
-use crate::{Floor, Reads, Row, Source, SourceError, Version};
+use crate::{Floor, Reads, Row, Source, SourceError, Version, codec::lossless};
 
 mod changes;
 mod key;
@@ -76,7 +76,8 @@ END $$;
 /// A write changes the columns that the value has, and no others. It leaves out generated columns and `row_version`, and does not change a
 /// column that is `GENERATED ALWAYS AS IDENTITY`. A new row needs a value or a default for each column that is `NOT NULL`.
 ///
-/// Values have the form of `to_json`. A `bytea` is a `Vec<u8>`, an array of bytes, or a string such as `\x0102`.
+/// Values have the form of `to_json`. A `bytea` is a `Vec<u8>`, an array of bytes, or a string such as `\x0102`. A write of NaN or
+/// infinity is `Invalid`.
 ///
 /// # Keys
 ///
@@ -84,7 +85,8 @@ END $$;
 ///
 /// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For other types, and for collations
 /// that ignore case, a `String` key is `Invalid` unless it is spelled as `to_json` spells the key of the row. A key type of your own has to
-/// display equal keys as the same text.
+/// display equal keys as the same text. A `timestamptz` is spelled in the time zone of each session: changes to a table with such a key
+/// are followed only if all writers use the zone of the cache.
 pub struct PostgresSource<K, V> {
     postgres: Postgres,
     /// The table as the user has named it.
@@ -186,6 +188,7 @@ END $changes$;
 
     /// The columns that a write of `value` sets.
     fn fields(&self, key: &str, value: &impl Serialize) -> Result<Map<String, Json>> {
+        lossless::check(value).map_err(|message| invalid("store", message.into()))?;
         let value = serde_json::to_value(value).map_err(|error| invalid("store", error.to_string()))?;
         let Json::Object(given) = value else {
             return Err(invalid("store", "a row is a struct with a field for each column".into()));

@@ -4,10 +4,17 @@ use std::fmt;
 
 use serde::{Serialize, Serializer, ser};
 
+/// Returns the reason if JSON cannot restore `value`.
+pub(crate) fn check(value: &impl Serialize) -> Result<(), &'static str> {
+    value.serialize(Lossless::default()).map_err(|_| {
+        "the value cannot be restored from JSON: a number in it is not finite, or a `Some` in it holds nothing"
+    })
+}
+
 /// A serializer that refuses values which JSON writes as `null` although they are not empty: numbers that are not
 /// finite, and a `Some` that contains an empty value.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Lossless {
+struct Lossless {
     in_some: bool,
 }
 

@@ -1,6 +1,6 @@
 //! Tables as other programs have designed them.
 
-use std::{fmt::Display, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::column};
 use cache::{Cache, ErrorKind, Key, Memory, PostgresSource, WriteError};
@@ -232,6 +232,14 @@ async fn columns(shop: &Shop) -> Result<(), Failed> {
     shop.run("ALTER TABLE a ALTER password SET DEFAULT ''").await?;
     cache.write(&"bob".into(), bob).await?;
     assert!(cache.get(&"bob".into()).await?.unwrap().number > Some(1));
+
+    // JSON would turn these numbers into NULL.
+    let sql = "CREATE TABLE b (id text PRIMARY KEY, ratio float8)";
+    let ratios: Rows<String, BTreeMap<String, f64>> = shop.cache("b", sql).await?;
+    for ratio in [f64::NAN, f64::INFINITY] {
+        let refused = ratios.write(&ann, [("ratio".to_owned(), ratio)].into()).await.unwrap_err();
+        assert!(refused.to_string().contains("not finite"), "{refused}");
+    }
 
     // The triggers refuse nothing that the table took without them.
     let changes = format!("SELECT count(*) FROM {}.row_changes1", shop.schema);
