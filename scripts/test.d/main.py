@@ -18,8 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 import plan
 import programs
 from prerequisites import BROWSER, Setup
-from programs import CARGO, ROOT, Outcome
-from scheduler import CPUS, Scheduler
+from programs import CARGO, CPUS, ROOT, Outcome
+from scheduler import Scheduler
 from servers import Servers, backends, fetch
 
 BASIC_SERVERS = ["redis", "kafka", "scylla", "postgres"]
@@ -35,7 +35,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
     tier.add_argument("--all", action="store_true", help="add Valkey, clusters, series of kills, and pages in Chromium")
     tier.add_argument("--rest", action="store_true", help="run only what --all adds")
     parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
-    parser.add_argument("--programs", type=int, default=CPUS + 1, metavar="N", help="test programs that run at once (%(default)s)")
+    parser.add_argument("--programs", type=int, default=CPUS + 2, metavar="N", help="test programs that run at once (%(default)s)")
     return parser.parse_known_args()
 
 
@@ -46,20 +46,20 @@ def run_cargo(selection: list[str], arguments: list[str], servers: Servers) -> i
     return subprocess.run([CARGO, "test", *selection, *arguments], cwd=ROOT, check=False).returncode
 
 
-def print_summary(outcomes: list[Outcome], seconds_to_build: float, seconds: float) -> None:
-    durations = [(duration, outcome.name.split()[0], test) for outcome in outcomes for test, duration in outcome.durations.items()]
+def print_summary(outcomes: list[tuple[str, Outcome]], seconds_to_build: float, seconds: float) -> None:
+    durations = [(duration, test) for _, outcome in outcomes for test, duration in outcome.durations.items()]
     print("\nslowest tests:")
-    for duration, program, test in sorted(durations, reverse=True)[:SLOWEST_SHOWN]:
-        print(f"{duration:>7.1f} s  {program} {test}")
+    for duration, test in sorted(durations, reverse=True)[:SLOWEST_SHOWN]:
+        print(f"{duration:>7.1f} s  {test}")
 
     print(f"\n{seconds:.0f} s, of which {seconds_to_build:.0f} s to compile and download")
-    for outcome in outcomes:
+    for name, outcome in outcomes:
         if outcome.failed:
-            print(f"failed: {outcome.name}")
+            print(f"failed: {name}")
 
-    passed = sum(outcome.passed for outcome in outcomes)
-    failed = sum(outcome.failed for outcome in outcomes)
-    ignored = sum(outcome.ignored for outcome in outcomes)
+    passed = sum(outcome.passed for _, outcome in outcomes)
+    failed = sum(outcome.failed for _, outcome in outcomes)
+    ignored = sum(outcome.ignored for _, outcome in outcomes)
     print(f"{passed} passed, {failed} failed, {ignored} skipped")
 
 
@@ -84,14 +84,12 @@ def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -
 
     scheduler = Scheduler(servers, max(options.programs, 1))
     try:
-        if not options.rest:
-            scheduler.report(programs.run_doctests(selection))
-        scheduler.run(plan.jobs(built, basic=not options.rest, extended=is_extended))
+        scheduler.run(plan.jobs(built, selection, basic=not options.rest, extended=is_extended))
     finally:
         servers.stop_all_but(set())
 
     print_summary(scheduler.outcomes, seconds_to_build, time.monotonic() - start)
-    return int(any(outcome.failed for outcome in scheduler.outcomes))
+    return int(any(outcome.failed for _, outcome in scheduler.outcomes))
 
 
 def main() -> int:

@@ -2,16 +2,18 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
-from programs import Program
+from programs import CPUS, Outcome, Program, run_doctests, run_tests
 
-# The label of a trial, such as `[redis]`, and the servers that run for it. Families run in this order. Tests of Kafka and CQL copy records
-# from and to other servers.
+# The label of a trial, such as `[redis]`, and the servers that run for it. Families run in this order. Some tests copy records from one
+# kind of server to another.
 FAMILIES = {
     "kafka": ["kafka", "redis", "postgres"],
+    "postgres": ["postgres", "kafka", "redis"],
     "scylla": ["scylla", "kafka", "redis"],
-    "postgres": ["postgres", "redis"],
     "redis": ["redis"],
     "": [],
     "kafka-cluster": ["kafka-cluster"],
@@ -35,16 +37,11 @@ ALONE = re.compile(r"_in_time$")
 
 
 class Job(NamedTuple):
-    """The tests of one program that need the same servers."""
-    program: Program
+    """Tests that need the same servers, and run in one process."""
+    name: str
     family: str
     is_alone: bool
-    tests: list[str]
-
-    @property
-    def name(self) -> str:
-        family = f" [{self.family}]" if self.family else ""
-        return self.program.name + family + (" alone" if self.is_alone else "")
+    run: Callable[[], Outcome]
 
 
 def family_of(test: str) -> str:
@@ -56,15 +53,20 @@ def is_extended(program: Program, test: str) -> bool:
     return family_of(test) in EXTENDED_LABELS or any(re.search(pattern, f"{program.name} {test}") for pattern in EXTENDED_NAMES)
 
 
-def jobs(programs: list[Program], basic: bool, extended: bool) -> list[Job]:
-    """Returns the jobs of the selected tiers in the order of their start."""
-    found: dict[tuple[str, str, bool], Job] = {}
-    for program in programs:
+def jobs(programs: list[Program], selection: list[str], basic: bool, extended: bool) -> list[Job]:
+    """Returns the jobs of the selected tiers in the order of their start. `selection` has the arguments that built the programs."""
+    found = [Job("examples in the documentation", "", False, partial(run_doctests, selection))] if basic else []
+
+    # Programs with private servers take longest, so they start first.
+    for program in sorted(programs, key=lambda program: (not program.name.endswith("/servers"), program.name)):
+        groups: dict[tuple[str, bool], list[str]] = {}
         for test in program.tests:
             if extended if is_extended(program, test) else basic:
-                job = Job(program, family_of(test), bool(ALONE.search(test)), [])
-                found.setdefault((program.executable, job.family, job.is_alone), job).tests.append(test)
+                groups.setdefault((family_of(test), bool(ALONE.search(test))), []).append(test)
+
+        for (family, is_alone), tests in groups.items():
+            name = program.name + (f" [{family}]" if family else "") + (" alone" if is_alone else "")
+            found.append(Job(name, family, is_alone, partial(run_tests, program, tests, 1 if is_alone else CPUS)))
 
     order = list(FAMILIES)
-    # Programs with private servers take longest, so they start first.
-    return sorted(found.values(), key=lambda job: (order.index(job.family), job.is_alone, not job.program.name.endswith("/servers"), job.name))
+    return sorted(found, key=lambda job: (order.index(job.family), job.is_alone))

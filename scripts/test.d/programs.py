@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 CARGO = os.environ.get("CARGO", "cargo")
+CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 # A program that takes longer is considered to hang, and is killed.
 TIMEOUT_S = 1200
@@ -31,7 +32,6 @@ class Program(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    name: str
     seconds: float
     output: str
     passed: int
@@ -69,7 +69,7 @@ def environment(directory: Path) -> dict[str, str]:
     return {**os.environ, "CARGO": CARGO, "CARGO_MANIFEST_DIR": str(directory)}
 
 
-def run(name: str, program: Program, tests: list[str], threads: int) -> Outcome:
+def run_tests(program: Program, tests: list[str], threads: int) -> Outcome:
     """Runs these tests of a program. A test without a result counts as failed."""
     # The harness for trials takes only one filter, but any number of names to skip.
     selected = set(tests)
@@ -81,7 +81,8 @@ def run(name: str, program: Program, tests: list[str], threads: int) -> Outcome:
     # Tests may run their own program, and its output comes first.
     passed, _, ignored = map(int, (SUMMARY.findall(output) or [(0, 0, 0)])[-1])
     failed = max(abs(len(tests) - passed - ignored), int(status != 0))
-    return Outcome(name, lines[-1][0], output, passed, failed, ignored, durations(tests, threads, lines))
+    times = {f"{program.name} {test}": seconds for test, seconds in durations(tests, threads, lines).items()}
+    return Outcome(lines[-1][0], output, passed, failed, ignored, times)
 
 
 def run_doctests(selection: list[str]) -> Outcome:
@@ -89,7 +90,7 @@ def run_doctests(selection: list[str]) -> Outcome:
 
     output = "".join(line for _, line in lines)
     passed, failed, ignored = (sum(int(counts[column]) for counts in SUMMARY.findall(output)) for column in range(3))
-    return Outcome("examples in the documentation", lines[-1][0], output, passed, max(failed, int(status != 0)), ignored, {})
+    return Outcome(lines[-1][0], output, passed, max(failed, int(status != 0)), ignored, {})
 
 
 def execute(command: list[str], directory: Path) -> tuple[int, list[tuple[float, str]]]:

@@ -4,16 +4,12 @@ Another program starts only while the processors have time left. Otherwise serve
 """
 from __future__ import annotations
 
-import os
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
-import programs
 from plan import FAMILIES, Job
 from programs import Outcome
 from servers import Servers
-
-CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 # Another program starts once this share of the processors has been idle for `SAMPLE_S`.
 MIN_IDLE = 0.25
@@ -25,7 +21,7 @@ class Scheduler:
         self.servers = servers
         self.max_programs = max_programs
         self.running: dict[Future[Outcome], Job] = {}
-        self.outcomes: list[Outcome] = []
+        self.outcomes: list[tuple[str, Outcome]] = []
 
     def run(self, jobs: list[Job]) -> None:
         with ThreadPoolExecutor(self.max_programs) as pool:
@@ -36,8 +32,7 @@ class Scheduler:
                 self.servers.stop_all_but({kind for other in unfinished for kind in FAMILIES[other.family]})
                 self.servers.start(FAMILIES[job.family])
 
-                threads = 1 if job.is_alone else CPUS
-                self.running[pool.submit(programs.run, job.name, job.program, job.tests, threads)] = job
+                self.running[pool.submit(job.run)] = job
                 if job.is_alone:
                     self.collect(ALL_COMPLETED)
             self.collect(ALL_COMPLETED)
@@ -54,15 +49,14 @@ class Scheduler:
 
     def collect(self, until: str, timeout: float | None = None) -> None:
         for future in wait(self.running, timeout, until).done:
-            del self.running[future]
-            self.report(future.result())
+            self.report(self.running.pop(future).name, future.result())
 
-    def report(self, outcome: Outcome) -> None:
-        self.outcomes.append(outcome)
+    def report(self, name: str, outcome: Outcome) -> None:
+        self.outcomes.append((name, outcome))
         if outcome.failed:
             print(outcome.output)
         verdict = f"{outcome.failed} FAILED" if outcome.failed else "ok"
-        print(f"{outcome.name:<56} {outcome.passed:>5} passed {outcome.seconds:>7.1f} s  {verdict}", flush=True)
+        print(f"{name:<56} {outcome.passed:>5} passed {outcome.seconds:>7.1f} s  {verdict}", flush=True)
 
 
 def cpu_times() -> tuple[int, int]:
