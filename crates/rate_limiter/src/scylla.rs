@@ -3,10 +3,17 @@
 //! A decision reads the state of a key, and writes the new one if the old one is unchanged. That takes two or more rounds of Paxos, so
 //! hundreds to a few thousand decisions per second are possible. With [leases](crate::lease), most decisions are made in memory.
 //!
+//! Decisions of one store on one key take turns, because competing rounds of Paxos abort each other until they time out. A decision that
+//! has waited for 10 s returns `Overloaded`.
+//!
 //! The time is that of the coordinator, in milliseconds, and never goes back for a key. If the clocks of the nodes differ by d, at most
 //! the tokens that flow in within d are granted too early, once.
 
-use std::fmt;
+use std::{
+    fmt,
+    hash::{BuildHasher, RandomState},
+    time::Duration,
+};
 
 use ::scylla::{
     client::session::Session,
@@ -17,13 +24,20 @@ use backends::{
     Cql, Error, ErrorKind, Result,
     scylla_1::{cql_error, was_applied},
 };
-use tokio::sync::OnceCell;
+use tokio::{
+    sync::{Mutex, MutexGuard, OnceCell},
+    time::timeout,
+};
 
 use crate::{Answer, Ask, Capability, Limit, LimitState, Rule, State, Store, encoding, store::no_cost};
 
 const BACKEND: &str = "scylla";
 /// How often a decision is retried because a concurrent one came first.
 const ATTEMPTS: usize = 64;
+/// The number of locks that the keys are spread over.
+const LOCKS: usize = 4096;
+/// How long a decision waits for earlier ones of this process.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A store in a CQL table, with a row for each key.
 ///
@@ -44,8 +58,15 @@ pub struct CqlStore {
     table: Box<str>,
     is_local: bool,
     statements: OnceCell<Statements>,
+    locks: KeyLocks,
     /// Replaces the time of the coordinator in tests.
     time: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
+}
+
+/// A lock for each key. Keys with the same hash share one.
+struct KeyLocks {
+    hasher: RandomState,
+    locks: Box<[Mutex<()>]>,
 }
 
 struct Statements {
@@ -128,7 +149,27 @@ impl CqlBuilder {
     #[must_use]
     pub fn create_later(self, table: &str) -> CqlStore {
         let Self { cql, is_local } = self;
-        CqlStore { cql, table: table.into(), is_local, statements: OnceCell::new(), time: None }
+        CqlStore {
+            cql,
+            table: table.into(),
+            is_local,
+            statements: OnceCell::new(),
+            locks: KeyLocks::new(),
+            time: None,
+        }
+    }
+}
+
+impl KeyLocks {
+    fn new() -> Self {
+        Self { hasher: RandomState::new(), locks: (0..LOCKS).map(|_| Mutex::new(())).collect() }
+    }
+
+    async fn lock(&self, key: &[u8]) -> Result<MutexGuard<'_, ()>> {
+        let index = self.hasher.hash_one(key) as usize % LOCKS;
+        timeout(LOCK_TIMEOUT, self.locks[index].lock()).await.map_err(|_| {
+            Error::new(ErrorKind::Overloaded, BACKEND, "acquire", "too many decisions wait for the key")
+        })
     }
 }
 
@@ -234,6 +275,7 @@ impl CqlStore {
         former_keys.dedup();
         former_keys.retain(|former_key| *former_key != own_key);
 
+        let _turn = self.locks.lock(&own_key).await?;
         for _ in 0..ATTEMPTS {
             let mut found = self.find(&session, by, &own_key).await?;
             if found.0.bytes.is_none() {

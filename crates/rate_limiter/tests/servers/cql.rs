@@ -83,7 +83,7 @@ mod cases {
         let store = CqlStore::create(connect(url).await?, "limits").await?;
         match case {
             "every_algorithm_finds_its_state_again" => every_algorithm(url, &store).await,
-            "callers_at_once_share_one_quota_exactly" => at_once(store).await,
+            "callers_at_once_share_one_quota_exactly" => at_once(url).await,
             "what_is_given_back_is_there" => given_back(&store).await,
             "a_state_that_has_ended_denies_no_request" => ended(url, &store).await,
             "leases_admit_the_quota_and_no_more" => leased(store).await,
@@ -115,11 +115,14 @@ mod cases {
         Ok(())
     }
 
-    async fn at_once(store: CqlStore) -> Outcome {
-        let (store, limit) = (Arc::new(store), Limit::token_bucket("1/day burst 20".parse()?)?);
+    /// Each caller has a store of its own, as processes do.
+    async fn at_once(url: &str) -> Outcome {
+        let limit = Limit::token_bucket("1/day burst 20".parse()?)?;
+        let cql = connect(url).await?;
         let tasks: Vec<_> = (0..6)
             .map(|_| {
-                let (store, limit) = (Arc::clone(&store), limit.clone());
+                let store = CqlStore::builder(cql.clone()).create_later("limits");
+                let limit = limit.clone();
                 tokio::spawn(async move {
                     let mut granted = 0;
                     for _ in 0..6 {
