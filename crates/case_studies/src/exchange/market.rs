@@ -315,12 +315,13 @@ impl Market {
         let command = Command { trader, number: self.next_number(trader), symbol, action };
         let reply = self.execute(None, &command, &mut |_| {});
         Entry::Command(command).write(journal);
-        match reply {
-            Reply::New(answer) if let Outcome::Refused(refusal) = answer.outcome => {
-                Err(Rejection::Refused(refusal))
-            }
-            _ => self.order(trader, id).ok_or(Rejection::Unknown),
+
+        if let Reply::New(answer) = reply
+            && let Outcome::Refused(refusal) = answer.outcome
+        {
+            return Err(Rejection::Refused(refusal));
         }
+        self.order(trader, id).ok_or(Rejection::Unknown)
     }
 
     /// Executes a command, and updates the orders that it has met.
