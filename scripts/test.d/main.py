@@ -35,7 +35,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
     tier.add_argument("--all", action="store_true", help="add Valkey, clusters, series of kills, and pages in Chromium")
     tier.add_argument("--rest", action="store_true", help="run only what --all adds")
     parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
-    parser.add_argument("--programs", type=int, default=CPUS + 2, metavar="N", help="test programs that run at once (%(default)s)")
+    parser.add_argument("--programs", type=int, default=CPUS + 1, metavar="N", help="test programs that run at once (%(default)s)")
     return parser.parse_known_args()
 
 

@@ -192,11 +192,16 @@ pub(crate) async fn renewed(url: &str) -> Result<(), Failed> {
     clean(url, &prefix).await?;
     create(url, &format!("{prefix}t"), ("retention.ms", "1000000")).await?;
     // The new topic has more messages than the old one from the start.
-    while !other.publish_batch(batch("new", 40)).await.iter().all(Result::is_ok) {}
+    let mut is_repeated = false;
+    while !other.publish_batch(batch("new", 40)).await.iter().all(Result::is_ok) {
+        is_repeated = true;
+    }
+
     for (at, subscription) in all.iter_mut().enumerate() {
         let mut missing: HashSet<String> = (0..40).map(|n| format!("new{n}")).collect();
         let mut gaps = 0;
-        while !missing.is_empty() {
+        // A repeated batch has all messages behind the old offset, so they may arrive before the new topic is noticed.
+        while !missing.is_empty() || (is_repeated && gaps == 0 && at != 2) {
             match timeout(PATIENCE, subscription.next()).await {
                 Ok(Some(Event::Message(message))) => {
                     missing.remove(&*String::from_utf8_lossy(message.payload()));
