@@ -65,6 +65,4 @@ def cpu_times() -> tuple[int, int]:
         times = [int(ticks) for ticks in Path("/proc/stat").read_text(encoding="ascii").split("\n", 1)[0].split()[1:9]]
     except (OSError, ValueError):
         return 0, 0
-    # Programs of a low priority give way to the tests, so their time counts as idle.
-    _, nice, _, idle, io_wait = times[:5]
-    return nice + idle + io_wait, sum(times)
+    return times[3] + times[4], sum(times)
