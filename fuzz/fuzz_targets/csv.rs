@@ -4,7 +4,7 @@
 #![allow(dead_code, reason = "the included modules also write files")]
 
 /// The modules that the reader needs, under the names that they have in their crate.
-#[path = "../../crates/case_studies/src/url_shortener"]
+#[path = "../../crates/case_studies/url_shortener/src"]
 mod url_shortener {
     mod code;
     #[path = "http/csv.rs"]

@@ -9,13 +9,13 @@ use std::{
 };
 
 use cache::{Fill, Version};
-use case_studies::url_shortener::{self, Key, Numbering, Shortener, Wish};
 use filters::{Answer, Bloom, Keyed, Local, Membership as _, Plan, Xxh3};
 use pubsub::{Bus as _, Event, Message, Topic};
 use rate_limiter::Limit;
 use saga::{Call, Ended, Engine, Saga, StepResult, no_undo, step};
 use streams::{Consumer, Record};
 use tokio::runtime::{Builder, Runtime};
+use url_shortener::{Key, Numbering, Shortener, Wish};
 
 use crate::{
     Error,

@@ -4,12 +4,12 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use bench::Usage;
-use case_studies::notification::{
+use circuit_breaker::CircuitBreaker;
+use clap::Args;
+use notification::{
     Builder, Channel, Email, Faults, Guard, Links, People, Provider, Push, Recording, Sms, Staff, Templates,
     VapidKey,
 };
-use circuit_breaker::CircuitBreaker;
-use clap::Args;
 use rate_limiter::{Direct, Limit};
 
 use crate::demo;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use backends::ErrorKind;
 use bench::Rng;
-use case_studies::notification::{Center, Channels, Content, Faults, Notice, Priority};
+use notification::{Center, Channels, Content, Faults, Notice, Priority};
 use tokio::time::sleep;
 
 /// Failures now and then, so that there are retries and dead letters.

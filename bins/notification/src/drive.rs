@@ -11,9 +11,9 @@ use bench::{
     format::{grouped, quantity},
 };
 use binkit::{Runtime, count_in, servers};
-use case_studies::notification::{Category, Disk, Faults, Memory, People, Queue, ServerQueue, Settings};
 use clap::Args;
 use clock::{Clock, PreciseClock};
+use notification::{Category, Disk, Faults, Memory, People, Queue, ServerQueue, Settings};
 
 use crate::{
     ledger::{Ledger, RESTLESS},

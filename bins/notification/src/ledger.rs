@@ -3,9 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bench::{BoxError, Stage};
-use case_studies::notification::{
-    BoxFuture, Channel, Faults, Letter, Outcome, Priority, Provider, Recording, Staff,
-};
+use notification::{BoxFuture, Channel, Faults, Letter, Outcome, Priority, Provider, Recording, Staff};
 
 /// Recipients who opt out and in again all the time.
 pub(crate) const RESTLESS: usize = 64;

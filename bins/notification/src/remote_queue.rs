@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use backends::{Config, Redis, Scheme, Storage};
 use bench::{Fact, Usage};
 use binkit::servers;
-use case_studies::notification::{Opening, Register, ServerQueue};
+use notification::{Opening, Register, ServerQueue};
 
 /// The queue of a run on a server.
 #[derive(Debug)]
@@ -77,8 +77,7 @@ pub(crate) async fn people(url: &str, name: &str) -> anyhow::Result<Arc<dyn Regi
     if config.scheme() != Scheme::Scylla {
         return Err(Usage("--people-url takes scylla://..".to_owned()).into());
     }
-    let register =
-        case_studies::notification::CqlRegister::open(backends::Cql::connect(&config).await?, name);
+    let register = notification::CqlRegister::open(backends::Cql::connect(&config).await?, name);
     Ok(Arc::new(register.await?))
 }
 

@@ -6,15 +6,13 @@ use anyhow::Context;
 use backends::{Backend, Config, Error, ErrorKind, Scheme, text::parse_duration};
 use bench::{ExitStatus, Usage};
 use binkit::Runtime;
-use case_studies::{
-    notification::{
-        Category, Center, Channel, Disk, Links, Memory, People, Queue, Register, ServerQueue, Settings,
-        Templates, VapidKey, web::Site,
-    },
-    service::PublicUrl,
-};
 use clap::Args;
 use clock::{Clock, WallClock};
+use notification::{
+    Category, Center, Channel, Disk, Links, Memory, People, Queue, Register, ServerQueue, Settings,
+    Templates, VapidKey, web::Site,
+};
+use service::PublicUrl;
 use servicekit::{Server, Service, ServiceArgs};
 
 use crate::{

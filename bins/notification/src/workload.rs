@@ -10,10 +10,10 @@ use std::{
 
 use backends::ErrorKind;
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload, format::grouped};
-use case_studies::notification::{
+use clock::{Clock, PreciseClock, Time};
+use notification::{
     Backoff, Center, Channel, Channels, Counts, Moment, Notice, People, Person, Priority, Provider, Queue,
 };
-use clock::{Clock, PreciseClock, Time};
 use tokio::{task::yield_now, time::sleep};
 
 use crate::ledger::{Ledger, RESTLESS};

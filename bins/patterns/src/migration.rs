@@ -23,7 +23,7 @@ const TABLES: &[(&str, Migration)] = &[
     #[cfg(feature = "postgres")]
     ("cqrs", cqrs::PostgresStore::migration),
     #[cfg(feature = "postgres")]
-    ("notification", case_studies::notification::ServerQueue::postgres_migration),
+    ("notification", notification::ServerQueue::postgres_migration),
     #[cfg(feature = "postgres")]
     ("rate-limiter", rate_limiter::PostgresStore::migration),
     #[cfg(feature = "postgres")]
@@ -33,7 +33,7 @@ const TABLES: &[(&str, Migration)] = &[
     #[cfg(feature = "postgres")]
     ("streams", streams::PostgresStream::migration),
     #[cfg(feature = "postgres")]
-    ("url-shortener", case_studies::url_shortener::PostgresStore::migration),
+    ("url-shortener", url_shortener::PostgresStore::migration),
 ];
 
 pub(crate) fn command(name: &'static str) -> Command {

@@ -6,11 +6,8 @@ use std::{fs, process::ExitCode};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::Client};
 use cache::{PostgresSource, Source as _};
-use case_studies::{
-    notification::ServerQueue,
-    url_shortener::{PostgresStore as Links, Shortener, Wish},
-};
 use cqrs::{EventStore as _, NewEvents, StreamId};
+use notification::ServerQueue;
 use rate_limiter::{Limit, RateLimiter};
 use saga::{
     Ended, Engine, Key, PostgresLog, Saga, SagaLog as _, StepResult, no_undo, step,
@@ -18,6 +15,7 @@ use saga::{
 };
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};
 use testkit::{Backend, Binary, Failed, PostgresServer, Setup, Suite};
+use url_shortener::{PostgresStore as Links, Shortener, Wish};
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 

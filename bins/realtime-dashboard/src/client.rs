@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 
 use anyhow::Context;
 use bench::Usage;
-use case_studies::service::PublicUrl;
 use serde_json::Value;
+use service::PublicUrl;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,

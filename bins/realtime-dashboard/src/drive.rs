@@ -9,7 +9,7 @@ use std::{
 use backends::Redis;
 use bench::{Ceiling, Config, ExitStatus, Fact, Report, Rng, RunArgs, Usage, format::grouped};
 use binkit::{Backend, Part, Runtime, alone, servers};
-use case_studies::leaderboard::{Board, Leaderboard, RedisBoard, Shape, page::Page};
+use leaderboard::{Board, Leaderboard, RedisBoard, Shape, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
 use tokio::sync::watch;
@@ -60,7 +60,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         #[cfg(feature = "kafka")]
         Backend::Kafka | Backend::KafkaCluster => {
             let bus = setting.runtime.block_on(binkit::kafka::bus(url, "dashboard"))?;
-            let join = case_studies::leaderboard::BusBoard::join(bus.clone(), "reports".parse()?, shape);
+            let join = leaderboard::BusBoard::join(bus.clone(), "reports".parse()?, shape);
             let (board, replica) = setting.runtime.block_on(join)?;
             let log = BusReplica { replica, points: vec![0; args.participants as usize], scores: 0 };
             let status = setting.measure(&board, Some(log), Vec::new(), Vec::new);

@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use case_studies::leaderboard::Score;
+use leaderboard::Score;
 
 /// The points of all participants.
 pub(crate) struct Game(Box<[AtomicU32]>);

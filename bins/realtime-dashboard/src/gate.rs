@@ -2,10 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use leaderboard::Score;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use case_studies::leaderboard::Score;
 
 /// A gate for workers. Passing it costs a worker two writes to its own memory.
 pub(crate) struct Gate {

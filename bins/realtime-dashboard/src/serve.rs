@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use bench::ExitStatus;
 use binkit::Runtime;
-use case_studies::leaderboard::{self, http::Service};
+use leaderboard::http::Service;
 use servicekit::{Server, ServiceArgs};
 use tokio::{pin, time::timeout};
 

@@ -7,8 +7,8 @@ use bench::{
     Invariant, Stage,
     format::{grouped, quantity},
 };
-use case_studies::leaderboard::{Board, Replica, Score, page::Page};
 use clock::{Clock, PreciseClock, Time};
+use leaderboard::{Board, Replica, Score, page::Page};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,

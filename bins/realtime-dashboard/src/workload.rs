@@ -4,7 +4,7 @@ use std::{slice, sync::Arc, time::Duration};
 
 use backends::Result;
 use bench::{BoxError, Class, ClassKind, Invariant, Keys, Outcome, Rng, RunFacts, Workload, format::grouped};
-use case_studies::leaderboard::{Board, Score, Standing};
+use leaderboard::{Board, Score, Standing};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,

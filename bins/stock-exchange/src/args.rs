@@ -5,8 +5,8 @@ use bench::{
     format::{parse_count, parse_duration, seconds},
 };
 use binkit::{Backend, count_in};
-use case_studies::exchange::Setup;
 use clap::{Parser, Subcommand};
+use exchange::Setup;
 
 use crate::{serving, socket_load};
 

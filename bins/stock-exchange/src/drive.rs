@@ -6,11 +6,11 @@ use std::{
 use backends::Redis;
 use bench::{Ceiling, ExitStatus, Fact, Report, Rng, Usage, format::grouped};
 use binkit::{Backend, Runtime, servers};
-use case_studies::exchange::{
+use clock::{Clock, PreciseClock};
+use exchange::{
     Action, Command as ExchangeCommand, Exchange, Gateway, Kind, Order, Prices, Setup, Side, Venue,
     page::Page,
 };
-use clock::{Clock, PreciseClock};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
 use servicekit::http;

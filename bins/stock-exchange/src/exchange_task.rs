@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use bench::format::{grouped, quantity};
-use case_studies::exchange::{Exchange, Outcome, Quote, Trade, Venue, journal::Event, page::Page};
 use clock::{Clock, PreciseClock, Time};
+use exchange::{Exchange, Outcome, Quote, Trade, Venue, journal::Event, page::Page};
 use parking_lot::Mutex;
 use pubsub::Bus;
 use tokio::{

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context;
 use bench::Usage;
-use case_studies::exchange::{
+use exchange::{
     Exchange, Setup,
     journal::{Event, JournalFile},
 };

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bench::Rng;
-use case_studies::exchange::{Prices, Quote};
+use exchange::{Prices, Quote};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep},

@@ -5,8 +5,8 @@ use std::{fs, path::PathBuf};
 use anyhow::Context;
 use bench::{ExitStatus, Usage, format::parse_count};
 use binkit::Runtime;
-use case_studies::exchange::{Market, Setup, http::Service as Exchange, journal::JournalFile};
 use clap::ValueEnum;
+use exchange::{Market, Setup, http::Service as Exchange, journal::JournalFile};
 use servicekit::{Server, Service, ServiceArgs};
 use tokio::task::spawn_blocking;
 

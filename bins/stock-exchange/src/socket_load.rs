@@ -13,8 +13,8 @@ use bench::{
     format::grouped,
 };
 use binkit::Runtime;
-use case_studies::service::Role;
 use parking_lot::Mutex;
+use service::Role;
 use url::Url;
 
 use crate::socket_client::{Answer, NewOrder, SocketClient, symbols};

@@ -10,9 +10,7 @@ use std::{
 
 use backends::Result;
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload, format::grouped};
-use case_studies::exchange::{
-    Action, Answer, Exchange, Gateway, Kind, Order, OrderId, Outcome as Done, Side, Trader,
-};
+use exchange::{Action, Answer, Exchange, Gateway, Kind, Order, OrderId, Outcome as Done, Side, Trader};
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use case_studies::exchange::{Market, Side, journal::Replay};
+use exchange::{Market, Side, journal::Replay};
 use serde_json::{Value, json};
 use testkit::{Binary, Server, SplitMix64, eventually};
 use tokio_tungstenite::tungstenite::{Message, WebSocket, client::client};

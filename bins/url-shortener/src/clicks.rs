@@ -5,9 +5,9 @@ use std::time::Duration;
 use backends::{ErrorKind, Kafka};
 use bench::Usage;
 use binkit::servers;
-use case_studies::url_shortener::{Builder, Cached, ClickStore, ClickWorker, Relay, Shortener, Store};
 use pubsub::{KafkaBus, Topic};
 use tokio::time::sleep;
+use url_shortener::{Builder, Cached, ClickStore, ClickWorker, Relay, Shortener, Store};
 
 /// The time-out of an attempt. Requests for totals and the shutdown of the service wait for it.
 const PATIENCE: Duration = Duration::from_secs(10);

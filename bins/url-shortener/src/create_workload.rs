@@ -1,8 +1,8 @@
 //! The workload that creates links.
 
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
-use case_studies::url_shortener::{Code, Created};
 use clock::Time;
+use url_shortener::{Code, Created};
 
 use crate::{
     ledger::{LENGTH, Ledger, url},

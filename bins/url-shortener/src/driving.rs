@@ -8,9 +8,9 @@ use bench::{
     resident_bytes,
 };
 use binkit::{Runtime, alone, servers};
-use case_studies::url_shortener::{Key, Memory, Numbering, Shortener};
 use clap::ValueEnum;
 use clock::{Clock, PreciseClock};
+use url_shortener::{Key, Memory, Numbering, Shortener};
 
 use crate::{
     create_workload::CreateWorkload,

@@ -9,7 +9,7 @@ use std::sync::{
 };
 
 use bench::Invariant;
-use case_studies::url_shortener::Code;
+use url_shortener::Code;
 
 /// The length of a URL in bytes.
 pub(crate) const LENGTH: usize = 40;

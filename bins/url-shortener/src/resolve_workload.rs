@@ -7,8 +7,8 @@ use std::{
 };
 
 use bench::{BoxError, Class, ClassKind, Invariant, Keys, Outcome, Rng, RunFacts, Workload, format::grouped};
-use case_studies::url_shortener::{Code, Shortener};
 use clock::Time;
+use url_shortener::{Code, Shortener};
 
 use crate::{
     ledger::{Ledger, end, end_of},

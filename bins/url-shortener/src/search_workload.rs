@@ -6,8 +6,8 @@ use std::sync::{
 };
 
 use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
-use case_studies::url_shortener::{Code, Created};
 use tokio::task::JoinSet;
+use url_shortener::{Code, Created};
 
 use crate::{
     ledger::{Ledger, url},

@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::Context;
 use bench::{ExitStatus, Usage, print};
 use binkit::Runtime;
-use case_studies::url_shortener::{
-    self, Builder, Cached, Shortener,
-    http::{COOKIE, Redirect, Service},
-};
 use clap::ValueEnum;
 use rate_limiter::Quota;
 use servicekit::{Server, ServiceArgs};
+use url_shortener::{
+    Builder, Cached, Shortener,
+    http::{COOKIE, Redirect, Service},
+};
 
 use crate::storage;
 

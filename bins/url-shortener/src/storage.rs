@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use backends::{Backend, Config, Scheme};
 use bench::Usage;
-use case_studies::url_shortener::{self, DynStore};
+use url_shortener::DynStore;
 
 /// Prepares the storage that `flag` names: refuses a server that cannot store links, and creates a missing keyspace.
 pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {

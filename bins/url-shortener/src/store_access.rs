@@ -3,11 +3,10 @@
 use std::{path::Path, sync::Arc};
 
 use backends::{Disk, Result};
-use case_studies::url_shortener::{
-    self, Cached, Change, Code, Created, DetailedLink, DiskStore, DynStore, Key, Memory, NewLink, Numbering,
-    Target,
-};
 use clock::{Clock, Time, WallClock};
+use url_shortener::{
+    Cached, Change, Code, Created, DetailedLink, DiskStore, DynStore, Key, Memory, NewLink, Numbering, Target,
+};
 
 use crate::storage;
 

@@ -10,14 +10,12 @@ use std::{
 use anyhow::{Context, anyhow};
 use bench::{ExitStatus, Usage, print};
 use binkit::Runtime;
-use case_studies::{
-    service::{Access, PublicUrl},
-    url_shortener::{
-        Shortener,
-        http::{COOKIE, Service},
-    },
-};
+use service::{Access, PublicUrl};
 use servicekit::{LogFormat, ServiceArgs};
+use url_shortener::{
+    Shortener,
+    http::{COOKIE, Service},
+};
 
 use crate::serving;
 

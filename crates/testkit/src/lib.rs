@@ -30,6 +30,8 @@ mod handler;
 mod kafka;
 mod mutations;
 pub mod operations;
+#[cfg(feature = "pages")]
+pub mod pages;
 mod postgres;
 mod random;
 mod runtime;

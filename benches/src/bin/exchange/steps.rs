@@ -1,7 +1,7 @@
 //! The orders and cancellations that both implementations get.
 
 use bench::Rng;
-use case_studies::exchange::{Book, Kind, Order, OrderId, Side};
+use exchange::{Book, Kind, Order, OrderId, Side};
 
 /// A request to the order book.
 #[derive(Clone, Copy, Debug)]

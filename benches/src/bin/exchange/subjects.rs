@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use case_studies::exchange::{Book, Kind, Met, Order, OrderId, Side};
+use exchange::{Book, Kind, Met, Order, OrderId, Side};
 use matchcore::{
     CancelCmd, Command, CommandKind, CommandMeta, CommandOutcome, CommandReport, LimitOrder, MarketOrder,
     NewOrder, OrderBook, OrderFlags, OrderKind, Price, Quantity, QuantityPolicy, SequenceNumber, SubmitCmd,

@@ -4,8 +4,8 @@ use std::{process::ExitCode, sync::Arc};
 
 use backends::{Config, Redis};
 use bench::{BoxError, Machine, Rng, format};
-use case_studies::leaderboard::{Board, RedisBoard, Score};
 use clap::Parser;
+use leaderboard::{Board, RedisBoard, Score};
 use peers::server::{self, in_flight, redis_benchmark, row, timed};
 
 /// Compares reports to a leaderboard on a Redis with redis-benchmark, which sends ZADD GT to a set of the same size

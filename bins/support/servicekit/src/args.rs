@@ -1,0 +1,169 @@
+use std::{fs, net::SocketAddr, path::PathBuf};
+
+use anyhow::Context;
+use backends::{Backend, Config, Disk, text::check_name};
+use bench::Usage;
+use clap::{Arg, Args, ValueEnum};
+use service::{Access, PublicUrl, Tokens};
+
+use crate::{LogFormat, Service, http::parse_address};
+
+/// The flags that mean the same in every service.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Service")]
+pub struct ServiceArgs {
+    /// Address to listen on, or a port on this machine; port 0 takes a free one
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8090", value_parser = parse_address)]
+    pub listen: SocketAddr,
+    /// Folder for data, unless --backend is given
+    #[arg(long, value_name = "FOLDER", alias = "folder", conflicts_with = "backend")]
+    pub data: Option<PathBuf>,
+    /// Storage for data: memory:, or the URL of a server
+    #[arg(long, value_name = "URL", alias = "url")]
+    pub backend: Option<String>,
+    /// Keep data in memory.
+    #[arg(long, hide = true, conflicts_with_all = ["data", "backend"])]
+    pub memory: bool,
+    /// Name of this service's data on a server
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// URL by which others reach the service, like `https://example.com/go` [default: the address of --listen]
+    #[arg(
+        long,
+        value_name = "URL",
+        alias = "base-url",
+        help = "URL by which others reach the service, like https://example.com/go [default: the address of --listen]"
+    )]
+    pub public_url: Option<String>,
+    /// Take client addresses from this proxy (X-Forwarded-For); may be repeated
+    #[arg(long, value_name = "ADDRESSES")]
+    pub trust_proxy: Vec<String>,
+    /// File with a name, a token and its roles (read, write, operate) on each line; only their owners may use the service
+    /// [default: no restriction]
+    #[arg(long, value_name = "FILE", alias = "owners")]
+    pub tokens: Option<PathBuf>,
+    /// Format of log messages on standard error
+    #[arg(long, value_name = "FORMAT", default_value = "text")]
+    pub log: LogFormat,
+}
+
+impl Service {
+    /// Completes the help of a flag of [`ServiceArgs`] by what this service supports, as `#[command(mut_args(|arg| SERVICE.explain(arg)))]`.
+    #[must_use]
+    pub fn explain(&self, arg: Arg) -> Arg {
+        let urls: Vec<_> = self.servers.iter().copied().map(example).collect();
+        let help = match (arg.get_id().as_str(), &*urls) {
+            ("data", _) => format!("Folder for data, unless --backend is given [default: {}]", self.folder),
+            ("backend", []) => "memory: keeps nothing after the end of the process".to_owned(),
+            ("backend", urls) => {
+                format!("Storage for data: memory:, or the URL of a server, like {}", urls.join(" or "))
+            }
+            ("name", []) => format!("Name of the file in the folder [default: {}]", self.name),
+            ("name", _) => format!("Name of this service's data on a server [default: {}]", self.name),
+            _ => return arg,
+        };
+        arg.help(help)
+    }
+
+    /// Refuses a server that cannot store the data, before anything connects to it.
+    fn check(&self, text: &str) -> Result<(), Usage> {
+        let mut kinds = Vec::new();
+        for url in text.split_whitespace() {
+            match Config::parse(url) {
+                Ok(config) => kinds.push(config.scheme().as_str().trim_end_matches("-cluster")),
+                Err(_) => return Ok(()),
+            }
+        }
+        if kinds.is_empty() || kinds.iter().any(|kind| self.servers.contains(kind)) {
+            return Ok(());
+        }
+        let known: Vec<_> = self.servers.iter().copied().map(example).collect();
+        let (kinds, known) = (kinds.join(" and "), known.join(", "));
+        Err(Usage(format!(
+            "--backend: {kinds} cannot store the data of this service; use {known}, or a folder by --data"
+        )))
+    }
+}
+
+/// A URL of this kind of server.
+fn example(server: &str) -> &'static str {
+    match server {
+        "redis" => "redis://10.0.0.1",
+        "postgres" => "postgres://10.0.0.1/shop",
+        "kafka" => "kafka://10.0.0.1",
+        _ => "scylla://10.0.0.1/shop",
+    }
+}
+
+impl ServiceArgs {
+    /// Opens the storage of `--data` or `--backend`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error for flags that name no storage, and for a storage that cannot be opened.
+    pub async fn open(&self, service: &Service) -> anyhow::Result<Backend> {
+        if self.memory {
+            return Ok(Backend::open("memory:").await?);
+        }
+        if let Some(text) = &self.backend {
+            // As for other binaries, the name of a server means the one that scripts/backends starts.
+            let named = binkit::Backend::from_str(text, true).ok();
+            let url = match named {
+                Some(binkit::Backend::Memory) => "memory:",
+                Some(server) => server.url(),
+                None => text,
+            };
+            service.check(url)?;
+            return Backend::open_with_env(url, binkit::servers::env).await.map_err(|error| {
+                match error.kind() {
+                    backends::ErrorKind::Config => Usage(format!("--backend: {error}")).into(),
+                    _ => error.into(),
+                }
+            });
+        }
+        // The path may have spaces, which separate storages in a text.
+        Ok(Disk::open(self.folder(service)).await?.into())
+    }
+
+    /// The folder of the data: `--data`, or that of the service.
+    #[must_use]
+    pub fn folder(&self, service: &Service) -> PathBuf {
+        self.data.clone().unwrap_or_else(|| service.folder.into())
+    }
+
+    /// The name of the data: `--name`, or that of the service.
+    #[must_use]
+    pub fn name<'a>(&'a self, service: &Service) -> &'a str {
+        self.name.as_deref().unwrap_or(service.name)
+    }
+
+    /// Like [`name`](Self::name), but checks that it is valid as the name of `what`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`check_name`], as a mistake in `--name`.
+    pub fn checked_name<'a>(&'a self, service: &Service, what: &str) -> Result<&'a str, Usage> {
+        let name = self.name(service);
+        check_name(what, name).map_err(|error| Usage(format!("--name: {error}")))?;
+        Ok(name)
+    }
+
+    /// Checks `--public-url`, `--trust-proxy` and `--tokens`.
+    pub(crate) fn access(&self, service: &Service, address: SocketAddr) -> anyhow::Result<Access> {
+        let usage = |flag: &str, error: backends::Error| Usage(format!("{flag}: {error}"));
+        let public = self.public_url.clone().unwrap_or_else(|| format!("http://{address}"));
+        let public = PublicUrl::parse(&public).map_err(|error| usage("--public-url", error))?;
+        let access = Access::new(public, service.cookie)
+            .proxies(&self.trust_proxy)
+            .map_err(|error| usage("--trust-proxy", error))?
+            .on_unlisted_proxy(|address| {
+                tracing::warn!(
+                    "{address} sends X-Forwarded-For and is not trusted, so all its clients share one quota; if it is your proxy, \
+                     add --trust-proxy {address}"
+                );
+            });
+        let Some(path) = &self.tokens else { return Ok(access) };
+        let text = fs::read_to_string(path).with_context(|| format!("--tokens: {}", path.display()))?;
+        Ok(access.tokens(Tokens::parse(&text).map_err(|error| usage("--tokens", error))?))
+    }
+}

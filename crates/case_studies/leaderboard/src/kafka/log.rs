@@ -1,0 +1,333 @@
+//! The records of the topic, and the boards that follow from them.
+//!
+//! The key of a record says what it is, and its value has a command or a part of a copy.
+//!
+//! # Compaction
+//!
+//! A process writes a mark, then a copy of all boards as of the mark, in parts, and then a record that the copy is complete. After that,
+//! it deletes all records before the mark. Other processes write meanwhile. A reader that begins after a gap sets commands aside until it
+//! has read a complete copy, and continues from its mark: it gets the same boards as all others, since the copy has the effect of exactly
+//! the commands before the mark. An incomplete copy is ignored, and nothing was deleted for it.
+
+use std::{collections::BTreeMap, mem};
+
+use hashbrown::HashMap;
+use tokio::sync::oneshot;
+
+use crate::state::{Outcome, State};
+
+/// The key of a record: a byte for the kind, and two numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Key {
+    /// A command. The call with this number waits for its outcome.
+    Command { call: u64 },
+    /// A copy of the boards as of this record follows. The call with this number gets it.
+    Mark { call: u64 },
+    /// A part of the copy for the mark with this offset. Parts are counted from 0.
+    Part { mark: u64, number: u64 },
+    /// The copy has this number of parts, and is complete.
+    Whole { mark: u64, parts: u64 },
+}
+
+/// What a call gets once its record was applied.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Outcome(Outcome),
+    /// The boards as of the mark with this offset.
+    Copy {
+        mark: u64,
+        boards: Vec<u8>,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    /// The boards after all records that were applied.
+    pub(super) boards: State,
+    /// The calls that wait for their records, by their numbers.
+    pub(super) waiting: HashMap<u64, oneshot::Sender<Answer>>,
+    /// The offset of the next record.
+    next: u64,
+    gap: Option<Gap>,
+    /// The bytes of the commands since the beginning, or since the mark of the last complete copy.
+    bytes: u64,
+    /// The last mark without a complete copy, and `bytes` at that point.
+    marked: Option<(u64, u64)>,
+    /// The bytes of the last copy.
+    copied: u64,
+}
+
+/// The records after a gap, until they contain a complete copy.
+#[derive(Debug)]
+struct Gap {
+    /// The offset of the first record after the gap.
+    first: u64,
+    /// The copies by the offset of their mark: the number of their parts so far, and their bytes.
+    copies: BTreeMap<u64, (u64, Vec<u8>)>,
+    /// The records since the first mark, with their offsets.
+    later: Vec<(u64, Key, Box<[u8]>)>,
+}
+
+/// How far the topic has been read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// All records before this offset have been read.
+    pub(super) read: u64,
+    /// The first offset after a gap, if no complete copy has followed yet.
+    pub(super) gap: Option<u64>,
+}
+
+/// A copy is made each time when this many bytes of commands have been added, if it is smaller than the commands.
+const STEP: u64 = 64 << 20;
+/// The approximate overhead of a record in the topic.
+const FRAME: u64 = 40;
+const UNREADABLE: &str = "is damaged, or from a later release";
+
+impl Log {
+    pub(super) fn progress(&self) -> Progress {
+        Progress { read: self.next, gap: self.gap.as_ref().map(|gap| gap.first) }
+    }
+
+    /// Takes the record at this offset. Returns whether this process has to make a copy.
+    ///
+    /// # Errors
+    ///
+    /// Says what is wrong with the record.
+    pub(super) fn take(
+        &mut self,
+        offset: u64,
+        key: Option<&[u8]>,
+        value: &[u8],
+    ) -> Result<bool, &'static str> {
+        if offset < self.next {
+            return Err("comes again: the topic was created again, or has lost records");
+        }
+        let key = key.and_then(Key::read).ok_or(UNREADABLE)?;
+        if offset > self.next {
+            self.gap = Some(Gap { first: offset, copies: BTreeMap::new(), later: Vec::new() });
+        }
+        self.next = offset + 1;
+        let Some(gap) = &mut self.gap else { return self.apply(offset, key, value) };
+        let Some((mark, copy)) = gap.take(offset, key, value) else { return Ok(false) };
+        let later = mem::take(&mut gap.later);
+        self.gap = None;
+        self.boards = State::of_copy(&copy).ok_or(UNREADABLE)?;
+        (self.bytes, self.marked, self.copied) = (0, None, copy.len() as u64);
+        let mut is_long = false;
+        for (offset, key, value) in later.into_iter().filter(|(offset, ..)| *offset > mark) {
+            is_long |= self.apply(offset, key, &value)?;
+        }
+        Ok(is_long)
+    }
+
+    fn apply(&mut self, offset: u64, key: Key, value: &[u8]) -> Result<bool, &'static str> {
+        match key {
+            Key::Command { call } => {
+                let steps = self.bytes / STEP;
+                self.bytes += value.len() as u64 + FRAME;
+                let outcome = self.boards.apply(offset, value).map_err(|_| UNREADABLE)?;
+                self.boards.saved(offset);
+                // One process makes the copy: the one whose command was the last.
+                if let Some(caller) = self.waiting.remove(&call) {
+                    // The caller may be gone.
+                    let _ = caller.send(Answer::Outcome(outcome));
+                    return Ok(self.bytes / STEP > steps && self.bytes > self.copied);
+                }
+            }
+            Key::Mark { call } => {
+                self.marked = Some((offset, self.bytes));
+                if let Some(caller) = self.waiting.remove(&call) {
+                    let _ = caller.send(Answer::Copy { mark: offset, boards: self.boards.copy() });
+                }
+            }
+            Key::Part { number, .. } => {
+                let before = if number == 0 { 0 } else { self.copied };
+                self.copied = before + value.len() as u64;
+            }
+            Key::Whole { mark, .. } => {
+                if let Some((_, before)) = self.marked.take_if(|(last, _)| *last == mark) {
+                    self.bytes -= before;
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Gap {
+    /// Returns the copy that this record completes, with the offset of its mark.
+    fn take(&mut self, offset: u64, key: Key, value: &[u8]) -> Option<(u64, Vec<u8>)> {
+        match key {
+            Key::Command { .. } => {}
+            Key::Mark { .. } => _ = self.copies.insert(offset, (0, Vec::new())),
+            Key::Part { mark, number } => {
+                let (parts, copy) = self.copies.get_mut(&mark).filter(|(parts, _)| *parts == number)?;
+                *parts += 1;
+                copy.extend_from_slice(value);
+                return None;
+            }
+            Key::Whole { mark, parts } => {
+                return self
+                    .copies
+                    .remove(&mark)
+                    .filter(|copy| copy.0 == parts)
+                    .map(|(_, copy)| (mark, copy));
+            }
+        }
+        // Commands before the first mark are in every copy.
+        if !self.copies.is_empty() {
+            self.later.push((offset, key, value.into()));
+        }
+        None
+    }
+}
+
+impl Key {
+    pub(super) fn write(self) -> [u8; 17] {
+        let (kind, first, second) = match self {
+            Self::Command { call } => (0, call, 0),
+            Self::Mark { call } => (1, call, 0),
+            Self::Part { mark, number } => (2, mark, number),
+            Self::Whole { mark, parts } => (3, mark, parts),
+        };
+        let mut key = [kind; 17];
+        key[1..9].copy_from_slice(&first.to_le_bytes());
+        key[9..].copy_from_slice(&second.to_le_bytes());
+        key
+    }
+
+    fn read(key: &[u8]) -> Option<Self> {
+        let (kind, numbers) = key.split_first()?;
+        let (first, second) = numbers.split_first_chunk()?;
+        let (first, second) = (u64::from_le_bytes(*first), u64::from_le_bytes(second.try_into().ok()?));
+        Some(match kind {
+            0 => Self::Command { call: first },
+            1 => Self::Mark { call: first },
+            2 => Self::Part { mark: first, number: second },
+            3 => Self::Whole { mark: first, parts: second },
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clock::Time;
+
+    use super::*;
+    use crate::{
+        Batch, Entry, Scoring, Settings,
+        command::{Command, RequestId},
+    };
+
+    const NOW: Time = Time::from_nanos(1);
+
+    fn batch(entries: usize, points: i64) -> Batch {
+        let mut batch = Batch::default();
+        for number in 0..entries {
+            let (id, name) = (format!("{number:0128}"), "n".repeat(200));
+            batch.push(Entry { id: &id, points, name: Some(&name) }).unwrap();
+        }
+        batch
+    }
+
+    fn report(request: &str, points: i64) -> Vec<u8> {
+        let points = batch(3, points);
+        let request = Some(RequestId::new(request, &points));
+        Command::Report { request, points: points.as_bytes() }.write("game", NOW)
+    }
+
+    fn save(scoring: Scoring) -> Vec<u8> {
+        Command::Save(Settings { scoring, ..Settings::default() }).write("game", NOW)
+    }
+
+    /// A log with a board, in which the mark has the offset 3.
+    fn records() -> Vec<(Key, Vec<u8>)> {
+        let command = |value| (Key::Command { call: 0 }, value);
+        let mut log = Log::default();
+        let (caller, mut copy) = oneshot::channel();
+        log.waiting.insert(7, caller);
+        let mut records = vec![
+            command(save(Scoring::Sum)),
+            command(report("a", 5)),
+            command(report("b", 6)),
+            (Key::Mark { call: 7 }, Vec::new()),
+        ];
+        for (offset, (key, value)) in (0..).zip(&records) {
+            assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
+        }
+        let Ok(Answer::Copy { mark: 3, boards }) = copy.try_recv() else { panic!("no copy") };
+        let (one, other) = boards.split_at(boards.len() / 2);
+        records.extend([
+            (Key::Part { mark: 3, number: 0 }, one.to_vec()),
+            command(report("c", 7)),
+            (Key::Part { mark: 3, number: 1 }, other.to_vec()),
+            (Key::Whole { mark: 3, parts: 2 }, Vec::new()),
+            // A request that the copy remembers.
+            command(report("a", 5)),
+            command(report("d", 8)),
+        ]);
+        records
+    }
+
+    #[test]
+    fn a_reader_from_any_record_before_the_copy_has_the_same_boards() {
+        let records = records();
+        for first in 0..=3 {
+            let mut log = Log::default();
+            for (offset, (key, value)) in (0..).zip(&records).skip(first) {
+                assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
+                let is_gap = first > 0 && offset < 7;
+                assert_eq!(log.progress().gap, is_gap.then_some(first as u64), "{offset}");
+            }
+            let rows = log.boards.rows("game", 1, 0, 9);
+            assert_eq!(rows.iter().map(|row| row.points).collect::<Vec<_>>(), [26; 3], "from {first}");
+        }
+    }
+
+    #[test]
+    fn an_incomplete_copy_is_ignored() {
+        for lost in [4, 6] {
+            let mut log = Log::default();
+            for (offset, (key, value)) in (0..).zip(&records()).skip(1) {
+                let key = if offset == lost { Key::Command { call: 0 } } else { *key };
+                let value = if offset == lost { &report("x", 1) } else { value };
+                assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
+            }
+            assert_eq!(log.progress().gap, Some(1));
+        }
+    }
+
+    #[test]
+    fn unknown_records_and_a_new_topic_are_refused() {
+        let key = Key::Command { call: 0 }.write();
+        let mut log = Log::default();
+        let later = [4; 17];
+        for key in [None, Some(&[][..]), Some(&key[..16]), Some(&later[..])] {
+            assert_eq!(log.take(0, key, &save(Scoring::Sum)), Err(UNREADABLE));
+        }
+        assert_eq!(log.take(0, Some(&key), b"\x02 of a later release"), Err(UNREADABLE));
+        assert!(log.take(0, Some(&key), &save(Scoring::Sum)).unwrap_err().contains("comes again"));
+    }
+
+    #[test]
+    fn the_writer_of_the_last_command_copies_when_the_topic_is_long() {
+        let mut logs = [Log::default(), Log::default()];
+        let points = batch(Batch::MOST, 1);
+        let command = Command::Report { request: None, points: points.as_bytes() }.write("game", NOW);
+        let mut copies = Vec::new();
+        for offset in 0..50 {
+            let writer = offset as usize % 2;
+            let (caller, _answer) = oneshot::channel();
+            logs[writer].waiting.insert(offset, caller);
+            let key = Key::Command { call: offset }.write();
+            let copy = logs.each_mut().map(|log| log.take(offset, Some(&key), &command).unwrap());
+            if copy != [false; 2] {
+                assert!(copy[writer] && !copy[1 - writer]);
+                copies.push(offset);
+            }
+        }
+        // Each command has 3.4 MB.
+        assert_eq!(copies, [19, 39]);
+    }
+}

@@ -1,0 +1,71 @@
+use std::sync::Arc;
+
+use backends::{Backend, BoxFuture, Result, Storage};
+
+#[cfg(feature = "disk")]
+use super::DiskStore;
+#[cfg(feature = "kafka")]
+use super::KafkaStore;
+#[cfg(feature = "redis")]
+use super::RedisStore;
+use super::{DynStore, MemoryStore, Store};
+
+/// Opens the boards `name` where `backend` says: in memory, in a folder, on Redis, or on Kafka.
+///
+/// Any number of processes share the boards of a server. A folder has one set of boards, whatever the name is, and one process
+/// at a time owns them: this call waits until no other process does. Call it once in a process.
+///
+/// ```
+/// use leaderboard::{Batch, Entry, Settings};
+/// use clock::{Clock, WallClock};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> backends::Result<()> {
+/// // Or "./data", "redis://10.0.0.1", ..
+/// let backend = backends::Backend::open("memory:").await?;
+/// let boards = leaderboard::open(&backend, "game").await?;
+/// boards.save("high-scores", &Settings::default(), WallClock.now()).await?;
+///
+/// let mut points = Batch::default();
+/// points.push(Entry { id: "ann", points: 300, name: Some("Ann") })?;
+/// points.push(Entry { id: "ben", points: 500, name: None })?;
+/// boards.report("high-scores", &points, Some("round-7"), WallClock.now()).await?;
+///
+/// let leaders = boards.rows("high-scores", 1, 0, 10).await?;
+/// assert_eq!(&*leaders[0].id, "ben");
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// `Unsupported` if no storage can hold boards, or its feature of this crate is not enabled; `Invalid` for a name that the
+/// storage refuses; the errors of the storage.
+///
+/// # Cancel safety
+///
+/// A dropped call may have created tables.
+pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+    open_boxed(backend, name).await
+}
+
+/// Boxed, so that the stores are compiled in this crate, and not again in each caller.
+fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<Arc<dyn DynStore>>> {
+    Box::pin(choose_and_open(backend, name))
+}
+
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+    Ok(match backend.choose("boards", &["memory", "disk", "redis", "kafka"])? {
+        Storage::Memory => {
+            let health = async |store: MemoryStore| Store::health(&store).await;
+            Arc::new(backend.in_memory(name, health, || Ok(MemoryStore::default())).await?)
+        }
+        #[cfg(feature = "disk")]
+        Storage::Disk(disk) => Arc::new(DiskStore::stand_by(disk.clone()).await?),
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), name)?),
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => Arc::new(KafkaStore::open(kafka.clone(), name).await?),
+        other => return Err(other.not_compiled("case_studies")),
+    })
+}

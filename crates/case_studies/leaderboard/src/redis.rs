@@ -1,0 +1,219 @@
+use backends::{
+    Error, ErrorKind, Redis, Result, hash_slot,
+    redis_1::{Batch, KeyedCommand, Reply},
+};
+use redis::Value;
+
+use super::{Board, Score, Standing};
+
+mod store;
+
+pub use store::RedisStore;
+
+/// A board on one Redis or Valkey server of version 7.2 or later, or spread over a cluster.
+///
+/// On a cluster, the board has 20 parts, spread evenly over up to 20 masters, and each part is read separately. The
+/// results of [`leaders`](Board::leaders) and [`standing`](Board::standing) are therefore not a snapshot while reports
+/// arrive.
+///
+/// A participant takes about 100 bytes on the server.
+///
+/// ```no_run
+/// # async fn f() -> backends::Result<()> {
+/// use leaderboard::{Board, RedisBoard, Score};
+///
+/// let redis = backends::Redis::connect(&backends::Config::parse("redis://10.0.0.1")?).await?;
+/// let board = RedisBoard::new(redis, "season-7", 20)?;
+/// board.report(&[Score { participant: 7, points: 300 }, Score { participant: 8, points: 500 }]).await?;
+/// assert_eq!(board.standing(7).await?.map(|standing| standing.rank), Some(2));
+/// # Ok(())
+/// # }
+/// ```
+pub struct RedisBoard {
+    redis: Redis,
+    /// The keys of the parts. A participant is in the part `participant % keys.len()`.
+    keys: Box<[String]>,
+    leaders: usize,
+}
+
+/// The number of parts on a cluster.
+const PARTS: u32 = 20;
+const SLOTS: u32 = 16_384;
+/// The most scores in a command, since a command blocks other clients.
+const TOGETHER: usize = 256;
+
+impl RedisBoard {
+    /// Opens the board with this name, which may already exist. `leaders` is the length of the list of leaders.
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if the name contains a `{`.
+    pub fn new(redis: Redis, name: &str, leaders: usize) -> Result<Self> {
+        if name.contains('{') {
+            let text = "the name of a board cannot contain {, which would select its hash slot";
+            return Err(Error::new(ErrorKind::Invalid, redis.backend(), "new", text));
+        }
+        let name = format!("leaderboard:1:{name}");
+        let keys = if redis.backend() == "redis-cluster" {
+            (0..PARTS).map(|part| format!("{name}:{{{}}}", tag(part))).collect()
+        } else {
+            [name].into()
+        };
+        Ok(Self { redis, keys, leaders })
+    }
+
+    /// Removes the board from the server.
+    ///
+    /// # Errors
+    ///
+    /// The error of the server.
+    pub async fn remove(&self) -> Result<()> {
+        self.ask("remove", &KeyedCommand::new(["UNLINK"])).await.map(drop)
+    }
+
+    fn part(&self, participant: u32) -> usize {
+        participant as usize % self.keys.len()
+    }
+
+    /// Sends the command to all parts.
+    async fn ask(&self, op: &'static str, command: &KeyedCommand) -> Result<Vec<Value>> {
+        let mut batch = Batch::with_capacity(self.keys.len());
+        for key in &self.keys {
+            batch.push_keyed(command, key.as_bytes());
+        }
+        self.send(op, &batch).await
+    }
+
+    async fn send(&self, op: &'static str, batch: &Batch) -> Result<Vec<Value>> {
+        let replies = self.redis.connection()?.send(op, batch).await;
+        // Reports can be repeated as safely as reads, so an open outcome does not matter.
+        replies.into_iter().map(|reply| reply.map(Reply::into_value).map_err(Error::of_read)).collect()
+    }
+
+    fn sum(&self, op: &'static str, counts: &[Value]) -> Result<u64> {
+        let count = |value: &Value| match value {
+            Value::Int(count) => u64::try_from(*count).ok(),
+            _ => None,
+        };
+        counts.iter().map(count).sum::<Option<u64>>().ok_or_else(|| self.unlike(op))
+    }
+
+    fn unlike(&self, op: &'static str) -> Error {
+        Error::new(ErrorKind::Corrupt, self.redis.backend(), op, "this release cannot read the stored board")
+    }
+}
+
+impl Board for RedisBoard {
+    async fn report(&self, scores: &[Score]) -> Result<()> {
+        let raise = || {
+            let mut command = KeyedCommand::new(["ZADD"]);
+            command.arg("GT");
+            (command, 0)
+        };
+        let mut commands: Vec<_> = self.keys.iter().map(|_| raise()).collect();
+        let mut batch = Batch::with_capacity(self.keys.len() + scores.len() / TOGETHER);
+        for score in scores.iter().filter(|score| score.points > 0) {
+            let part = self.part(score.participant);
+            let (command, count) = &mut commands[part];
+            command.number(score.points.into()).arg(member(score.participant));
+            *count += 1;
+            if *count == TOGETHER {
+                batch.push_keyed(command, self.keys[part].as_bytes());
+                commands[part] = raise();
+            }
+        }
+        for ((command, count), key) in commands.iter().zip(&self.keys) {
+            if *count > 0 {
+                batch.push_keyed(command, key.as_bytes());
+            }
+        }
+        self.send("report", &batch).await.map(drop)
+    }
+
+    async fn leaders(&self) -> Result<Vec<Score>> {
+        let mut command = KeyedCommand::new(["ZRANGE"]);
+        command.number(0).number(self.leaders.saturating_sub(1) as u64).arg("REV").arg("WITHSCORES");
+        let mut leaders = Vec::new();
+        for part in self.ask("leaders", &command).await? {
+            let Value::Array(items) = part else { return Err(self.unlike("leaders")) };
+            for pair in items.chunks(2) {
+                leaders.push(score(pair).ok_or_else(|| self.unlike("leaders"))?);
+            }
+        }
+        leaders.sort_unstable_by(|a, b| b.cmp(a));
+        leaders.truncate(self.leaders);
+        Ok(leaders)
+    }
+
+    async fn standing(&self, participant: u32) -> Result<Option<Standing>> {
+        let mut command = KeyedCommand::new(["ZSCORE"]);
+        command.arg(member(participant));
+        let mut batch = Batch::with_capacity(1);
+        batch.push_keyed(&command, self.keys[self.part(participant)].as_bytes());
+        let points: u32 = match self.send("standing", &batch).await?.pop() {
+            Some(Value::Nil) => return Ok(None),
+            Some(Value::BulkString(points)) => number(&points).ok_or_else(|| self.unlike("standing"))?,
+            _ => return Err(self.unlike("standing")),
+        };
+        let mut command = KeyedCommand::new(["ZCOUNT"]);
+        command.arg(format!("({points}")).arg("+inf");
+        let above = self.ask("standing", &command).await?;
+        Ok(Some(Standing { rank: self.sum("standing", &above)? + 1, points }))
+    }
+
+    async fn ranked(&self) -> Result<u64> {
+        let counts = self.ask("ranked", &KeyedCommand::new(["ZCARD"])).await?;
+        self.sum("ranked", &counts)
+    }
+}
+
+backends::impl_debug!(RedisBoard { redis, leaders });
+
+/// Ten digits, so that the server sorts them in the order of the numbers.
+fn member(participant: u32) -> [u8; 10] {
+    let (mut digits, mut rest) = ([b'0'; 10], participant);
+    for digit in digits.iter_mut().rev() {
+        *digit += (rest % 10) as u8;
+        rest /= 10;
+    }
+    digits
+}
+
+fn score(pair: &[Value]) -> Option<Score> {
+    let [Value::BulkString(participant), Value::BulkString(points)] = pair else { return None };
+    Some(Score { points: number(points)?, participant: number(participant)? })
+}
+
+fn number(text: &[u8]) -> Option<u32> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// The first number whose hash slot lies in this part of all slots.
+fn tag(part: u32) -> u32 {
+    let is_there = |tag: &u32| u32::from(hash_slot(tag.to_string().as_bytes())) * PARTS / SLOTS == part;
+    (0..).find(is_there).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_lie_evenly_on_the_masters_of_a_cluster() {
+        for masters in [1, 2, 4, 5, 10, 20] {
+            let mut parts = vec![0; masters as usize];
+            for part in 0..PARTS {
+                let slot = u32::from(hash_slot(format!("leaderboard:1:x:{{{}}}", tag(part)).as_bytes()));
+                parts[(slot * masters / SLOTS) as usize] += 1;
+            }
+            assert!(parts.iter().all(|count| *count == PARTS / masters), "{masters}: {parts:?}");
+        }
+    }
+
+    #[test]
+    fn members_sort_as_their_numbers() {
+        assert_eq!(&member(0), b"0000000000");
+        assert_eq!(&member(u32::MAX), b"4294967295");
+        assert!(member(99) < member(100));
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests that need no server.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+#[cfg(feature = "http")]
+mod http;
+mod memory;

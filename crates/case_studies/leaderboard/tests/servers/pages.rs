@@ -1,0 +1,107 @@
+//! Tests the pages in a browser.
+
+use std::{sync::Arc, time::Duration};
+
+use clock::{ManualClock, Time};
+use leaderboard::{Board, Leaderboard, Score};
+use service::{Access, PublicUrl};
+use testkit::{
+    Browser, Failed, Trials,
+    pages::{self, below, look, serve, settled},
+};
+
+use crate::SHAPE;
+
+pub(crate) fn trials() -> Trials {
+    pages::trials(&[("leaderboard", leaderboard), ("named_boards", named_boards)])
+}
+
+fn leaderboard(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let board = Arc::new(Leaderboard::new(SHAPE)?);
+    let page = leaderboard::page::Page::new(|participant| format!("Player {participant}"));
+    let address = serve(|_| page.router(Arc::clone(&board)))?;
+    let report = |participant, points| {
+        settled(async {
+            board.report(&[Score { points, participant }]).await?;
+            Board::leaders(&*board).await
+        })
+    };
+    let mut leaders = Vec::new();
+    for participant in 1..=25 {
+        leaders = report(participant, 1_000 * participant)?;
+    }
+    page.show(leaders, &[("Updates", "25".to_owned())])?;
+
+    let mut shown = browser.open(&address, width)?;
+    shown.until("document.querySelector('#link').textContent === 'live'")?;
+    shown.until("document.querySelectorAll('#board li').length === 20")?;
+    look(&mut shown)?;
+    page.show(report(7, 99_000)?, &[("Updates", "26".to_owned())])?;
+    shown.until("document.querySelector('#board li').innerText.includes('Player 7')")?;
+    shown.until("document.querySelector('#board li').innerText.includes('99,000')")?;
+    shown.write("#number", "25")?;
+    shown.click("#find button")?;
+    shown.until("document.querySelector('#found').textContent === 'Player 25: place 2, 25,000 points'")?;
+    look(&mut shown)
+}
+
+/// Uses the service as behind a proxy, which adds a path to all URLs.
+fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let boards = settled(leaderboard::open(&settled(backends::Backend::open("memory:"))?, "boards"))?;
+    let clock = ManualClock::at(Time::from_nanos(1_800_000_000_000_000_000));
+    let address = serve(|address| {
+        let public = PublicUrl::parse(&format!("{address}/play")).unwrap();
+        let service = leaderboard::http::Service::new(boards, Access::new(public, "boards-token"));
+        below("/play", service.clock(clock.clone()).router())
+    })?;
+    let mut page = browser.open(&format!("{address}/play"), width)?;
+    look(&mut page)?;
+    page.write("#name", "summer")?;
+    page.write("#title", "Summer <Cup>")?;
+    page.value("document.querySelector('#length').value = '604800'")?;
+    page.click("form button")?;
+    page.until("location.pathname === '/play/boards/summer'")?;
+    page.until("document.querySelector('#link').textContent === 'live'")?;
+    page.until("document.body.innerText.includes('No points yet')")?;
+    look(&mut page)?;
+    let report = |id: &str, count: u32| {
+        format!(
+            "fetch('boards/summer/points', {{method: 'POST', headers: {{'content-type': 'text/csv'}}, \
+             body: Array.from({{length: {count}}}, (_, number) => `{id}${{number}},${{20000 + number}}`).join('\\n')}}).then(() => 1)"
+        )
+    };
+    // Points that another client reports appear by themselves.
+    page.value(&report("first-", 1))?;
+    page.until("document.querySelector('#rows').innerText.includes('first-0')")?;
+    page.until("!document.body.innerText.includes('No points yet')")?;
+    page.write("#id", "ann")?;
+    page.write("#points", "12345")?;
+    page.write("#shown", "Ann <b>")?;
+    page.click("form[method=post] button")?;
+    page.until("document.querySelector('#rows')?.innerText.includes('Ann <b>')")?;
+    page.until("document.querySelector('#link').textContent === 'live'")?;
+    page.value(&report("player-", 120))?;
+    page.until("document.querySelector('#rows tr').innerText.includes('player-119')")?;
+    page.until("document.querySelector('#participants').textContent === '122'")?;
+    look(&mut page)?;
+    page.write("#participant", "ann")?;
+    page.click("form:not([method]) button")?;
+    page.until("document.querySelector('#rows strong')?.textContent === 'Ann <b>'")?;
+    page.until("document.querySelectorAll('#rows tr').length === 6")?;
+    look(&mut page)?;
+
+    // The season ends while the page is open.
+    page.go(&format!("{address}/play/boards/summer"))?;
+    page.until("document.querySelector('#link').textContent === 'live'")?;
+    clock.advance(Duration::from_secs(7 * 86_400));
+    page.until("document.querySelector('#rows')?.dataset.season === '2'")?;
+    page.until("document.body.innerText.includes('No points yet')")?;
+    look(&mut page)?;
+    page.click("a[href='boards/summer?season=1']")?;
+    page.until("document.body.innerText.includes('Final table of season 1')")?;
+    page.until("document.querySelector('#rows tr')?.innerText.includes('player-119')")?;
+    look(&mut page)?;
+    page.click("header a")?;
+    page.until("location.pathname === '/play/' && document.body.innerText.includes('Summer <Cup>')")?;
+    look(&mut page)
+}

@@ -1,0 +1,113 @@
+//! A batch of changes, which is written in one step.
+
+use std::{fmt, sync::Arc};
+
+use hashbrown::HashMap;
+
+pub(super) use crate::form::VERSION;
+use crate::notice::Channel;
+
+const LAST: &str = "last";
+
+/// Identifies a value. The name of the kind and the text of the key are part of the stored format.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Key {
+    /// A notice as it was accepted.
+    Notice(u64),
+    /// The progress of a notice, once something has happened. Without the notice itself, it is the last state of one
+    /// that has ended.
+    State(u64),
+    Dead(u64, Channel),
+    /// The idempotency key of a notice.
+    Known(Arc<str>),
+    Person(u32),
+    /// A value that every owner of the queue needs, by its name.
+    Secret(Arc<str>),
+    /// The last id that was assigned.
+    Last,
+}
+
+impl Key {
+    /// The names of all kinds, by [`kind`](Self::kind).
+    #[cfg(any(feature = "kafka", feature = "redis"))]
+    pub(super) const KINDS: [&str; 7] =
+        ["notices", "states", "dead", "keys", "people", "secrets", "counters"];
+
+    pub(super) const fn kind(&self) -> usize {
+        match self {
+            Self::Notice(_) => 0,
+            Self::State(_) => 1,
+            Self::Dead(..) => 2,
+            Self::Known(_) => 3,
+            Self::Person(_) => 4,
+            Self::Secret(_) => 5,
+            Self::Last => 6,
+        }
+    }
+
+    /// The key with this [`kind`](Self::kind) and text; `None` if no release has written it.
+    pub(super) fn parse(kind: usize, text: &str) -> Option<Self> {
+        Some(match kind {
+            0 => Self::Notice(text.parse().ok()?),
+            1 => Self::State(text.parse().ok()?),
+            2 => {
+                let (id, channel) = text.split_once('.')?;
+                Self::Dead(id.parse().ok()?, channel.parse().ok()?)
+            }
+            3 => Self::Known(text.into()),
+            4 => Self::Person(text.parse().ok()?),
+            5 => Self::Secret(text.into()),
+            6 if text == LAST => Self::Last,
+            _ => return None,
+        })
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Notice(id) | Self::State(id) => write!(f, "{id}"),
+            Self::Dead(id, channel) => write!(f, "{id}.{channel}"),
+            Self::Known(text) | Self::Secret(text) => f.write_str(text),
+            Self::Person(person) => write!(f, "{person}"),
+            Self::Last => f.write_str(LAST),
+        }
+    }
+}
+
+/// The newest value of each key, or its removal. All of it is written, or nothing. Writing it again changes nothing.
+#[derive(Default)]
+pub(super) struct WriteBatch {
+    values: HashMap<Key, Option<Box<[u8]>>>,
+    bytes: usize,
+}
+
+impl WriteBatch {
+    /// Whether the batch is worth a round trip. A larger one would keep other clients of the server waiting.
+    pub(super) fn is_full(&self) -> bool {
+        self.values.len() >= 4_096 || self.bytes >= 1 << 20
+    }
+
+    pub(super) fn set(&mut self, key: Key, value: impl AsRef<[u8]>) {
+        let value = [&[VERSION], value.as_ref()].concat();
+        self.bytes += value.len();
+        self.values.insert(key, Some(value.into()));
+    }
+
+    pub(super) fn remove(&mut self, key: Key) {
+        self.values.insert(key, None);
+    }
+
+    /// Adds the changes of `later`, which happened after these.
+    pub(super) fn add(&mut self, later: Self) {
+        self.bytes += later.bytes;
+        self.values.extend(later.values);
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, Option<&[u8]>)> {
+        self.values.iter().map(|(key, value)| (key, value.as_deref()))
+    }
+}
+
+// Omits the values, since they have the texts of messages.
+backends::impl_debug!(WriteBatch { values: values.len(), bytes });

@@ -1,0 +1,435 @@
+//! A queue and its recipients on Apache Kafka.
+//!
+//! The queue called `main` is the topic `main.notification1`, which has one partition and is compacted. The digit is
+//! the version of this layout. The key of a record is the kind and the key of its value, as in `states/4711`. A record
+//! without a value removes the key. The module above describes the values.
+//!
+//! Each transaction also has a record `lease`: a byte for the version of its format, eight bytes for the milliseconds
+//! that the writer may be silent, and the name of the writer. Without a value, it says that no process owns the queue.
+//!
+//! All writers use the transactional id `main.notification1`, so brokers refuse the writes of an earlier one.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    mem, str,
+    sync::Arc,
+    time::Duration,
+};
+
+use backends::{
+    Error, ErrorKind, Kafka, Result,
+    rdkafka_0_39::{
+        Fetched, Record, kafka_error,
+        kit::{Shape, Topic, blocking, drop_later, flush},
+    },
+};
+use clock::{Clock as _, Time, WallClock};
+use rdkafka::{
+    Offset,
+    consumer::DefaultConsumerContext,
+    error::KafkaError,
+    producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer},
+    types::RDKafkaErrorCode as Code,
+};
+use tokio::{
+    sync::Mutex,
+    task::yield_now,
+    time::{sleep, timeout},
+};
+
+use super::{
+    batch::{Key, VERSION, WriteBatch},
+    loaded::LoadedValues,
+    storage::{self, QueueStorage},
+};
+use crate::provider::BoxFuture;
+
+const BACKEND: &str = "kafka";
+const LEASE: &str = "lease";
+/// How long brokers keep the record of a removal, for processes that read along.
+const REMOVALS: Duration = Duration::from_secs(24 * 3_600);
+
+pub(super) struct KafkaStorage {
+    kafka: Arc<Kafka>,
+    topic: Arc<str>,
+    /// The name of this process in the lease, which no other process has.
+    holder: String,
+    /// Used while another process owns the queue, and until everything is read.
+    reader: Mutex<Option<Reader>>,
+    writer: Mutex<Option<Writer>>,
+}
+
+/// Follows the log. After an error, records may be missing, and a new reader has to start from the beginning.
+struct Reader {
+    fetched: Fetched<DefaultConsumerContext>,
+    found: LoadedValues,
+    /// Whether it has reached the end of the log.
+    is_through: bool,
+    /// The owner of the queue, and how long it may be silent.
+    lease: Option<(String, Duration)>,
+    /// How often the owner changed.
+    turns: u64,
+    /// How often the owner has written, and how long it has been silent.
+    beats: u64,
+    silence: Duration,
+    /// When the log was last read.
+    at: Time,
+    has_failed: bool,
+}
+
+struct Writer {
+    producer: FutureProducer,
+    /// What has to be done before the next write.
+    left: Recovery,
+    /// The last record `lease` while it is in flight, and the offset of the last one that the brokers have.
+    sent: Option<DeliveryFuture>,
+    at: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Recovery {
+    Nothing,
+    /// The last transaction may or may not be committed.
+    Commit,
+    /// The driver has given up, and a new producer is needed.
+    Renewal,
+}
+
+impl KafkaStorage {
+    pub(super) fn new(kafka: Arc<Kafka>, name: &str) -> Self {
+        Self {
+            kafka,
+            topic: format!("{name}.notification1").into(),
+            holder: storage::holder(),
+            reader: Mutex::default(),
+            writer: Mutex::default(),
+        }
+    }
+
+    fn topic(&self, op: &'static str) -> Topic<'_> {
+        Topic { kafka: &self.kafka, op, name: &self.topic }
+    }
+
+    /// Creates the topic if it is missing.
+    async fn make_topic(&self) -> Result<()> {
+        let removals = REMOVALS.as_millis().to_string();
+        let settings = [
+            ("cleanup.policy", "compact"),
+            // Brokers compact only older segments.
+            ("segment.bytes", "67108864"),
+            ("min.cleanable.dirty.ratio", "0.2"),
+            ("delete.retention.ms", &removals),
+            ("max.message.bytes", "1048588"),
+        ];
+        let shape = Shape { partitions: 1, replicas: -1, settings: &settings };
+        self.topic("open").open(&shape).await.map(drop)
+    }
+
+    fn read_from(&self, offset: Offset) -> Result<Reader> {
+        let settings = [
+            ("isolation.level", "read_committed"),
+            ("enable.partition.eof", "true"),
+            ("auto.offset.reset", "error"),
+            ("fetch.wait.max.ms", "100"),
+        ];
+        Ok(Reader {
+            fetched: self.topic("open").read_from(offset, &settings, || {})?,
+            found: LoadedValues::default(),
+            is_through: false,
+            lease: None,
+            turns: 0,
+            beats: 0,
+            silence: Duration::ZERO,
+            at: WallClock.now(),
+            has_failed: false,
+        })
+    }
+
+    /// Waits until it is clear whether another process owns the queue.
+    async fn is_taken(&self, reader: &mut Reader) -> Result<bool> {
+        let mut beats = None;
+        // Spreads the claims of several processes that stand by.
+        let turn = (RandomState::new().hash_one(0) % 256) as u32;
+        loop {
+            reader.read().await?;
+            if reader.is_through {
+                match &reader.lease {
+                    None => return Ok(false),
+                    Some((holder, _)) if *holder == self.holder => return Ok(false),
+                    Some((_, lease)) if reader.silence >= *lease + *lease * turn / 1_024 => return Ok(false),
+                    Some(_) if *beats.get_or_insert(reader.beats) < reader.beats => return Ok(true),
+                    Some(_) => {}
+                }
+            }
+            reader.wait().await;
+        }
+    }
+
+    /// Whether no other process has owned the queue since this one wrote the record `lease` at `offset`.
+    async fn is_alone_since(&self, offset: i64) -> Result<bool> {
+        let mut reader = self.read_from(Offset::Offset(offset))?;
+        let late = |_| Error::new(ErrorKind::Timeout, BACKEND, "write", "the log was not read in time");
+        let read = timeout(self.kafka.request_deadline(), reader.read_through()).await.map_err(late);
+        let is_alone = reader.holder() == Some(&self.holder) && reader.turns == 1;
+        drop_later(reader);
+        read?.map(|()| is_alone)
+    }
+
+    /// Creates a producer that fences off all earlier ones, and ends their transactions.
+    async fn fence(&self, op: &'static str) -> Result<FutureProducer> {
+        let deadline = self.kafka.request_deadline();
+        let mut config = self.kafka.client_config();
+        config
+            .set("transactional.id", &*self.topic)
+            .set("message.timeout.ms", deadline.as_millis().to_string())
+            .set("transaction.timeout.ms", (2 * deadline).as_millis().to_string())
+            // With more requests in flight, a new partition can lose records.
+            .set("max.in.flight.requests.per.connection", "1")
+            .set("queue.buffering.max.messages", "1000000")
+            .set("linger.ms", "1");
+        let begin = move || {
+            let producer: FutureProducer = config.create()?;
+            producer.init_transactions(deadline)?;
+            Ok(producer)
+        };
+        blocking(op, begin).await
+    }
+
+    /// Writes `batch` in one transaction; returns `false` if another process has taken over.
+    async fn send(&self, batch: &WriteBatch, lease: Option<Duration>) -> Result<bool> {
+        let mut writer = self.writer.lock().await;
+        let Some(writer) = &mut *writer else { return Ok(false) };
+        if writer.left == Recovery::Renewal {
+            drop_later(mem::replace(&mut writer.producer, self.fence("write").await?));
+            // If another process owned the queue meanwhile, it is fenced off now, and neither of the two owns it.
+            if !self.is_alone_since(writer.at).await? {
+                return Ok(false);
+            }
+        } else if writer.left == Recovery::Commit && !self.commit(writer).await? {
+            return Ok(false);
+        }
+        writer.left = Recovery::Renewal;
+        if let Err(error) = writer.producer.begin_transaction() {
+            return writer.refused(error);
+        }
+        let lease = lease.map(|lease| {
+            [&[VERSION], &(lease.as_millis() as u64).to_le_bytes()[..], self.holder.as_bytes()].concat()
+        });
+        let values = batch.iter().map(|(key, value)| (format!("{}/{key}", Key::KINDS[key.kind()]), value));
+        for (key, value) in values.chain([(LEASE.to_owned(), lease.as_deref())]) {
+            let record = FutureRecord::to(&self.topic).partition(0).key(&key);
+            match writer.producer.send_result(FutureRecord { payload: value, ..record }) {
+                Ok(sent) => writer.sent = Some(sent),
+                Err((error, _)) => return writer.refused(error),
+            }
+        }
+        writer.left = Recovery::Commit;
+        self.commit(writer).await
+    }
+
+    async fn commit(&self, writer: &mut Writer) -> Result<bool> {
+        let (producer, deadline) = (writer.producer.clone(), self.kafka.request_deadline());
+        let commit = move || {
+            // What is not stored in time, the commit tells.
+            let _ = flush(&producer, deadline);
+            Ok(producer.commit_transaction(deadline))
+        };
+        let committed = blocking("write", commit).await?;
+        if let Err(error) = committed {
+            return writer.refused(error);
+        }
+        writer.left = Recovery::Nothing;
+        if let Some(sent) = writer.sent.take()
+            && let Ok(Ok(lease)) = sent.await
+        {
+            writer.at = writer.at.max(lease.offset);
+        }
+        Ok(true)
+    }
+}
+
+impl Writer {
+    /// Returns `false` if a newer producer has taken over, and an error if the write may be tried again.
+    fn refused(&mut self, error: KafkaError) -> Result<bool> {
+        let fatal = self.producer.client().fatal_error().map(|(code, _)| code);
+        let is_newer =
+            |code| matches!(code, Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch);
+        if fatal.or(error.rdkafka_error_code()).is_some_and(is_newer) {
+            return Ok(false);
+        }
+        // A retriable call can be made again. After any other error the driver can fail for good, even when it ends the
+        // transaction.
+        if !matches!(&error, KafkaError::Transaction(error) if error.is_retriable()) {
+            self.left = Recovery::Renewal;
+        }
+        Err(kafka_error("write", error))
+    }
+}
+
+impl Reader {
+    /// The owner of the queue.
+    fn holder(&self) -> Option<&String> {
+        self.lease.as_ref().map(|(holder, _)| holder)
+    }
+
+    /// Reads all records that have arrived.
+    async fn read(&mut self) -> Result<()> {
+        let last = mem::replace(&mut self.at, WallClock.now());
+        self.has_failed = true;
+        if self.at.since(last) > REMOVALS / 2 {
+            let text = "this process was frozen for so long that it may have missed records";
+            return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
+        }
+        while self.read_some()? {
+            yield_now().await;
+        }
+        self.has_failed = false;
+        Ok(())
+    }
+
+    /// Reads up to the end of the log.
+    async fn read_through(&mut self) -> Result<()> {
+        while !self.is_through {
+            self.wait().await;
+            self.read().await?;
+        }
+        Ok(())
+    }
+
+    fn read_some(&mut self) -> Result<bool> {
+        const MOST: usize = 1_000;
+        let taken = self.fetched.take(MOST);
+        for record in taken.iter() {
+            match record.error() {
+                None => self.add(record).ok_or_else(|| {
+                    let text = format!("this release cannot read the record at {}", record.offset());
+                    Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
+                })?,
+                Some(Code::PartitionEOF) => self.is_through = true,
+                Some(code) => {
+                    return Err(kafka_error("open", KafkaError::MessageConsumption(code)).of_read());
+                }
+            }
+        }
+        Ok(taken.iter().len() > 0)
+    }
+
+    /// `None` if the record is damaged, or from a later release.
+    fn add(&mut self, record: &Record) -> Option<()> {
+        let key = str::from_utf8(record.key()?).ok()?;
+        // No value is empty, so an empty one is a removal.
+        let value = Some(record.payload()).filter(|value| !value.is_empty());
+        if key != LEASE {
+            let (kind, text) = key.split_once('/')?;
+            let kind = Key::KINDS.iter().position(|known| *known == kind)?;
+            return self.found.add(kind, text.as_bytes(), value);
+        }
+        let lease = match value {
+            Some(value) => {
+                let (lease, holder) = value.strip_prefix(&[VERSION])?.split_first_chunk()?;
+                let lease = Duration::from_millis(u64::from_le_bytes(*lease));
+                Some((str::from_utf8(holder).ok()?.to_owned(), lease))
+            }
+            None => None,
+        };
+        let last = mem::replace(&mut self.lease, lease);
+        self.turns += u64::from(last.map(|(holder, _)| holder).as_ref() != self.holder());
+        self.beats += 1;
+        self.silence = Duration::ZERO;
+        Some(())
+    }
+
+    /// Waits a moment for more records. Only these moments count as silence, since a process that was frozen has
+    /// received nothing either.
+    async fn wait(&mut self) {
+        const MOMENT: Duration = Duration::from_millis(10);
+        sleep(MOMENT).await;
+        if self.is_through {
+            self.silence += MOMENT;
+        }
+    }
+}
+
+impl QueueStorage for KafkaStorage {
+    fn backend(&self) -> &'static str {
+        BACKEND
+    }
+
+    fn most_bytes(&self) -> usize {
+        // By default, brokers accept a million bytes, including the overhead of the record.
+        900_000
+    }
+
+    fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let mut reader = self.reader.lock().await;
+            if reader.as_ref().is_some_and(|reader| reader.has_failed) {
+                drop_later(reader.take());
+            }
+            let reader = match &mut *reader {
+                Some(reader) => reader,
+                none => {
+                    self.make_topic().await?;
+                    none.insert(self.read_from(Offset::Beginning)?)
+                }
+            };
+            if self.is_taken(reader).await? {
+                return Ok(false);
+            }
+            let producer = self.fence("open").await?;
+            let writer = Writer { producer, left: Recovery::Nothing, sent: None, at: 0 };
+            drop_later(self.writer.lock().await.replace(writer));
+            // A reader that has reached this record has read everything before it.
+            if !self.send(&WriteBatch::default(), Some(lease)).await? {
+                return Ok(false);
+            }
+            while reader.holder() != Some(&self.holder) {
+                reader.wait().await;
+                reader.read().await?;
+            }
+            Ok(true)
+        })
+    }
+
+    fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
+        Box::pin(async {
+            let mut reader = self.reader.lock().await;
+            let reader = match &mut *reader {
+                Some(reader) => reader,
+                none => none.insert(self.read_from(Offset::Beginning)?),
+            };
+            reader.read_through().await?;
+            Ok(reader.holder().cloned())
+        })
+    }
+
+    fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
+        Box::pin(async {
+            let Some(Reader { fetched, found, .. }) = self.reader.lock().await.take() else {
+                return Ok(LoadedValues::default());
+            };
+            drop_later(fetched);
+            Ok(found)
+        })
+    }
+
+    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(self.send(batch, Some(lease)))
+    }
+
+    fn release(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { self.send(&WriteBatch::default(), None).await.map(drop) })
+    }
+
+    fn remove(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { self.topic("remove").remove().await })
+    }
+}
+
+impl Drop for KafkaStorage {
+    fn drop(&mut self) {
+        drop_later((self.reader.get_mut().take(), self.writer.get_mut().take()));
+    }
+}
+
+backends::impl_debug!(KafkaStorage { kafka, topic });

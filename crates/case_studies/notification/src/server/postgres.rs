@@ -1,0 +1,185 @@
+//! A queue and its recipients in PostgreSQL.
+//!
+//! `postgres/notices1.sql` describes the tables. The module above describes the values.
+
+use std::{
+    sync::atomic::{AtomicI32, AtomicI64, Ordering},
+    time::Duration,
+};
+
+use backends::{
+    Error, ErrorKind, Postgres, Result,
+    tokio_postgres_0_7::{
+        Value, column, migration,
+        tokio_postgres::{Row, types::Type},
+    },
+};
+
+use super::{
+    batch::WriteBatch,
+    loaded::LoadedValues,
+    storage::{self, QueueStorage},
+};
+use crate::provider::BoxFuture;
+
+const BACKEND: &str = "postgres";
+
+/// The tables and functions. Released entries never change.
+const STEPS: &[&str] = &[include_str!("postgres/notices1.sql")];
+
+#[derive(Debug)]
+pub(super) struct PostgresStorage {
+    postgres: Postgres,
+    name: Box<str>,
+    /// The name of this process in the lease, which no other process has.
+    holder: String,
+    /// The number of the queue, once it was claimed.
+    queue: AtomicI32,
+    /// The number of the last write. A write that was given up may still arrive, and must not undo later ones.
+    writes: AtomicI64,
+}
+
+impl PostgresStorage {
+    pub(super) fn new(postgres: Postgres, name: &str) -> Self {
+        Self {
+            postgres,
+            name: name.into(),
+            holder: storage::holder(),
+            queue: AtomicI32::new(0),
+            writes: AtomicI64::new(0),
+        }
+    }
+
+    pub(super) fn migration(schema: &str) -> String {
+        migration(schema, "notification", STEPS)
+    }
+
+    /// Runs a statement whose first argument is the number of the queue.
+    async fn query(&self, op: &'static str, sql: &str, more: &[Value<'_>]) -> Result<Vec<Row>> {
+        let queue = self.queue.load(Ordering::Relaxed);
+        let queue: [Value<'_>; 1] = [(&queue, Type::INT4)];
+        self.postgres.query(op, sql, &[&queue, more].concat()).await
+    }
+
+    fn next_number(&self) -> i64 {
+        self.writes.fetch_add(1, Ordering::Relaxed) + 1
+    }
+}
+
+fn millis(lease: Duration) -> i64 {
+    i64::try_from(lease.as_millis()).unwrap_or(i64::MAX)
+}
+
+impl QueueStorage for PostgresStorage {
+    fn backend(&self) -> &'static str {
+        BACKEND
+    }
+
+    fn most_bytes(&self) -> usize {
+        16 << 20
+    }
+
+    fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            self.postgres.migrate("notification", STEPS).await?;
+            let sql = "SELECT patterns.notice_claim1($1, $2, $3, $4)";
+            let values: [Value<'_>; 4] = [
+                (&self.name, Type::TEXT),
+                (&self.holder, Type::TEXT),
+                (&millis(lease), Type::INT8),
+                (&self.next_number(), Type::INT8),
+            ];
+            let rows = self.postgres.query("open", sql, &values).await?;
+            let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+            let queue: Option<i32> = column("open", row, 0)?;
+            self.queue.store(queue.unwrap_or_default(), Ordering::Relaxed);
+            Ok(queue.is_some())
+        })
+    }
+
+    fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
+        Box::pin(async {
+            let sql = "SELECT holder FROM patterns.notice_queues1 WHERE name = $1";
+            let rows = self.postgres.query("open", sql, &[(&self.name, Type::TEXT)]).await;
+            rows.map_err(Error::of_read)?.first().map_or(Ok(None), |row| column("open", row, 0))
+        })
+    }
+
+    fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
+        const PAGE: usize = 1_000;
+        Box::pin(async {
+            let (mut found, mut last) = (LoadedValues::default(), (-1, Vec::<u8>::new()));
+            let sql = format!(
+                "SELECT kind, key, coalesce(whole, key), value FROM patterns.notice_values1
+                 WHERE queue = $1 AND (kind, key) > ($2, $3) ORDER BY kind, key LIMIT {PAGE}"
+            );
+            loop {
+                let values: [Value<'_>; 2] = [(&last.0, Type::INT4), (&last.1, Type::BYTEA)];
+                let rows = self.query("open", &sql, &values).await.map_err(Error::of_read)?;
+                for row in &rows {
+                    let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
+                    let (text, value) = (column("open", row, 2)?, column("open", row, 3)?);
+                    found.add(kind, text, Some(value)).ok_or_else(|| {
+                        let text =
+                            format!("the queue {} has a value that this release cannot read", self.name);
+                        Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
+                    })?;
+                }
+                match rows.last().filter(|_| rows.len() == PAGE) {
+                    Some(row) => last = (column("open", row, 0)?, column("open", row, 1)?),
+                    None => return Ok(found),
+                }
+            }
+        })
+    }
+
+    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let (mut removed_kinds, mut removed) = (Vec::new(), Vec::new());
+            let (mut kinds, mut keys, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
+            for (key, value) in batch.iter() {
+                let (kind, text) = (key.kind() as i32, key.to_string().into_bytes());
+                if let Some(value) = value {
+                    kinds.push(kind);
+                    keys.push(text);
+                    bytes.push(value);
+                } else {
+                    removed_kinds.push(kind);
+                    removed.push(text);
+                }
+            }
+            let values: [Value<'_>; 8] = [
+                (&self.holder, Type::TEXT),
+                (&millis(lease), Type::INT8),
+                (&self.next_number(), Type::INT8),
+                (&removed_kinds, Type::INT4_ARRAY),
+                (&removed, Type::BYTEA_ARRAY),
+                (&kinds, Type::INT4_ARRAY),
+                (&keys, Type::BYTEA_ARRAY),
+                (&bytes, Type::BYTEA_ARRAY),
+            ];
+            let sql = "SELECT patterns.notice_write1($1, $2, $3, $4, $5, $6, $7, $8, $9)";
+            let rows = self.query("write", sql, &values).await?;
+            column("write", rows.first().ok_or_else(|| Error::unlike(BACKEND, "write"))?, 0)
+        })
+    }
+
+    fn release(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            let sql = "UPDATE patterns.notice_queues1 SET holder = NULL, heard = NULL WHERE queue = $1 AND holder = $2";
+            self.query("release", sql, &[(&self.holder, Type::TEXT)]).await.map(drop)
+        })
+    }
+
+    fn remove(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            // In parts, each within the time-out of a request.
+            let sql = "DELETE FROM patterns.notice_values1 WHERE ctid = ANY (ARRAY(
+                    SELECT ctid FROM patterns.notice_values1 WHERE queue = $1 LIMIT 10000
+                )) RETURNING 1";
+            while !self.query("remove", sql, &[]).await?.is_empty() {}
+            let sql = "DELETE FROM patterns.notice_queues1 WHERE queue = $1";
+            self.query("remove", sql, &[]).await.map(drop)
+        })
+    }
+}

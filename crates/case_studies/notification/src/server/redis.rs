@@ -1,0 +1,156 @@
+//! A queue and its recipients on Redis and Valkey, single and cluster.
+//!
+//! The queue called `main` has these keys. All are in one slot, so that a script can change them in one step. The
+//! module above describes the values. The digit is the version of this layout.
+//!
+//! | key | holds |
+//! |---|---|
+//! | `{main}:notification1:lease` | a hash: `holder`, a random word of the process that owns the queue and the place where it runs, `at`, when the server last heard of it, and `until`, when another process may take over, in milliseconds since 1970 |
+//! | `{main}:notification1:notices`, `states`, `dead`, `keys`, `people`, `secrets`, `counters` | a hash for each kind of value, whose fields are the texts of the keys |
+
+use std::{sync::Arc, time::Duration};
+
+use ::redis::{Cmd, FromRedisValue, Value, cmd};
+use backends::{
+    Error, ErrorKind, Redis, Result,
+    redis_1::{Script, redis_error},
+};
+
+use super::{
+    batch::{Key, WriteBatch},
+    loaded::LoadedValues,
+    storage::{self, QueueStorage},
+};
+use crate::provider::BoxFuture;
+
+#[derive(Debug)]
+pub(super) struct RedisStorage {
+    redis: Arc<Redis>,
+    /// The key of the lease, then one for each kind of value.
+    keys: Vec<String>,
+    /// The name of this process in the lease, which no other process has.
+    holder: String,
+    claim: Script,
+    write: Script,
+    release: Script,
+}
+
+impl RedisStorage {
+    pub(super) fn new(redis: Arc<Redis>, name: &str) -> Self {
+        let parts = ["lease"].into_iter().chain(Key::KINDS);
+        Self {
+            redis,
+            keys: parts.map(|part| format!("{{{name}}}:notification1:{part}")).collect(),
+            holder: storage::holder(),
+            claim: Script::new("open", include_str!("lua/claim.lua")),
+            write: Script::new("write", include_str!("lua/write.lua")),
+            release: Script::new("release", include_str!("lua/release.lua")),
+        }
+    }
+
+    async fn ask(&self, script: &Script, keys: &[String], words: &[&[u8]]) -> Result<bool> {
+        match script.run(&self.redis, keys, &words).await? {
+            Value::Int(answer) => Ok(answer > 0),
+            _ => Err(Error::unlike(self.backend(), "write")),
+        }
+    }
+
+    async fn query<T: FromRedisValue>(&self, op: &'static str, command: &Cmd) -> Result<T> {
+        let reply = command.query_async(&mut self.redis.connection()?).await;
+        reply.map_err(|error| redis_error(self.backend(), op, error))
+    }
+
+    /// Returns a part of a hash, and the cursor of the next part.
+    async fn page(&self, hash: &str, cursor: &str) -> Result<(String, Vec<Value>)> {
+        /// The server serves no other client while it reads a page.
+        const PAGE: usize = 500;
+        self.query("open", cmd("HSCAN").arg(hash).arg(cursor).arg("COUNT").arg(PAGE))
+            .await
+            .map_err(Error::of_read)
+    }
+}
+
+impl QueueStorage for RedisStorage {
+    fn backend(&self) -> &'static str {
+        self.redis.backend()
+    }
+
+    fn most_bytes(&self) -> usize {
+        16 << 20
+    }
+
+    fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let lease = lease.as_millis().to_string();
+            self.ask(&self.claim, &self.keys[..1], &[self.holder.as_bytes(), lease.as_bytes()]).await
+        })
+    }
+
+    fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
+        Box::pin(async {
+            self.query("open", cmd("HGET").arg(&self.keys[0]).arg("holder")).await.map_err(Error::of_read)
+        })
+    }
+
+    fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
+        Box::pin(async {
+            let mut found = LoadedValues::default();
+            for (kind, hash) in self.keys[1..].iter().enumerate() {
+                let mut cursor = "0".to_owned();
+                loop {
+                    let (next, fields) = self.page(hash, &cursor).await?;
+                    for field in fields.chunks_exact(2) {
+                        let [Value::BulkString(field), Value::BulkString(value)] = field else {
+                            return Err(Error::unlike(self.backend(), "open"));
+                        };
+                        found.add(kind, field, Some(value)).ok_or_else(|| {
+                            let text = format!("{hash} has a value that this release cannot read");
+                            Error::new(ErrorKind::Corrupt, self.backend(), "open", text)
+                        })?;
+                    }
+                    cursor = next;
+                    if cursor == "0" {
+                        break;
+                    }
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
+        const KINDS: usize = Key::KINDS.len();
+        Box::pin(async move {
+            let (mut removed, mut set) = (<[Vec<_>; KINDS]>::default(), <[Vec<_>; KINDS]>::default());
+            for (key, value) in batch.iter() {
+                match value {
+                    Some(value) => set[key.kind()].push((key.to_string(), value)),
+                    None => removed[key.kind()].push(key.to_string()),
+                }
+            }
+            let lease = lease.as_millis().to_string();
+            let counts = [removed.each_ref().map(Vec::len), set.each_ref().map(|pairs| 2 * pairs.len())];
+            let [removals, settings] = counts.map(|counts| counts.map(|count| count.to_string()));
+            let mut words = vec![self.holder.as_bytes(), lease.as_bytes()];
+            for (count, texts) in removals.iter().zip(&removed) {
+                words.push(count.as_bytes());
+                words.extend(texts.iter().map(String::as_bytes));
+            }
+            for (count, pairs) in settings.iter().zip(&set) {
+                words.push(count.as_bytes());
+                words.extend(pairs.iter().flat_map(|(text, value)| [text.as_bytes(), value]));
+            }
+            self.ask(&self.write, &self.keys, &words).await
+        })
+    }
+
+    fn release(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            self.ask(&self.release, &self.keys[..1], &[self.holder.as_bytes()]).await.map(drop)
+        })
+    }
+
+    fn remove(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { self.query("remove", cmd("UNLINK").arg(&self.keys)).await })
+    }
+}

@@ -1,0 +1,258 @@
+//! Writes batches to the server, one after the other. This process owns the queue as long as that works.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use backends::{Error, ErrorKind, Result, Retry};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout_at},
+};
+
+use super::{batch::WriteBatch, storage::QueueStorage};
+use crate::{journaled_queue::Written, memory::pause};
+
+/// Writes what is left when it is dropped, and then releases the queue.
+#[derive(Debug)]
+pub(super) struct LeasedWriter(Arc<Inner>);
+
+struct Inner {
+    storage: Arc<dyn QueueStorage>,
+    lease: Duration,
+    backlog: Mutex<Backlog>,
+    notify: Notify,
+    status: watch::Sender<WriterStatus>,
+    start: Instant,
+    /// No other process can own the queue until this many nanoseconds after `start`.
+    held_until: AtomicU64,
+    is_leaving: AtomicBool,
+}
+
+#[derive(Default)]
+struct Backlog {
+    batches: VecDeque<WriteBatch>,
+    /// The number of the last batch. Batches are counted from one.
+    last: u64,
+}
+
+#[derive(Debug, Default)]
+struct WriterStatus {
+    /// The number of the last batch that the server has.
+    written: u64,
+    /// Why nothing can be written at the moment.
+    failure: Option<Arc<Error>>,
+    end: Option<End>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// Another process owns the queue.
+    Lost,
+    /// This process has released the queue.
+    Released,
+}
+
+impl LeasedWriter {
+    /// Begins to write, after a claim that was made at `claimed`.
+    pub(super) fn new(storage: Arc<dyn QueueStorage>, lease: Duration, claimed: Instant) -> Self {
+        let inner = Arc::new(Inner {
+            storage,
+            lease,
+            backlog: Mutex::default(),
+            notify: Notify::new(),
+            status: watch::Sender::default(),
+            start: claimed,
+            held_until: AtomicU64::new(nanos(lease)),
+            is_leaving: AtomicBool::new(false),
+        });
+        tokio::spawn(Arc::clone(&inner).run());
+        Self(inner)
+    }
+
+    pub(super) fn storage(&self) -> &dyn QueueStorage {
+        &*self.0.storage
+    }
+
+    /// Adds changes to the next batch. The future completes when the server has them. They are written even if it is
+    /// dropped.
+    pub(super) fn write(&self, op: &'static str, fill: impl FnOnce(&mut WriteBatch)) -> Written<()> {
+        let number = {
+            let mut backlog = self.0.backlog.lock();
+            if backlog.batches.back().is_none_or(WriteBatch::is_full) {
+                backlog.batches.push_back(WriteBatch::default());
+                backlog.last += 1;
+            }
+            backlog.batches.back_mut().map(fill);
+            backlog.last
+        };
+        self.0.notify.notify_one();
+        self.until(op, number)
+    }
+
+    /// Completes when the server has everything that was added before.
+    pub(super) fn written(&self, op: &'static str) -> Written<()> {
+        let last = self.0.backlog.lock().last;
+        self.until(op, last)
+    }
+
+    fn until(&self, op: &'static str, number: u64) -> Written<()> {
+        let (backend, mut status) = (self.0.storage.backend(), self.0.status.subscribe());
+        Box::pin(async move {
+            let is_over = |status: &WriterStatus| status.written >= number || status.end.is_some();
+            match status.wait_for(|status| is_over(status)).await {
+                Ok(status) if status.written >= number => Ok(()),
+                // The last write may have succeeded.
+                Ok(status) => Err(closed_error(backend, op, status.end).with_retry(Retry::Ambiguous)),
+                Err(_) => Err(closed_error(backend, op, None).with_retry(Retry::Ambiguous)),
+            }
+        })
+    }
+
+    pub(super) fn check_held(&self, op: &'static str) -> Result<()> {
+        match self.0.status.borrow().end {
+            Some(end) => Err(closed_error(self.0.storage.backend(), op, Some(end))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn check_ready(&self, op: &'static str) -> Result<()> {
+        self.check_held(op)?;
+        match &self.0.status.borrow().failure {
+            Some(failure) => Err(self.0.failed(op, failure)),
+            None => Ok(()),
+        }
+    }
+
+    /// Completes when the server accepts no writes at the moment.
+    pub(super) async fn stuck(&self, op: &'static str) -> Error {
+        let mut status = self.0.status.subscribe();
+        let failing = status.wait_for(|status| status.failure.is_some()).await;
+        match failing.as_ref().map(|status| status.failure.as_ref()) {
+            Ok(Some(failure)) => self.0.failed(op, failure).with_retry(Retry::Ambiguous),
+            _ => closed_error(self.0.storage.backend(), op, None),
+        }
+    }
+
+    /// Whether no other process can own the queue.
+    pub(super) fn is_held(&self) -> bool {
+        nanos(self.0.start.elapsed()) < self.0.held_until.load(Ordering::Acquire)
+    }
+
+    /// Writes what is left, and releases the queue.
+    pub(super) async fn leave(&self) {
+        self.0.leave();
+        self.end().await;
+    }
+
+    /// Completes when this process no longer owns the queue, and returns the reason.
+    pub(super) fn end(&self) -> impl Future<Output = End> + Send + 'static {
+        let mut status = self.0.status.subscribe();
+        async move {
+            let end = status.wait_for(|status| status.end.is_some()).await;
+            end.ok().and_then(|status| status.end).unwrap_or(End::Released)
+        }
+    }
+}
+
+impl Drop for LeasedWriter {
+    fn drop(&mut self) {
+        self.0.leave();
+    }
+}
+
+impl Inner {
+    async fn run(self: Arc<Self>) {
+        let mut renewed = self.start;
+        let end = loop {
+            let (batch, number) = {
+                let mut backlog = self.backlog.lock();
+                let batch = backlog.batches.pop_front();
+                (batch, backlog.last - backlog.batches.len() as u64)
+            };
+            let due = renewed + self.lease / 3;
+            let batch = match batch {
+                Some(batch) => batch,
+                None if self.is_leaving.load(Ordering::Acquire) => {
+                    // If this fails, other processes wait for the end of the lease.
+                    let _ = self.storage.release().await;
+                    break End::Released;
+                }
+                None if Instant::now() >= due => WriteBatch::default(),
+                None => {
+                    let _ = timeout_at(due, self.notify.notified()).await;
+                    continue;
+                }
+            };
+            match self.write(batch, number).await {
+                Ok(began) => renewed = began,
+                Err(end) => break end,
+            }
+        };
+        self.held_until.store(0, Ordering::Release);
+        self.status.send_modify(|status| status.end = Some(end));
+    }
+
+    /// Writes a batch, and tries again until that succeeds. Returns when the last attempt began.
+    async fn write(&self, mut batch: WriteBatch, mut number: u64) -> Result<Instant, End> {
+        let mut is_repeated = false;
+        loop {
+            let began = Instant::now();
+            match self.storage.write(&batch, self.lease).await {
+                Ok(true) => {
+                    self.held_until.store(nanos(began + self.lease - self.start), Ordering::Release);
+                    self.status.send_modify(|status| (status.written, status.failure) = (number, None));
+                    return Ok(began);
+                }
+                Ok(false) => return Err(End::Lost),
+                Err(error) => {
+                    // A single failure may be that of a connection.
+                    if is_repeated {
+                        self.status.send_modify(|status| status.failure = Some(Arc::new(error)));
+                    }
+                    is_repeated = true;
+                }
+            }
+            if self.is_leaving.load(Ordering::Acquire)
+                && nanos(began - self.start) > self.held_until.load(Ordering::Acquire)
+            {
+                return Err(End::Released);
+            }
+            pause().await;
+            // The changes that wait may make room on a server that is full.
+            let mut backlog = self.backlog.lock();
+            backlog.batches.drain(..).for_each(|later| batch.add(later));
+            number = backlog.last;
+        }
+    }
+
+    fn leave(&self) {
+        self.is_leaving.store(true, Ordering::Release);
+        self.notify.notify_one();
+    }
+
+    fn failed(&self, op: &'static str, failure: &Arc<Error>) -> Error {
+        let text = "the server accepts no writes at the moment";
+        Error::new(ErrorKind::Unavailable, self.storage.backend(), op, text).with_source(Arc::clone(failure))
+    }
+}
+
+backends::impl_debug!(Inner { storage, lease });
+
+fn closed_error(backend: &'static str, op: &'static str, end: Option<End>) -> Error {
+    let text = match end {
+        Some(End::Lost) => "another process has taken over the queue",
+        _ => "the queue was closed",
+    };
+    Error::new(ErrorKind::Closed, backend, op, text)
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,325 @@
+//! What a queue still has after its process has ended.
+
+use std::time::Duration;
+
+use clock::{Clock, ManualClock};
+use notification::{
+    Category, Channel,
+    Channel::{Email, Push, Sms},
+    Channels, Content, Moment, Notice, People, Profile, Quiet, Recurrence, Route, Settings, State,
+    Subscription, Verdict, Zone,
+};
+use testkit::Trials;
+
+use super::{
+    places::{Opened, Place, on_each_place},
+    world::{ADA, LONG, SECOND, look, noon, settle, take},
+};
+
+pub(crate) fn trials() -> Trials {
+    let suite = on_each_place![true;
+        nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked,
+        what_became_due_meanwhile_comes_once_and_the_oldest_first,
+        dead_letters_keys_and_people_are_still_known,
+        a_key_has_any_length_and_any_characters,
+        a_notice_that_was_replaced_stays_replaced,
+        what_was_sent_just_before_is_still_known,
+        local_times_and_digests_hold_over_a_restart_while_the_clocks_change,
+        recurring_notices_and_digests_go_on_after_a_restart,
+    ];
+
+    #[cfg(feature = "disk")]
+    let suite = suite.and(
+        testkit::tests![|test, url| testkit::block_on(test(url)); a_folder_of_the_first_release_opens_whole]
+            .on(testkit::Backend::Disk, testkit::Test::setup()),
+    );
+    suite.into()
+}
+
+/// Opens the place like a new process. The previous queue was dropped, not closed.
+async fn open(place: &Place, clock: &ManualClock) -> Opened {
+    place.open(Settings::default(), clock).await
+}
+
+fn only(channel: Channel) -> Notice {
+    Notice::new(ADA).route(Route::all(channel.into()))
+}
+
+async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(place: &Place) {
+    let clock = noon();
+    let before = open(place, &clock).await;
+    let hello = Content::message("Hello", "Ada");
+    let receipts = before.put(&vec![only(Email).content(hello.clone()); 5]).await.unwrap();
+    let first = before.take(Email, false, 3).await.unwrap();
+    settle(&*before, &first[0], Verdict::Sent).await;
+    let again = Verdict::Again { at: clock.now() + SECOND, failed: true, doubt: false };
+    settle(&*before, &first[1], again).await;
+    let holder = format!("are with another process: process {}", std::process::id());
+    assert!(place.refusal().await.contains(&holder));
+    drop(before);
+
+    let after = open(place, &clock).await;
+    let letters = take(&*after, Email).await;
+    let seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.repeat)).collect();
+    let id = |place: usize| receipts[place].id;
+    assert_eq!(seen.len(), 3);
+    for expected in [(id(2), true), (id(3), false), (id(4), false)] {
+        assert!(seen.contains(&expected), "{seen:?}");
+    }
+    assert!(letters.iter().all(|letter| *letter.content.as_deref().unwrap() == hello));
+    assert_eq!(letters.iter().find(|letter| letter.repeat).unwrap().name(), first[2].name());
+    clock.advance(SECOND);
+    look(&*after).await;
+    let letters = take(&*after, Email).await;
+    assert_eq!((letters[0].id, letters[0].attempt, letters[0].repeat), (id(1), 2, false));
+    // The name of a message is never used again.
+    assert!(after.put(&[only(Email)]).await.unwrap()[0].id > id(4));
+}
+
+async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place) {
+    let clock = noon();
+    let before = open(place, &clock).await;
+    let at = |seconds: u32| Moment::at(clock.now() + seconds * SECOND);
+    let notices = [9, 3, 6, 40].map(|seconds| only(Push).at(at(seconds)));
+    let receipts = before.put(&notices).await.unwrap();
+    let cancelled = before.put(&[only(Push).at(at(4))]).await.unwrap()[0].id;
+    assert_eq!(before.cancel(cancelled).await.unwrap(), Push.into());
+    clock.advance(LONG);
+    drop(before);
+    let after = open(place, &clock).await;
+    let ids: Vec<u64> = take(&*after, Push).await.iter().map(|letter| letter.id).collect();
+    assert_eq!(ids, [receipts[1].id, receipts[2].id, receipts[0].id]);
+    look(&*after).await;
+    assert!(take(&*after, Push).await.is_empty());
+}
+
+async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
+    let clock = noon();
+    let categories = || [Category::new("news"), Category::new("offers")];
+    let before = open(place, &clock).await;
+    let people = People::open(categories(), before.register()).await.unwrap();
+    let ada = people.find_or_add("ada").await.unwrap();
+    let bert = people.find_or_add("bert").await.unwrap();
+    let zone = Zone::named("America/St_Johns").unwrap();
+    let profile = Profile {
+        email: Some("ada@example.com".into()),
+        phone: None,
+        push: Some(Subscription { endpoint: "https://a".into(), p256dh: "b".into(), auth: "c".into() }),
+        zone,
+        quiet: Quiet::new("22:00", "07:30", zone).unwrap(),
+    };
+    people.update(ada, profile.clone()).await.unwrap();
+    people.opt_out(bert, 1, Channels::from(Sms)).await.unwrap();
+    let id = before.put(&[only(Email).key("k")]).await.unwrap()[0].id;
+    settle(&*before, &take(&*before, Email).await[0], Verdict::Dead("552 too large".into())).await;
+    assert_eq!(before.secret([1; 32]).await, [1; 32]);
+    drop((people, before));
+
+    let after = open(place, &clock).await;
+    let people = People::open(categories(), after.register()).await.unwrap();
+    assert_eq!((people.find("ada"), people.profile(ada)), (Some(ada), Some(profile)));
+    assert_eq!(people.choices().quiet(ada).hours(), Some(("22:00".to_owned(), "07:30".to_owned())));
+    assert!(people.choices().has_opted_out(bert, 1, Sms) && !people.choices().has_opted_out(bert, 0, Sms));
+    assert_eq!(people.find_or_add("cora").await.unwrap().0, 2);
+    let again = after.put(&[only(Email).key("k")]).await.unwrap()[0];
+    assert_eq!((again.id, again.known), (id, true));
+    let letters = after.dead_letters(9).await.unwrap();
+    assert_eq!((letters.len(), &*letters[0].why), (1, "552 too large"));
+    assert!(after.send_again(id, Email).await.unwrap());
+    assert_eq!(take(&*after, Email).await[0].round, 1);
+    assert_eq!(after.secret([2; 32]).await, [1; 32]);
+    drop((people, after));
+
+    let last = open(place, &clock).await;
+    assert!(last.dead_letters(9).await.unwrap().is_empty());
+    assert!(take(&*last, Email).await[0].repeat);
+}
+
+async fn a_key_has_any_length_and_any_characters(place: &Place) {
+    let clock = noon();
+    let settings = Settings { keys_for: 10 * SECOND, ..Settings::default() };
+    let long = "k".repeat(5_000);
+    let keys = [format!("{long}1"), format!("{long}2"), String::new(), "a\0b".to_owned()];
+    let notices = keys.map(|key| only(Email).key(key));
+    let known = async |queue: &Opened, notices: &[Notice]| {
+        let receipts = queue.put(notices).await.unwrap();
+        receipts.iter().map(|receipt| receipt.known).collect::<Vec<_>>()
+    };
+    let before = place.open(settings, &clock).await;
+    assert_eq!(known(&before, &notices[..1]).await, [false]);
+    clock.advance(5 * SECOND);
+    assert_eq!(known(&before, &notices).await, [true, false, false, false]);
+    drop(before);
+    let after = place.open(settings, &clock).await;
+    assert_eq!(known(&after, &notices).await, [true; 4]);
+    clock.advance(7 * SECOND);
+    assert_eq!(known(&after, &[only(Email).key("another")]).await, [false]);
+    drop(after);
+    let last = place.open(settings, &clock).await;
+    assert_eq!(known(&last, &notices[1..]).await, [true; 3]);
+    assert_eq!(known(&last, &notices[..1]).await, [false], "it is too old");
+}
+
+async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
+    let clock = noon();
+    let before = open(place, &clock).await;
+    let at = |seconds: u32| Moment::at(clock.now() + seconds * SECOND);
+    let id = before.put(&[only(Email).at(at(5)).content(Content::message("", "old"))]).await.unwrap()[0].id;
+    let new = only(Sms).at(at(9)).content(Content::message("", "new"));
+    assert!(before.replace(id, &new).await.unwrap());
+    clock.advance(10 * SECOND);
+    drop(before);
+    let after = open(place, &clock).await;
+    assert!(take(&*after, Email).await.is_empty());
+    let letters = take(&*after, Sms).await;
+    assert_eq!((letters[0].id, letters[0].content.as_ref().unwrap().field("text")), (id, Some("new")));
+}
+
+async fn what_was_sent_just_before_is_still_known(place: &Place) {
+    let clock = noon();
+    let settings = Settings { remembered: 2, ..Settings::default() };
+    let before = place.open(settings, &clock).await;
+    let ids: Vec<u64> = before.put(&vec![only(Email); 4]).await.unwrap().iter().map(|new| new.id).collect();
+    for letter in before.take(Email, false, 3).await.unwrap() {
+        settle(&*before, &letter, Verdict::Sent).await;
+    }
+    // This message may have been sent, too.
+    assert_eq!(take(&*before, Email).await.len(), 1);
+    drop(before);
+    for _ in 0..2 {
+        let after = place.open(settings, &clock).await;
+        assert_eq!(after.status(ids[0]).await.unwrap(), None, "there is room for two");
+        for (id, state, attempts) in
+            [(ids[1], State::Sent, 1), (ids[2], State::Sent, 1), (ids[3], State::Queued, 0)]
+        {
+            let status = after.status(id).await.unwrap().unwrap();
+            assert_eq!((status.states[0], status.attempts[0]), (state, attempts));
+        }
+    }
+}
+
+async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(place: &Place) {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let berlin = Zone::named("Europe/Berlin").unwrap();
+    // At noon, UTC. On the next day, the clocks of Berlin skip from 2 to 3, and show 9 at 7, UTC.
+    let saturday = Moment::parse("2027-03-27T12:00:00Z", Zone::UTC).unwrap().time();
+    let clock = ManualClock::at(saturday);
+    let before = open(place, &clock).await;
+    let daily = Moment::recurring("daily 09:00".parse().unwrap(), berlin, saturday).unwrap();
+    let skipped = Moment::parse("2027-03-28T02:30", berlin).unwrap();
+    let notices = [
+        only(Sms).at(daily),
+        only(Push).at(skipped),
+        only(Email).at(Moment::digest(24 * HOUR)).content(Content::message("one", "...")),
+    ];
+    before.put(&notices).await.unwrap();
+    drop(before);
+
+    let after = open(place, &clock).await;
+    for (minutes, channel) in [(810, Push), (19 * 60, Sms), (24 * 60, Email), (43 * 60, Sms)] {
+        clock.set(saturday + Duration::from_secs(minutes * 60 - 1));
+        look(&*after).await;
+        assert!(take(&*after, channel).await.is_empty(), "{channel} comes too early");
+        clock.advance(SECOND);
+        look(&*after).await;
+        let letters = take(&*after, channel).await;
+        assert_eq!(letters.len(), 1, "{channel} after {minutes} minutes");
+        settle(&*after, &letters[0], Verdict::Sent).await;
+    }
+}
+
+async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let clock = noon();
+    let before = open(place, &clock).await;
+    let recurrence: Recurrence = "every 2h".parse().unwrap();
+    let every = Moment::recurring(recurrence, Zone::UTC, clock.now() + HOUR).unwrap();
+    let repeated = only(Sms).at(every).content(Content::message("", "again"));
+    let digest = |text| only(Email).at(Moment::digest(HOUR)).content(Content::message(text, "..."));
+    let ids: Vec<u64> = before
+        .put(&[repeated, digest("one"), digest("two")])
+        .await
+        .unwrap()
+        .iter()
+        .map(|new| new.id)
+        .collect();
+    drop(before);
+
+    let after = open(place, &clock).await;
+    let last = after.put(&[digest("three")]).await.unwrap()[0].id;
+    clock.advance(HOUR);
+    look(&*after).await;
+    // The copy and the digest are made, and no worker has them yet.
+    drop(after);
+    let after = open(place, &clock).await;
+    look(&*after).await;
+    let (copies, digests) = (take(&*after, Sms).await, take(&*after, Email).await);
+    assert_eq!((copies.len(), digests.len()), (1, 1));
+    assert_eq!(digests[0].content.as_ref().unwrap().field("subject"), Some("one (+2)"));
+    settle(&*after, &copies[0], Verdict::Sent).await;
+    drop(after);
+
+    // A worker had the digest.
+    let after = open(place, &clock).await;
+    look(&*after).await;
+    let again = take(&*after, Email).await;
+    assert_eq!((again.len(), again[0].repeat, again[0].name()), (1, true, digests[0].name()));
+    assert_eq!(again[0].content, digests[0].content);
+    settle(&*after, &again[0], Verdict::Sent).await;
+    for id in [ids[1], ids[2], last] {
+        assert_eq!(after.status(id).await.unwrap().unwrap().states[Email as usize], State::Sent);
+    }
+    assert!(take(&*after, Sms).await.is_empty());
+    let recurring = after.recurring(9).await.unwrap();
+    assert_eq!((recurring.len(), recurring[0].id, recurring[0].recurrence), (1, ids[0], recurrence));
+    clock.advance(2 * HOUR);
+    look(&*after).await;
+    let next = take(&*after, Sms).await;
+    assert!(next.len() == 1 && next[0].id != copies[0].id && next[0].content == copies[0].content);
+}
+
+/// The tables of the first release, with a notice that has failed once.
+#[cfg(feature = "disk")]
+const FIRST: &str = "
+    CREATE TABLE notification_queue (
+        id INTEGER PRIMARY KEY AUTOINCREMENT, version INTEGER NOT NULL, tenant INTEGER NOT NULL,
+        person INTEGER NOT NULL, category INTEGER NOT NULL, priority INTEGER NOT NULL, route INTEGER NOT NULL,
+        at INTEGER NOT NULL, expires INTEGER NOT NULL, wall TEXT, zone TEXT, legs BLOB NOT NULL, content BLOB
+    ) STRICT;
+    CREATE TABLE notification_dead (
+        id INTEGER NOT NULL, channel INTEGER NOT NULL, at INTEGER NOT NULL, why TEXT NOT NULL,
+        PRIMARY KEY (id, channel)
+    ) STRICT, WITHOUT ROWID;
+    CREATE TABLE notification_keys (key TEXT PRIMARY KEY, id INTEGER NOT NULL, at INTEGER NOT NULL) STRICT, WITHOUT ROWID;
+    CREATE INDEX notification_keys_at ON notification_keys (at);
+    CREATE TABLE notification_people (
+        person INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, choices INTEGER NOT NULL, zone TEXT NOT NULL, quiet TEXT,
+        email TEXT, phone TEXT, endpoint TEXT, p256dh TEXT, auth TEXT
+    ) STRICT;
+    CREATE TABLE notification_secret (secret BLOB NOT NULL) STRICT;
+    INSERT INTO notification_queue VALUES (7, 2, 0, 0, 0, 2, 1, 0, 9000000000000000000, NULL, NULL,
+        x'040100000000000000000000000000000000000000000000000000000000000000000000',
+        x'010000006d0400000074657874020000004869');
+    INSERT INTO notification_queue VALUES (8, 0, 0, 0, 0, 2, 1, 1, 9000000000000000000, NULL, NULL,
+        x'010000000000000000000000000000000000000000000000000000000000000000000000', NULL);
+";
+
+#[cfg(feature = "disk")]
+async fn a_folder_of_the_first_release_opens_whole(url: &str) {
+    let clock = noon();
+    let place = Place::new(url);
+    let Place::Folder(scratch) = &place else { panic!("no folder") };
+    let folder = backends::Disk::open(scratch.path()).await.unwrap();
+    folder.migrate("notification", &[FIRST]).await.unwrap();
+    folder.close().await;
+    for _ in 0..2 {
+        let queue = open(&place, &clock).await;
+        look(&*queue).await;
+        let mut letters = take(&*queue, Email).await;
+        letters.sort_unstable_by_key(|letter| letter.id);
+        let seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.content.as_deref())).collect();
+        let content = Content { template: "m".into(), fields: vec![("text".into(), "Hi".into())] };
+        assert_eq!(seen, [(7, Some(&content)), (8, None)]);
+        assert_eq!(letters[0].attempt, 2, "one has failed");
+    }
+}

@@ -1,0 +1,378 @@
+//! Another process takes over when the owner of the queue freezes or is cut off.
+
+use std::{
+    fmt,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    thread,
+    time::Duration,
+};
+
+use backends::ErrorKind;
+use notification::{
+    BoxFuture, Category, Center, Channel::Email, Letter, Notice, Opening, Outcome, People, Provider, Queue,
+    Recording, Route, ServerQueue, Staff, Verdict,
+};
+use testkit::Trials;
+
+use super::{
+    places::{Place, on_each_place},
+    world::{ADA, LONG, settle, take, until},
+};
+
+pub(crate) fn trials() -> Trials {
+    let suite = on_each_place![false;
+        a_process_that_was_frozen_sends_nothing_more_and_changes_nothing,
+        a_process_that_drops_its_center_can_open_the_queue_anew,
+    ];
+
+    let mut trials = Trials::from(suite);
+    #[cfg(feature = "postgres")]
+    trials.add("own_postgres", own_postgres::trials());
+    #[cfg(feature = "redis")]
+    trials.add("own_redis", own_redis::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("own_kafka", own_kafka::trials());
+    trials
+}
+
+/// Short, since tests wait for its end. The owner keeps the queue as long as no other process wants it.
+const LEASE: Duration = Duration::from_millis(500);
+
+fn mails(count: usize) -> Vec<Notice> {
+    vec![Notice::new(ADA).route(Route::all(Email.into())); count]
+}
+
+fn categories() -> [Category; 1] {
+    [Category::new("news")]
+}
+
+/// Blocks its whole process with the first message, until it is told to go on.
+struct Freezing {
+    sent: AtomicUsize,
+    is_frozen: SyncSender<()>,
+    thaw: Mutex<Receiver<()>>,
+}
+
+impl fmt::Debug for Freezing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Freezing")
+    }
+}
+
+impl Provider for Freezing {
+    fn name(&self) -> &str {
+        "freezing"
+    }
+
+    fn staff(&self) -> Staff {
+        Staff { general: 1, reserved: 0, lot: 5 }
+    }
+
+    fn try_send(&self, _: &Letter) -> Option<Outcome> {
+        if self.sent.fetch_add(1, Ordering::SeqCst) == 0 {
+            self.is_frozen.send(()).unwrap();
+            self.thaw.lock().unwrap().recv().unwrap();
+        }
+        Some(Outcome::Sent)
+    }
+
+    fn send<'a>(&'a self, _: &'a Letter) -> BoxFuture<'a, Outcome> {
+        unreachable!("all is sent at once")
+    }
+}
+
+async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place: &Place) {
+    let (is_frozen, frozen) = sync_channel(1);
+    let (thaw, thawed) = sync_channel(1);
+    let provider = Arc::new(Freezing { sent: AtomicUsize::new(0), is_frozen, thaw: Mutex::new(thawed) });
+    let freezing = Arc::clone(&provider);
+    let same_place = Place::Server(place.server().clone());
+    let process = async move {
+        // Its connections have to run on its own runtime, and freeze with it.
+        let queue = same_place.opening().await.lease(LEASE).open().await.unwrap();
+        let people = Arc::new(People::open(categories(), Arc::new(queue.clone())).await.unwrap());
+        let ada = people.find_or_add("ada").await.unwrap();
+        let center = Center::builder(Arc::clone(&people)).queue(Arc::new(queue.clone()));
+        let center = center.provider(Email, freezing, vec![]).start().unwrap();
+        center.send_all(&mails(5)).await.unwrap();
+        tokio::time::timeout(LONG, queue.lost()).await.unwrap();
+        let kinds = [
+            people.opt_in(ada, 0, Email.into()).await.unwrap_err().kind(),
+            center.send_all(&mails(1)).await.unwrap_err().kind(),
+            queue.counts().await.unwrap_err().kind(),
+            queue.take(Email, false, 1).await.unwrap_err().kind(),
+        ];
+        assert_eq!(kinds, [ErrorKind::Closed; 4]);
+    };
+    // The thread stands for a whole process.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let process = thread::spawn(move || runtime.block_on(process));
+    frozen.recv_timeout(LONG).unwrap();
+
+    let second = place.opening().await.lease(LEASE).stand_by().await.unwrap();
+    let people = People::open(categories(), Arc::new(second.clone())).await.unwrap();
+    let ada = people.find("ada").unwrap();
+    people.opt_out(ada, 0, Email.into()).await.unwrap();
+    let letters = take(&second, Email).await;
+    assert!(letters.len() == 5 && letters.iter().all(|letter| letter.repeat), "{letters:?}");
+    for letter in &letters {
+        settle(&second, letter, Verdict::Sent).await;
+    }
+    thaw.send(()).unwrap();
+    process.join().unwrap();
+    assert_eq!(provider.sent.load(Ordering::SeqCst), 1, "only what was just being handed over");
+    drop((people, second));
+
+    let third = place.opening().await.stand_by().await.unwrap();
+    assert_eq!(third.counts().await.unwrap().open, 0);
+    let people = People::open(categories(), Arc::new(third)).await.unwrap();
+    assert!(people.choices().has_opted_out(ada, 0, Email));
+}
+
+/// Like a service that starts anew after an error.
+async fn a_process_that_drops_its_center_can_open_the_queue_anew(place: &Place) {
+    for round in 0..2 {
+        // Nothing here waits for the end of this lease.
+        let opening = place.opening().await.lease(10 * LONG);
+        let queue = tokio::time::timeout(LONG, opening.stand_by()).await.unwrap().unwrap();
+        assert_eq!(queue.counts().await.unwrap().open, 0, "round {round}");
+        let people = Arc::new(People::open(categories(), Arc::new(queue.clone())).await.unwrap());
+        let recording = Arc::new(Recording::new().keeping(1));
+        let center = Center::builder(people).queue(Arc::new(queue));
+        let center =
+            center.provider(Email, Arc::clone(&recording) as Arc<dyn Provider>, vec![]).start().unwrap();
+        center.send_all(&mails(1)).await.unwrap();
+        until("it is sent", || recording.letters().len() == 1).await;
+        // A process that waits is told which one owns the queue.
+        let here = format!("process {}", std::process::id());
+        assert!(place.opening().await.holder().await.unwrap().unwrap().starts_with(&here));
+    }
+}
+
+/// Restarts the server of `queue` while a message is with a worker. `stop` kills the server, and returns what starts it again.
+async fn goes_on_after_a_restart<S, R>(queue: ServerQueue, stop: impl FnOnce() -> R) -> S
+where
+    S: Send + 'static,
+    R: FnOnce() -> S + Send + 'static,
+{
+    queue.put(&mails(3)).await.unwrap();
+    let letter = queue.take(Email, false, 1).await.unwrap().remove(0);
+    let restart = stop();
+    until("the owner of the queue is unknown", || !queue.may_send()).await;
+    let restarting = tokio::task::spawn_blocking(restart);
+    let (server, ()) = tokio::join!(restarting, settle(&queue, &letter, Verdict::Sent));
+    until("the lease is renewed", || queue.may_send()).await;
+    queue.put(&mails(1)).await.unwrap();
+    server.unwrap()
+}
+
+async fn only_the_last_three_are_left(opening: Opening) {
+    let queue = opening.stand_by().await.unwrap();
+    let letters = take(&queue, Email).await;
+    assert!(letters.len() == 3 && letters.iter().all(|letter| !letter.repeat), "{letters:?}");
+}
+
+#[cfg(feature = "postgres")]
+mod own_postgres {
+    use backends::{Config, Postgres};
+    use testkit::{Backend, PostgresServer, Test, block_on, tests};
+
+    use super::*;
+
+    pub(super) fn trials() -> Trials {
+        let suite = tests![|test, program| block_on(test(program));
+            while_the_server_is_down_nothing_leaves_and_then_all_goes_on,
+        ];
+        suite.on(Backend::Postgres, Test::setup().at(PostgresServer::find())).into()
+    }
+
+    async fn open(address: impl fmt::Display) -> Opening {
+        let config = Config::parse(&format!("postgres://{address}?timeout=3s")).unwrap();
+        ServerQueue::postgres(Postgres::connect(&config).await.unwrap(), "main").unwrap().lease(LEASE)
+    }
+
+    async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
+        let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust").unwrap();
+        let address = server.addr();
+        let queue = open(address).await.open().await.unwrap();
+        let stop = || {
+            server.kill().unwrap();
+            || {
+                server.restart().unwrap();
+                server
+            }
+        };
+        let _server = goes_on_after_a_restart(queue, stop).await;
+        only_the_last_three_are_left(open(address).await).await;
+    }
+}
+
+#[cfg(feature = "redis")]
+mod own_redis {
+    use backends::{Config, Redis, Retry};
+    use testkit::{Backend, Direction, FaultProxy, RedisBuilder, RedisServer, Test, block_on, tests};
+
+    use super::*;
+
+    pub(super) fn trials() -> Trials {
+        let suite = tests![|test, program| block_on(test(program));
+            a_process_that_is_cut_off_loses_only_the_queue,
+            a_lease_ends_in_time_though_the_clock_of_the_server_was_set_back,
+            a_notice_whose_answer_was_lost_comes_once_and_without_a_restart,
+            while_the_server_is_down_nothing_leaves_and_then_all_goes_on,
+            a_user_with_the_rights_of_a_queue_needs_no_others,
+        ];
+        suite.on(Backend::Redis, Test::setup().at(RedisServer::find(Backend::Redis))).into()
+    }
+
+    /// A server for this test alone.
+    fn start(program: &str) -> RedisServer {
+        RedisServer::builder(program).start().unwrap()
+    }
+
+    async fn open(address: impl fmt::Display) -> Opening {
+        let config = Config::parse(&format!("redis://{address}?timeout=3s")).unwrap();
+        ServerQueue::redis(Redis::connect(&config).await.unwrap(), "main").unwrap().lease(LEASE)
+    }
+
+    async fn a_process_that_is_cut_off_loses_only_the_queue(program: &str) {
+        let server = start(program);
+        let proxy = FaultProxy::start(server.addr()).unwrap();
+        let first = open(proxy.addr()).await.open().await.unwrap();
+        let ids = first.put(&mails(3)).await.unwrap();
+        let letter = first.take(Email, false, 1).await.unwrap().remove(0);
+        proxy.accept_only();
+        let error = first.put(&mails(1)).await.unwrap_err();
+        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Ambiguous), "{error}");
+        let error = first.put(&mails(1)).await.unwrap_err();
+        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Safe), "{error}");
+
+        let second = open(server.addr()).await.stand_by().await.unwrap();
+        assert!(!first.may_send());
+        until("the second process may send", || second.may_send()).await;
+        proxy.heal();
+        tokio::time::timeout(LONG, first.lost()).await.unwrap();
+        let settled = notification::Settled { handle: letter.handle, channel: Email, verdict: Verdict::Sent };
+        assert_eq!(first.settle(vec![settled]).await.unwrap_err().kind(), ErrorKind::Closed);
+        let letters = take(&second, Email).await;
+        let mut seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.repeat)).collect();
+        seen.sort_unstable();
+        assert_eq!(seen, [(ids[0].id, true), (ids[1].id, false), (ids[2].id, false)]);
+    }
+
+    async fn a_lease_ends_in_time_though_the_clock_of_the_server_was_set_back(program: &str) {
+        let server = start(program);
+        let proxy = FaultProxy::start(server.addr()).unwrap();
+        let first = open(proxy.addr()).await.open().await.unwrap();
+        proxy.accept_only();
+        // As if the lease had been written an hour later than it is now.
+        let key = "{main}:notification1:lease";
+        for field in ["at", "until"] {
+            server.ask(&["HINCRBY", key, field, "3600000"]).unwrap();
+        }
+        let second = open(server.addr()).await.stand_by();
+        let second = tokio::time::timeout(LONG, second).await.unwrap().unwrap();
+        until("the second process may send", || second.may_send()).await;
+        assert!(!first.may_send());
+    }
+
+    async fn a_notice_whose_answer_was_lost_comes_once_and_without_a_restart(program: &str) {
+        let server = start(program);
+        let proxy = FaultProxy::start(server.addr()).unwrap();
+        let queue = open(proxy.addr()).await.open().await.unwrap();
+        proxy.drop_bytes(Direction::ToClient);
+        let error = queue.put(&mails(1)).await.unwrap_err();
+        assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
+        proxy.heal();
+        let letters = tokio::time::timeout(LONG, queue.take(Email, false, 9)).await.unwrap().unwrap();
+        assert_eq!((letters.len(), letters[0].repeat), (1, false));
+        assert_eq!(queue.counts().await.unwrap().accepted, 1);
+    }
+
+    async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
+        let durable = ["--appendonly", "yes", "--appendfsync", "always"];
+        let server = durable.into_iter().fold(RedisServer::builder(program), RedisBuilder::arg);
+        let mut server = server.start().unwrap();
+        let address = server.addr();
+        let queue = open(address).await.open().await.unwrap();
+        let stop = || {
+            server.kill().unwrap();
+            || {
+                server.restart().unwrap();
+                server
+            }
+        };
+        let _server = goes_on_after_a_restart(queue, stop).await;
+        only_the_last_three_are_left(open(address).await).await;
+    }
+
+    /// The rights that the manual names.
+    const RIGHTS: &str = "on >secret resetchannels ~{main}:notification1:* +ping +eval +evalsha +time +hget +hmget +hset +hdel +hscan";
+
+    async fn a_user_with_the_rights_of_a_queue_needs_no_others(program: &str) {
+        let server = start(program);
+        let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(RIGHTS.split_whitespace()).collect();
+        server.ask(&words).unwrap();
+        let address = format!("app:secret@{}", server.addr());
+        // A lease without an end is released all the same.
+        let queue = open(&address).await.lease(Duration::MAX).open().await.unwrap();
+        let people = People::open(categories(), Arc::new(queue.clone())).await.unwrap();
+        people.find_or_add("ada").await.unwrap();
+        queue.put(&mails(2)).await.unwrap();
+        for (letter, verdict) in
+            take(&queue, Email).await.iter().zip([Verdict::Sent, Verdict::Dead("no".into())])
+        {
+            settle(&queue, letter, verdict).await;
+        }
+        queue.secret([1; 32]).await.unwrap();
+        queue.hand_over().await;
+        let queue = open(&address).await.open().await.unwrap();
+        assert_eq!(queue.dead_letters(9).await.unwrap().len(), 1);
+        server.ask(&["ACL", "SETUSER", "app", "+unlink"]).unwrap();
+        queue.remove().await.unwrap();
+        assert_eq!(server.ask(&["DBSIZE"]).unwrap().integer(), Some(0), "nothing is left");
+    }
+}
+
+#[cfg(feature = "kafka")]
+mod own_kafka {
+    use backends::{Config, Kafka, Retry};
+    use testkit::{Backend, KafkaServer, Test, block_on, tests};
+
+    use super::*;
+
+    pub(super) fn trials() -> Trials {
+        let suite = tests![|test, program| block_on(test(program));
+            while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on,
+        ];
+        suite.on(Backend::Kafka, Test::setup().at(KafkaServer::find())).into()
+    }
+
+    /// One replica of everything.
+    const ALONE: &str = "transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
+
+    /// The broker is frozen for longer than the driver waits. The driver gives up its transaction, of which the broker
+    /// may know nothing.
+    async fn while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on(program: &str) {
+        let mut broker = KafkaServer::start(program, ALONE, &[]).unwrap();
+        let config = Config::parse(&format!("kafka://{}?timeout=3s", broker.addr())).unwrap();
+        let opening = ServerQueue::kafka(Kafka::connect_later(&config).unwrap(), "main").unwrap();
+        let queue = opening.lease(Duration::from_secs(3)).stand_by().await.unwrap();
+        queue.put(&mails(3)).await.unwrap();
+        broker.server().freeze().unwrap();
+        let error = queue.put(&mails(1)).await.unwrap_err();
+        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Ambiguous), "{error}");
+        until("the owner of the queue is unknown", || !queue.may_send()).await;
+        broker.server().thaw().unwrap();
+        // The first write that succeeds contains everything that was waiting.
+        let first = tokio::time::timeout(LONG, queue.take(Email, false, 1)).await.unwrap().unwrap();
+        settle(&queue, &first[0], Verdict::Sent).await;
+        let letters = take(&queue, Email).await;
+        assert!(letters.len() == 3 && letters.iter().all(|letter| !letter.repeat), "{letters:?}");
+        until("the lease is renewed", || queue.may_send()).await;
+    }
+}

@@ -1,0 +1,143 @@
+//! A state with any number of followers: each gets the whole state first, then the changes.
+
+use std::{fmt, sync::Arc};
+
+use tokio::sync::watch;
+
+/// The newest state, for any number of followers.
+///
+/// A follower gets the whole state first, and then each change. A follower that is too slow for a change gets the whole
+/// state again, so no queue of old states builds up, and a stalled follower costs the others nothing.
+///
+/// ```
+/// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+/// # runtime.block_on(async {
+/// use service::{Followed, News};
+///
+/// let score: Followed<str, str> = Followed::new();
+/// score.show("1:0");
+/// let mut follower = score.follow();
+/// assert!(matches!(follower.next().await, Some(News::State(state)) if &*state == "1:0"));
+/// score.advance("1:1", "the guests scored");
+/// assert!(matches!(follower.next().await, Some(News::Change(change)) if &*change == "the guests scored"));
+/// # });
+/// # Ok::<(), std::io::Error>(())
+/// ```
+pub struct Followed<S: ?Sized, C: ?Sized>(watch::Sender<Frame<S, C>>);
+
+struct Frame<S: ?Sized, C: ?Sized> {
+    number: u64,
+    state: Option<Arc<S>>,
+    /// What changed since the state with the previous number.
+    change: Option<Arc<C>>,
+}
+
+/// A follower of a [`Followed`] state.
+pub struct Follower<S: ?Sized, C: ?Sized> {
+    frames: watch::Receiver<Frame<S, C>>,
+    /// The number of the state that it has.
+    has: Option<u64>,
+}
+
+/// What a follower receives.
+#[derive(Debug, PartialEq, Eq)]
+pub enum News<S: ?Sized, C: ?Sized> {
+    /// The whole state.
+    State(Arc<S>),
+    /// The change since the last news.
+    Change(Arc<C>),
+}
+
+impl<S: ?Sized, C: ?Sized> Followed<S, C> {
+    /// Starts without a state: followers wait for the first one.
+    #[must_use]
+    pub fn new() -> Self {
+        Self(watch::Sender::new(Frame { number: 0, state: None, change: None }))
+    }
+
+    /// Replaces the state, and sends it to all followers.
+    pub fn show(&self, state: impl Into<Arc<S>>) {
+        self.set(state.into(), None);
+    }
+
+    /// Sends `change` to followers that have the previous state, and `state`, which includes the change, to all others.
+    pub fn advance(&self, state: impl Into<Arc<S>>, change: impl Into<Arc<C>>) {
+        self.set(state.into(), Some(change.into()));
+    }
+
+    /// The newest state; `None` before the first.
+    #[must_use]
+    pub fn state(&self) -> Option<Arc<S>> {
+        self.0.borrow().state.clone()
+    }
+
+    /// The number of followers.
+    #[must_use]
+    pub fn followers(&self) -> usize {
+        self.0.receiver_count()
+    }
+
+    /// Adds a follower, which gets the newest state first.
+    #[must_use]
+    pub fn follow(&self) -> Follower<S, C> {
+        let mut frames = self.0.subscribe();
+        frames.mark_changed();
+        Follower { frames, has: None }
+    }
+
+    fn set(&self, state: Arc<S>, change: Option<Arc<C>>) {
+        self.0.send_modify(|frame| {
+            let change = change.filter(|_| frame.state.is_some());
+            *frame = Frame { number: frame.number + 1, state: Some(state), change };
+        });
+    }
+}
+
+impl<S: ?Sized, C: ?Sized> Follower<S, C> {
+    /// The next news; `None` once the last clone of the [`Followed`] is dropped.
+    ///
+    /// Cancel safe: a dropped call loses nothing.
+    pub async fn next(&mut self) -> Option<News<S, C>> {
+        loop {
+            self.frames.changed().await.ok()?;
+            if let Some(news) = self.take() {
+                return Some(news);
+            }
+        }
+    }
+
+    fn take(&mut self) -> Option<News<S, C>> {
+        let frame = self.frames.borrow_and_update();
+        let state = frame.state.as_ref()?;
+        let has = self.has.replace(frame.number);
+        let change = frame.change.as_ref().filter(|_| has == Some(frame.number - 1));
+        Some(match change {
+            Some(change) => News::Change(Arc::clone(change)),
+            None => News::State(Arc::clone(state)),
+        })
+    }
+}
+
+impl<S: ?Sized, C: ?Sized> Clone for Followed<S, C> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<S: ?Sized, C: ?Sized> Default for Followed<S, C> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<S: ?Sized, C: ?Sized> fmt::Debug for Followed<S, C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Followed").field("followers", &self.followers()).finish_non_exhaustive()
+    }
+}
+
+impl<S: ?Sized, C: ?Sized> fmt::Debug for Follower<S, C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Follower").field("has", &self.has).finish_non_exhaustive()
+    }
+}

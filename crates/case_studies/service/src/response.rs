@@ -1,0 +1,46 @@
+//! Builds responses.
+
+use axum::{
+    body::Body,
+    http::{HeaderName, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use serde::Serialize;
+
+use super::{Problem, PublicUrl};
+use crate::page::document_at;
+
+/// The result of a handler.
+pub type Answer = Result<Response, Problem>;
+
+/// A response with this content type. Browsers must not guess another type, and caches must not store it.
+pub fn answer(status: StatusCode, kind: &'static str, body: Body) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, kind),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (status, headers, body).into_response()
+}
+
+/// An [`answer`] in JSON.
+pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    // Text and numbers can always be written as JSON.
+    answer(status, "application/json", serde_json::to_string(value).unwrap_or_default().into())
+}
+
+/// An [`answer`] with a page, and its content security policy. `title` is text, `body` is HTML.
+pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &str) -> Response {
+    let page = answer(StatusCode::OK, "text/html; charset=utf-8", document_at(public, title, body).into());
+    // Other sites get no referrer. Our own forms still send one, which shows where they come from.
+    let headers = [(header::CONTENT_SECURITY_POLICY, policy), (header::REFERRER_POLICY, "same-origin")];
+    (headers, page).into_response()
+}
+
+/// Sets a header, unless `value` is not valid in one.
+pub fn with_header(mut response: Response, name: HeaderName, value: &str) -> Response {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+    response
+}

@@ -1,0 +1,126 @@
+//! The texts of links in memory, so that a search need not read all links of an owner from the store.
+
+use std::{collections::HashMap, time::Duration};
+
+use clock::{Clock, Time, WallClock};
+use memchr::memmem::Finder;
+use parking_lot::Mutex;
+
+use crate::{Code, DetailedLink, details::Pattern};
+
+/// The texts by owner.
+#[derive(Debug, Default)]
+pub(super) struct Texts(Mutex<HashMap<Box<str>, OwnerTexts>>);
+
+#[derive(Debug, Default)]
+struct OwnerTexts {
+    /// The oldest link first; `None` until all were read.
+    links: Option<Vec<LinkText>>,
+    read_at: Time,
+    is_reading: bool,
+    /// What has changed while the links are read.
+    changed: Vec<LinkText>,
+}
+
+/// A link, with its code, title and URL in lower case.
+#[derive(Clone, Debug)]
+pub(super) struct LinkText {
+    code: Code,
+    text: Box<str>,
+}
+
+/// How long the texts are used. Other processes may have changed links meanwhile.
+const KEPT: Duration = Duration::from_secs(600);
+/// After this time, they are read again while they are used.
+const FRESH: Duration = Duration::from_secs(60);
+/// The most links of an owner; with 100 bytes each, they take 150 MB.
+pub(super) const MOST: usize = 1 << 20;
+
+impl LinkText {
+    pub(super) fn new(DetailedLink { link, details }: &DetailedLink) -> Self {
+        let text = format!("{}\n{}\n{}", link.code, details.title, link.url);
+        Self { code: link.code, text: text.to_lowercase().into() }
+    }
+}
+
+impl Texts {
+    /// Whether the links of an owner have to be read now. The caller then reads them, and calls [`put`](Self::put).
+    pub(super) fn begin(&self, owner: &str) -> bool {
+        let (now, mut owners) = (WallClock.now(), self.0.lock());
+        owners.retain(|_, texts| texts.is_reading || now.since(texts.read_at) < KEPT);
+        let texts = owners.entry(owner.into()).or_default();
+        // What could not be read, or was too much, is not tried again soon.
+        let pause = if texts.links.is_some() { FRESH } else { KEPT };
+        let is_due = !texts.is_reading && now.since(texts.read_at) >= pause;
+        texts.is_reading |= is_due;
+        is_due
+    }
+
+    /// Stores the links that were read, the newest first; `None` if they could not be read, or are too many.
+    pub(super) fn put(&self, owner: &str, links: Option<Vec<LinkText>>) {
+        let mut owners = self.0.lock();
+        let Some(texts) = owners.get_mut(owner) else { return };
+        texts.is_reading = false;
+        texts.read_at = WallClock.now();
+        texts.links = links.map(|mut links| {
+            links.reverse();
+            links
+        });
+        for changed in std::mem::take(&mut texts.changed) {
+            texts.change(changed);
+        }
+    }
+
+    /// Replaces the text of a link that this process has changed.
+    pub(super) fn change(&self, link: &DetailedLink) {
+        if let Some(texts) = self.0.lock().get_mut(&*link.link.owner) {
+            texts.change(LinkText::new(link));
+        }
+    }
+
+    /// Adds the newest links of an owner, the newest first. `most` is how many of them were read. Returns `false` if the texts cannot be used.
+    pub(super) fn add(&self, owner: &str, newest: &[std::sync::Arc<DetailedLink>], most: usize) -> bool {
+        let mut owners = self.0.lock();
+        let Some(links) = owners.get_mut(owner).and_then(|texts| texts.links.as_mut()) else { return false };
+        // Other processes may have removed the last ones.
+        let tail = &links[links.len().saturating_sub(2 * most)..];
+        let known = newest.iter().position(|found| tail.iter().any(|link| link.code == found.link.code));
+        if known.is_none() && newest.len() == most {
+            return false;
+        }
+        let new = &newest[..known.unwrap_or(newest.len())];
+        links.extend(new.iter().rev().map(|found| LinkText::new(found)));
+        true
+    }
+
+    /// Up to `most` links of an owner whose text may match, the newest first, behind `after`; `None` if the texts cannot be used.
+    pub(super) fn find(
+        &self,
+        owner: &str,
+        pattern: &Pattern,
+        after: Option<&Code>,
+        most: usize,
+    ) -> Option<Vec<Code>> {
+        let owners = self.0.lock();
+        let links = owners.get(owner)?.links.as_ref()?;
+        let end = match after {
+            None => links.len(),
+            Some(after) => links.iter().rposition(|link| link.code == *after)?,
+        };
+        let finders: Vec<_> = pattern.texts().map(Finder::new).collect();
+        let is_found =
+            |link: &&LinkText| finders.iter().any(|finder| finder.find(link.text.as_bytes()).is_some());
+        Some(links[..end].iter().rev().filter(is_found).take(most).map(|link| link.code).collect())
+    }
+}
+
+impl OwnerTexts {
+    fn change(&mut self, changed: LinkText) {
+        if let Some(link) = self.links.iter_mut().flatten().rev().find(|link| link.code == changed.code) {
+            link.text.clone_from(&changed.text);
+        }
+        if self.is_reading {
+            self.changed.push(changed);
+        }
+    }
+}

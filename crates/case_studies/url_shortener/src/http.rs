@@ -1,0 +1,251 @@
+//! Web pages and an HTTP API. Feature `http`.
+//!
+//! | path | |
+//! |---|---|
+//! | `/CODE` | redirects to the URL |
+//! | `/CODE+` | shows where the link leads, without a redirect |
+//! | `/` | creates links, and lists those of the owner |
+//! | `/stats/CODE` | the clicks on a link by time and referrer |
+//! | `/api/..` | the API; `/openapi.json` describes it |
+//! | `/health` | whether the store answers |
+//!
+//! The public URL of the service may have a path, such as `https://example.com/go`. Pages and redirects include it; a proxy removes it from the
+//! requests that [`Service::router`] gets.
+//!
+//! Without [`Owners`], anyone who can reach the service may create, see and remove all links. With them, everything
+//! except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or entered once on a page,
+//! which keeps it in a cookie.
+//!
+//! [`Service::guesses`] limits how often an address may ask for unknown codes. Beyond the limit, all its requests are
+//! refused for a while, so it does not learn which codes exist.
+
+use std::{net::IpAddr, sync::Arc};
+
+use axum::{
+    Router,
+    body::{Bytes, to_bytes},
+    extract::Request,
+    http::{HeaderValue, StatusCode},
+    middleware::map_response_with_state,
+    routing::MethodRouter,
+};
+use backends::{ErrorKind, Result};
+use rate_limiter::{Limit, Quota, RateLimiter};
+use service::{Access, Problem, PublicUrl};
+use url::Url;
+
+use super::{Code, CreateError, Shortener, Target};
+
+mod access;
+mod api;
+mod bots;
+mod csv;
+#[cfg(test)]
+mod csv_fuzz;
+mod pages;
+mod plot;
+mod qr;
+mod transfer;
+mod visit;
+
+/// The owners who may create links, each with secret tokens.
+pub use service::Tokens as Owners;
+pub use transfer::Imported;
+
+/// The HTTP service of a [`Shortener`].
+#[derive(Debug)]
+#[must_use]
+pub struct Service {
+    shortener: Shortener,
+    access: Access,
+    creates: RateLimiter<rate_limiter::Memory<String>>,
+    redirect: Redirect,
+}
+
+/// The status code of redirects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Redirect {
+    /// 302 Found. Browsers ask each time, so every click counts, and a removed link stops working at once.
+    #[default]
+    Found,
+    /// 301 Moved Permanently, for search engines that should credit the target. Browsers ask again after 90 s.
+    Moved,
+    /// 307 Temporary Redirect. Like 302, but a submitted form is sent on.
+    Temporary,
+    /// 308 Permanent Redirect. Like 301, but a submitted form is sent on.
+    Permanent,
+}
+
+type App = Arc<Service>;
+
+/// The cookie that keeps a token in the browser.
+pub const COOKIE: &str = "short-token";
+
+impl Service {
+    /// Serves `shortener`, whose short URLs begin with `base_url`, such as `https://sho.rt` or `https://example.com/go`.
+    ///
+    /// By default, an owner may create 600 links a minute, and an address may ask for 60 unknown codes a minute. Links
+    /// to `base_url` itself are refused, since they could form a loop.
+    ///
+    /// # Errors
+    ///
+    /// `Config` if `base_url` is not a URL of `http` or `https`, or has more than a host and a path.
+    pub fn new(shortener: Shortener, base_url: &str) -> Result<Self> {
+        Ok(Self::with_access(shortener, Access::new(PublicUrl::parse(base_url)?, COOKIE)))
+    }
+
+    /// Serves `shortener` to those whom `access` lets in. Its public URL is the beginning of the short URLs.
+    #[expect(clippy::missing_panics_doc, reason = "the quota is valid")]
+    #[expect(clippy::unwrap_used, reason = "the quota is valid")]
+    pub fn with_access(shortener: Shortener, access: Access) -> Self {
+        let limit = Limit::token_bucket(Quota::per_minute(600).unwrap()).unwrap();
+        Self { shortener, access, creates: RateLimiter::in_memory(limit), redirect: Redirect::default() }
+    }
+
+    /// The host of a base URL. Pass it to [`Builder::refuse`](super::Builder::refuse) to refuse links to its subdomains
+    /// as well.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`new`](Self::new).
+    pub fn host(base_url: &str) -> Result<String> {
+        Ok(PublicUrl::parse(base_url)?.host().to_owned())
+    }
+
+    /// Restricts the service to these owners, who see and remove only their own links.
+    pub fn owners(self, owners: Owners) -> Self {
+        Self { access: self.access.tokens(owners), ..self }
+    }
+
+    /// Limits how many links an owner may create. Without owners, the limit applies to each address.
+    ///
+    /// # Errors
+    ///
+    /// `Config` for a quota that the rate limiter cannot represent.
+    pub fn creates(self, quota: Quota) -> Result<Self> {
+        Ok(Self { creates: RateLimiter::in_memory(Limit::token_bucket(quota)?), ..self })
+    }
+
+    /// Limits how many unknown codes and wrong tokens an address may try.
+    ///
+    /// # Errors
+    ///
+    /// `Config` for a quota that the rate limiter cannot represent.
+    pub fn guesses(self, quota: Quota) -> Result<Self> {
+        Ok(Self { access: self.access.guesses(quota)?, ..self })
+    }
+
+    /// Trusts the header `X-Forwarded-For` of these proxies, given as blocks like `10.0.0.0/8` or as addresses.
+    ///
+    /// # Errors
+    ///
+    /// `Config` for an invalid block.
+    pub fn proxies(self, proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
+        Ok(Self { access: self.access.proxies(proxies)?, ..self })
+    }
+
+    /// Calls `tell` once with the address of each client that sends `X-Forwarded-For` and is not among the
+    /// [`proxies`](Self::proxies), for at most 16 addresses. If such a client is a proxy, everyone behind it shares one
+    /// quota until it is listed.
+    pub fn on_unlisted_proxy(self, tell: impl Fn(IpAddr) + Send + Sync + 'static) -> Self {
+        Self { access: self.access.on_unlisted_proxy(tell), ..self }
+    }
+
+    /// Sets the status code of redirects.
+    pub fn redirect(self, redirect: Redirect) -> Self {
+        Self { redirect, ..self }
+    }
+
+    /// The router. It needs the addresses of clients: serve it with
+    /// `into_make_service_with_connect_info::<SocketAddr>()`.
+    pub fn router(self) -> Router {
+        let app = Arc::new(self);
+        let routes = pages::routes().into_iter().chain(api::routes());
+        let router = routes.fold(Router::new(), |router, (path, route)| match path {
+            "/" => router.route(path, route),
+            // People may type a trailing slash.
+            _ => router.route(&format!("{path}/"), route.clone()).route(path, route),
+        });
+        let router = router.fallback(visit::visit).merge(app.access.login("Short URLs"));
+        router.layer(map_response_with_state(Arc::clone(&app), pages::show_problem)).with_state(app)
+    }
+
+    fn public_url(&self) -> &PublicUrl {
+        self.access.public_url()
+    }
+
+    /// The short URL of a code: `https://sho.rt/CODE`.
+    fn short_url(&self, code: &Code) -> String {
+        format!("{}/{code}", self.public_url())
+    }
+
+    /// The short URL without its scheme: `sho.rt/CODE`.
+    fn spoken(&self, code: &Code) -> String {
+        let url = self.short_url(code);
+        url.split_once("://").map_or("", |(_, rest)| rest).to_owned()
+    }
+
+    /// Whether a link would lead back to this service: to the port of the public URL or, if that has none, to the default
+    /// port of `http` or `https`, and to its path.
+    fn is_own(&self, target: &Target<'_>) -> bool {
+        let own = self.public_url();
+        let host = target.host();
+        let port = |url: &Url| url.port().filter(|port| ![80, 443].contains(port));
+        let (Ok(target), Ok(base)) = (Url::parse(target.as_str()), Url::parse(own.as_str())) else {
+            return false;
+        };
+        let below = target.path().strip_prefix(own.path());
+        host.strip_suffix('.').unwrap_or(host) == own.host()
+            && port(&target) == port(&base)
+            && below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+/// A path and its handlers.
+type Route = (&'static str, MethodRouter<App>);
+
+impl Redirect {
+    const fn status(self) -> StatusCode {
+        match self {
+            Self::Found => StatusCode::FOUND,
+            Self::Moved => StatusCode::MOVED_PERMANENTLY,
+            Self::Temporary => StatusCode::TEMPORARY_REDIRECT,
+            Self::Permanent => StatusCode::PERMANENT_REDIRECT,
+        }
+    }
+
+    /// Shared caches must not store redirects, since that would hide clicks.
+    const fn caching(self) -> HeaderValue {
+        match self {
+            Self::Found | Self::Temporary => HeaderValue::from_static("private, max-age=0"),
+            Self::Moved | Self::Permanent => HeaderValue::from_static("private, max-age=90"),
+        }
+    }
+}
+
+impl From<CreateError> for Problem {
+    fn from(error: CreateError) -> Self {
+        let status = match error {
+            CreateError::Store(error) if error.kind() == ErrorKind::Unsupported => {
+                return Self::new(StatusCode::NOT_IMPLEMENTED, error.to_string());
+            }
+            CreateError::Store(error) => return error.into(),
+            CreateError::AliasTaken => StatusCode::CONFLICT,
+            _ => StatusCode::UNPROCESSABLE_ENTITY,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+/// Reads the body of a request, up to 64 KiB.
+async fn body(request: Request) -> Result<Bytes, Problem> {
+    body_up_to(request, 64 << 10).await
+}
+
+async fn body_up_to(request: Request, most: usize) -> Result<Bytes, Problem> {
+    let body = to_bytes(request.into_body(), most).await;
+    body.map_err(|_| {
+        let detail = format!("a request has at most {} KiB, and must arrive completely", most >> 10);
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
+    })
+}

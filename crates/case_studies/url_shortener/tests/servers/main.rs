@@ -1,0 +1,36 @@
+//! The stores of the URL shortener, on every backend.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+use std::process::ExitCode;
+
+use testkit::Trials;
+
+mod changes;
+mod clicks;
+#[cfg(feature = "scylla")]
+mod cql;
+mod open;
+#[cfg(feature = "http")]
+mod pages;
+mod races;
+#[cfg(feature = "kafka")]
+mod relay;
+mod store;
+mod stores;
+
+fn main() -> ExitCode {
+    let mut trials = Trials::default();
+    trials.add("changes", changes::trials());
+    trials.add("clicks", clicks::trials());
+    #[cfg(feature = "scylla")]
+    trials.add("cql", cql::trials());
+    trials.add("races", races::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("relay", relay::trials());
+    trials.add("store", store::trials());
+    trials.add("open", open::trials());
+    #[cfg(feature = "http")]
+    trials.add("pages", pages::trials());
+    trials.main()
+}

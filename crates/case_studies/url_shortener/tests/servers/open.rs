@@ -1,0 +1,33 @@
+//! Short URLs on every storage, which is chosen by a string alone.
+
+use backends::Backend;
+use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
+use url_shortener::{Shortener, Wish};
+
+pub(crate) fn trials() -> Trials {
+    let storages = [
+        (Server::Memory, true),
+        (Server::Disk, cfg!(feature = "disk")),
+        (Server::Redis, cfg!(feature = "redis")),
+        (Server::Postgres, cfg!(feature = "postgres")),
+    ];
+    on_storages("links_are_where_the_text_says", &storages, async |text: &str| shortens(text).await).into()
+}
+
+async fn shortens(text: &str) -> Result<(), Failed> {
+    let (backend, name) = (Backend::open(text).await?, unique("open"));
+    let wish = Wish { owner: "ann", url: "https://example.com/long", ..Wish::default() };
+    let code = tokio::spawn({
+        let (backend, name) = (backend.clone(), name.clone());
+        async move {
+            let shortener = Shortener::builder(url_shortener::open(&backend, &name).await?).build();
+            let created = shortener.create(wish).await.map_err(|error| Failed::from(error.to_string()))?;
+            created.code().ok_or_else(|| Failed::from("no code"))
+        }
+    });
+    let code = code.await??;
+    let again = Shortener::builder(url_shortener::open(&backend, &name).await?).build();
+    assert!(again.find(&code).await?.is_some(), "the same name has the same links");
+    again.remove(&code, "ann").await?;
+    Ok(())
+}

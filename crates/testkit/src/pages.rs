@@ -1,0 +1,85 @@
+//! Serves the pages of a service, and tests them in a browser on a wide and on a narrow screen.
+
+use std::{net::SocketAddr, time::Duration};
+
+use axum::{Router, extract::Request};
+use tokio::{net::TcpListener, runtime::Handle, task::block_in_place};
+use tower_service::Service as _;
+
+use crate::{Backend, Browser, Failed, Page, Setup, Suite, Trials};
+
+/// The widths of the screens, in pixels.
+const WIDTHS: [u32; 2] = [1_280, 380];
+
+/// The trials of pages take turns, and a browser is slow on a busy machine.
+const DEADLINE: Duration = Duration::from_secs(180);
+
+/// The name of a test, and its function, which takes the width of the screen.
+pub type Case = (&'static str, fn(&mut Browser, u32) -> Result<(), Failed>);
+
+/// Returns a trial for each case, which runs it on both screens.
+#[must_use]
+pub fn trials(cases: &[Case]) -> Trials {
+    let setup = Setup::asynchronous(async |&(_, test): &Case, browser| {
+        Browser::with(browser, |browser| WIDTHS.into_iter().try_for_each(|width| test(browser, width)))
+    });
+
+    Suite::new(cases.to_vec(), |case| case.0).on(Backend::Chromium, setup).deadline(DEADLINE).into()
+}
+
+/// Serves the router that `make` returns for the address.
+///
+/// # Errors
+///
+/// Fails if no port is free.
+pub fn serve(make: impl FnOnce(&str) -> Router) -> Result<String, Failed> {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    listener.set_nonblocking(true)?;
+    let address = format!("http://{}", listener.local_addr()?);
+    let app = make(&address).into_make_service_with_connect_info::<SocketAddr>();
+    let listener = TcpListener::from_std(listener)?;
+    tokio::spawn(async move { axum::serve(listener, app).await });
+    Ok(address)
+}
+
+/// Serves a router below a path, as a proxy does.
+#[expect(clippy::missing_panics_doc, reason = "a part of a URI is a URI")]
+pub fn below(path: &'static str, router: Router) -> Router {
+    Router::new().fallback(async move |mut request: Request| {
+        let uri = request.uri().to_string();
+        let own = uri.strip_prefix(path).unwrap_or(&uri);
+        let slash = if own.starts_with('/') { "" } else { "/" };
+        *request.uri_mut() = format!("{slash}{own}").parse().expect("a part of a URI is a URI");
+        router.clone().call(request).await
+    })
+}
+
+/// Waits for a future. The browser is driven by blocking calls.
+pub fn settled<T>(future: impl Future<Output = T>) -> T {
+    block_in_place(|| Handle::current().block_on(future))
+}
+
+/// Checks what holds for every page at any time.
+///
+/// # Errors
+///
+/// Fails if [`Page::check`] does.
+///
+/// # Panics
+///
+/// Panics if a style shows an element that is `hidden`.
+pub fn look(page: &mut Page<'_>) -> Result<(), Failed> {
+    page.until("document.readyState === 'complete'")?;
+    // The `hidden` attribute must win over every style.
+    let shown = page.value(
+        "[...document.body.querySelectorAll('*')].filter(element => {
+            const was = element.hasAttribute('hidden');
+            element.toggleAttribute('hidden', true);
+            const { display } = getComputedStyle(element);
+            element.toggleAttribute('hidden', was);
+            return display !== 'none';
+        }).map(element => element.outerHTML)",
+    )?;
+    assert_eq!(shown.as_array().map(Vec::len), Some(0), "shown though hidden: {shown}");
+    page.check()
+}
