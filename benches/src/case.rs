@@ -36,9 +36,16 @@ type CountAllowed<K> = dyn Fn(&[K]) -> usize + Sync;
 impl<K> Subject<K> {
     /// Creates a subject from `allows`, which decides on one key. Each subject is compiled with its own loop.
     pub fn new(name: &str, role: Role, allows: impl Fn(&K) -> bool + Sync + 'static) -> Self {
-        let count_allowed =
-            move |keys: &[K]| keys.iter().map(|key| usize::from(black_box(allows(black_box(key))))).sum();
-        Self { name: name.to_owned(), role, count_allowed: Box::new(count_allowed) }
+        let count_allowed = move |keys: &[K]| {
+            keys.iter()
+                .map(|key| usize::from(black_box(allows(black_box(key)))))
+                .sum()
+        };
+        Self {
+            name: name.to_owned(),
+            role,
+            count_allowed: Box::new(count_allowed),
+        }
     }
 
     pub(crate) fn count_allowed(&self, keys: &[K]) -> usize {
@@ -48,7 +55,10 @@ impl<K> Subject<K> {
 
 impl<K> fmt::Debug for Subject<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Subject").field("name", &self.name).field("role", &self.role).finish_non_exhaustive()
+        f.debug_struct("Subject")
+            .field("name", &self.name)
+            .field("role", &self.role)
+            .finish_non_exhaustive()
     }
 }
 
@@ -77,7 +87,10 @@ impl<K: Clone + Sync> Case<'_, K> {
         for subject in &self.subjects {
             // Makes each key known to the subject, and uses up quotas of one or two tokens.
             for _ in 0..2 {
-                self.inputs.keys().chunks(BLOCK).for_each(|keys| _ = subject.count_allowed(keys));
+                self.inputs
+                    .keys()
+                    .chunks(BLOCK)
+                    .for_each(|keys| _ = subject.count_allowed(keys));
             }
         }
         let count = self.subjects.len();
@@ -90,14 +103,27 @@ impl<K: Clone + Sync> Case<'_, K> {
             }
             for turn in 0..count {
                 let place = (round + turn) % count;
-                nanos[place].push(slot::measure(&self.subjects[place], self.inputs, self.outcome, effort)?);
+                nanos[place].push(slot::measure(
+                    &self.subjects[place],
+                    self.inputs,
+                    self.outcome,
+                    effort,
+                )?);
             }
         }
-        let subjects = self.subjects.iter().zip(nanos).map(|(subject, nanos)| SubjectReport {
-            name: subject.name.clone(),
-            role: subject.role,
-            nanos,
-        });
-        Ok(CaseReport { name: self.name.clone(), bar: self.bar, subjects: subjects.collect() })
+        let subjects = self
+            .subjects
+            .iter()
+            .zip(nanos)
+            .map(|(subject, nanos)| SubjectReport {
+                name: subject.name.clone(),
+                role: subject.role,
+                nanos,
+            });
+        Ok(CaseReport {
+            name: self.name.clone(),
+            bar: self.bar,
+            subjects: subjects.collect(),
+        })
     }
 }

@@ -17,7 +17,10 @@ impl Inputs<()> {
     /// Inputs for subjects without keys.
     #[must_use]
     pub fn none(threads: usize) -> Self {
-        Self { keys: vec![()], orders: vec![vec![0; 1 << 12]; threads] }
+        Self {
+            keys: vec![()],
+            orders: vec![vec![0; 1 << 12]; threads],
+        }
     }
 }
 
@@ -31,9 +34,14 @@ impl<K> Inputs<K> {
         let chooser = Keys::new(keys.len() as u64, distribution)?;
         let order = |thread: usize| {
             let first = thread as u64 * ORDER;
-            (first..first + ORDER).map(|index| chooser.choose(&mut Rng::new(SEED, index)) as u32).collect()
+            (first..first + ORDER)
+                .map(|index| chooser.choose(&mut Rng::new(SEED, index)) as u32)
+                .collect()
         };
-        Ok(Self { orders: (0..threads).map(order).collect(), keys })
+        Ok(Self {
+            orders: (0..threads).map(order).collect(),
+            keys,
+        })
     }
 
     /// All keys.
@@ -52,6 +60,8 @@ impl<K> Inputs<K> {
     pub fn block(&self, thread: usize, block: usize, size: usize) -> impl Iterator<Item = &K> {
         let order = &self.orders[thread];
         let first = block * size % order.len();
-        order[first..first + size].iter().map(|key| &self.keys[*key as usize])
+        order[first..first + size]
+            .iter()
+            .map(|key| &self.keys[*key as usize])
     }
 }

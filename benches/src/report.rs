@@ -59,7 +59,14 @@ impl Report {
     pub fn begin(peers: &[&str], effort: Effort) -> Self {
         let (rounds, slot_ms) = (effort.rounds, effort.slot.as_millis());
         let peers = versions(peers);
-        Self { machine: Machine::this(), load_after: None, peers, rounds, slot_ms, cases: Vec::new() }
+        Self {
+            machine: Machine::this(),
+            load_after: None,
+            peers,
+            rounds,
+            slot_ms,
+            cases: Vec::new(),
+        }
     }
 
     /// Completes the report.
@@ -74,7 +81,9 @@ impl Report {
     }
 
     fn verdicts(&self) -> impl Iterator<Item = Verdict> {
-        self.cases.iter().flat_map(|case| case.of(Role::Ours).filter_map(|ours| case.verdict(ours)))
+        self.cases
+            .iter()
+            .flat_map(|case| case.of(Role::Ours).filter_map(|ours| case.verdict(ours)))
     }
 }
 
@@ -123,13 +132,18 @@ impl CaseReport {
     }
 
     fn rival(&self) -> Option<&SubjectReport> {
-        self.of(Role::Rival).min_by(|a, b| a.spread().median.total_cmp(&b.spread().median))
+        self.of(Role::Rival)
+            .min_by(|a, b| a.spread().median.total_cmp(&b.spread().median))
     }
 
     /// Returns whether `ours` meets the target, if there is one.
     fn verdict(&self, ours: &SubjectReport) -> Option<Verdict> {
         let (ratio, bar) = (ours.ratio(self.rival()?).median, self.bar?);
-        Some(if ratio.is_nan() { Verdict::Unclear } else { (ratio <= bar).into() })
+        Some(if ratio.is_nan() {
+            Verdict::Unclear
+        } else {
+            (ratio <= bar).into()
+        })
     }
 }
 
@@ -153,17 +167,33 @@ fn spread(values: impl Iterator<Item = f64>) -> Spread {
         values = vec![f64::NAN];
     }
     values.sort_unstable_by(f64::total_cmp);
-    Spread { low: values[0], median: values[values.len() / 2], high: values[values.len() - 1] }
+    Spread {
+        low: values[0],
+        median: values[values.len() / 2],
+        high: values[values.len() - 1],
+    }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let load = |load: Option<f64>| load.map_or_else(|| "unknown".to_owned(), |load| format!("{load:.1}"));
-        let Machine { os, cpu, cpus, load: before } = &self.machine;
+        let Machine {
+            os,
+            cpu,
+            cpus,
+            load: before,
+        } = &self.machine;
         let (before, after) = (load(*before), load(self.load_after));
         let cpu = cpu.as_deref().unwrap_or("unknown processor");
-        writeln!(f, "{cpus} x {cpu}, {os}; load average {before} before, {after} after")?;
-        let peers: Vec<_> = self.peers.iter().map(|(name, version)| format!("{name} {version}")).collect();
+        writeln!(
+            f,
+            "{cpus} x {cpu}, {os}; load average {before} before, {after} after"
+        )?;
+        let peers: Vec<_> = self
+            .peers
+            .iter()
+            .map(|(name, version)| format!("{name} {version}"))
+            .collect();
         writeln!(f, "{}", peers.join(", "))?;
         let length = Some(self.slot_ms)
             .filter(|slot| *slot > 0)
@@ -173,7 +203,10 @@ impl fmt::Display for Report {
             "ns an operation and thread; medians of {} interleaved rounds{length} (lowest to highest)",
             self.rounds
         )?;
-        writeln!(f, "\n| case | ours | ns | best rival | ns | ratio | bar | | others: ns (ratio) |")?;
+        writeln!(
+            f,
+            "\n| case | ours | ns | best rival | ns | ratio | bar | | others: ns (ratio) |"
+        )?;
         writeln!(f, "|---|---|---|---|---|---|---|---|---|")?;
         for case in &self.cases {
             for ours in case.of(Role::Ours) {
@@ -181,11 +214,19 @@ impl fmt::Display for Report {
             }
         }
         let count = |wanted| self.verdicts().filter(|verdict| *verdict == wanted).count();
-        write!(f, "\n{} of {} bars met", count(Verdict::Met), self.verdicts().count())?;
+        write!(
+            f,
+            "\n{} of {} bars met",
+            count(Verdict::Met),
+            self.verdicts().count()
+        )?;
         match count(Verdict::Unclear) {
             0 => writeln!(f),
             unclear => {
-                writeln!(f, ", {unclear} unclear: repeat the run while nothing else takes the processors")
+                writeln!(
+                    f,
+                    ", {unclear} unclear: repeat the run while nothing else takes the processors"
+                )
             }
         }
     }
@@ -213,7 +254,12 @@ fn row(case: &CaseReport, ours: &SubjectReport) -> Result<String, fmt::Error> {
         Role::Other => true,
     });
     let others = others.map(|other| {
-        format!("{} {} ({:.2})", other.name, short(other.spread().median), ours.ratio(other).median)
+        format!(
+            "{} {} ({:.2})",
+            other.name,
+            short(other.spread().median),
+            ours.ratio(other).median
+        )
     });
     write!(row, " {} |", others.collect::<Vec<_>>().join(", "))?;
     Ok(row)
@@ -221,7 +267,13 @@ fn row(case: &CaseReport, ours: &SubjectReport) -> Result<String, fmt::Error> {
 
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({} to {})", short(self.median), short(self.low), short(self.high))
+        write!(
+            f,
+            "{} ({} to {})",
+            short(self.median),
+            short(self.low),
+            short(self.high)
+        )
     }
 }
 
@@ -229,5 +281,9 @@ fn short(nanos: f64) -> String {
     if nanos.is_nan() {
         return "-".to_owned();
     }
-    if nanos < 100.0 { format!("{nanos:.1}") } else { format!("{nanos:.0}") }
+    if nanos < 100.0 {
+        format!("{nanos:.1}")
+    } else {
+        format!("{nanos:.0}")
+    }
 }

@@ -12,7 +12,10 @@ use clock::{Clock, PreciseClock};
 /// Like [`main`](crate::main), with a runtime whose single thread serves the connections.
 pub fn main<A: Parser>(measure: impl AsyncFnOnce(&A) -> Result<bool, BoxError>) -> ExitCode {
     crate::main(|args| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
         runtime.block_on(measure(args))
     })
 }
@@ -67,7 +70,11 @@ pub async fn timed(requests: u64, work: impl Future<Output = Result<(), BoxError
 ///
 /// If the output cannot be written.
 pub fn row(what: &str, ours: &[f64], theirs: &[f64], bar: f64) -> Result<bool, BoxError> {
-    let mut ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
+    let mut ratios: Vec<f64> = ours
+        .iter()
+        .zip(theirs)
+        .map(|(ours, theirs)| ours / theirs)
+        .collect();
     ratios.sort_by(f64::total_cmp);
     let (low, middle, high) = (ratios[0], ratios[ratios.len() / 2], ratios[ratios.len() - 1]);
     let met = middle >= bar;
@@ -101,18 +108,51 @@ pub fn redis_benchmark(
     command: &[&str],
 ) -> Result<(f64, f64), BoxError> {
     let address = url.trim_start_matches("redis://");
-    let (host, port) = address.rsplit_once(':').ok_or("--url is redis://HOST:PORT here")?;
+    let (host, port) = address
+        .rsplit_once(':')
+        .ok_or("--url is redis://HOST:PORT here")?;
     let mut bash = Command::new("bash");
-    bash.args(["-c", "TIMEFORMAT='%U %S'; time \"$@\"", "bash", "redis-benchmark", "-h", host, "-p", port]);
-    bash.args(["-c", "1", "-P", &depth.to_string(), "-n", &requests.to_string(), "-r", &keys.to_string()]);
+    bash.args([
+        "-c",
+        "TIMEFORMAT='%U %S'; time \"$@\"",
+        "bash",
+        "redis-benchmark",
+        "-h",
+        host,
+        "-p",
+        port,
+    ]);
+    bash.args([
+        "-c",
+        "1",
+        "-P",
+        &depth.to_string(),
+        "-n",
+        &requests.to_string(),
+        "-r",
+        &keys.to_string(),
+    ]);
     let output = bash.arg("--csv").args(command).output()?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let (stdout, stderr) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
     let failed = || format!("redis-benchmark: {} {}", stdout.trim(), stderr.trim());
     // "EVALSHA ...","123456.78",...
     let row = stdout.lines().last().ok_or_else(failed)?;
-    let per_second = row.split("\",\"").nth(1).and_then(|rate| rate.parse().ok()).ok_or_else(failed)?;
-    let seconds: Option<Vec<f64>> =
-        stderr.lines().last().map(|line| line.split(' ').filter_map(|field| field.parse().ok()).collect());
-    let used = seconds.filter(|seconds| seconds.len() == 2).ok_or_else(failed)?.iter().sum();
+    let per_second = row
+        .split("\",\"")
+        .nth(1)
+        .and_then(|rate| rate.parse().ok())
+        .ok_or_else(failed)?;
+    let seconds: Option<Vec<f64>> = stderr
+        .lines()
+        .last()
+        .map(|line| line.split(' ').filter_map(|field| field.parse().ok()).collect());
+    let used = seconds
+        .filter(|seconds| seconds.len() == 2)
+        .ok_or_else(failed)?
+        .iter()
+        .sum();
     Ok((per_second, used))
 }

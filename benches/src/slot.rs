@@ -101,8 +101,13 @@ fn attempt<K: Clone + Sync>(subject: &Subject<K>, inputs: &Inputs<K>, effort: Ef
     }
     thread::scope(|scope| {
         let run = &run;
-        let threads: Vec<_> = (0..inputs.threads()).map(|thread| scope.spawn(move || run(thread))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a subject panicked")).collect()
+        let threads: Vec<_> = (0..inputs.threads())
+            .map(|thread| scope.spawn(move || run(thread)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a subject panicked"))
+            .collect()
     })
 }
 
@@ -114,10 +119,19 @@ fn contended(seen: &[Seen]) -> Vec<u64> {
         for block in &own.blocks {
             let length = block.to.since(block.from);
             let runs = |other: &Seen| {
-                let next = other.blocks.partition_point(|other| other.from + length < block.from);
-                other.blocks.get(next).is_some_and(|other| other.from <= block.to + length)
+                let next = other
+                    .blocks
+                    .partition_point(|other| other.from + length < block.from);
+                other
+                    .blocks
+                    .get(next)
+                    .is_some_and(|other| other.from <= block.to + length)
             };
-            if seen.iter().enumerate().all(|(other, blocks)| other == thread || runs(blocks)) {
+            if seen
+                .iter()
+                .enumerate()
+                .all(|(other, blocks)| other == thread || runs(blocks))
+            {
                 nanos.push(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX));
             }
         }
@@ -168,8 +182,17 @@ impl Waited {
     /// Returns zero if the operating system does not provide the time.
     fn so_far(&self) -> Duration {
         let mut text = [0; 64];
-        let length = self.0.as_ref().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or(0);
+        let length = self
+            .0
+            .as_ref()
+            .and_then(|file| file.read_at(&mut text, 0).ok())
+            .unwrap_or(0);
         let text = str::from_utf8(&text[..length]).unwrap_or_default();
-        Duration::from_nanos(text.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or(0))
+        Duration::from_nanos(
+            text.split(' ')
+                .nth(1)
+                .and_then(|nanos| nanos.parse().ok())
+                .unwrap_or(0),
+        )
     }
 }

@@ -24,7 +24,9 @@ fn quota() -> Quota {
 fn limits() -> impl Iterator<Item = (String, Limit)> {
     let each = |algorithm: Algorithm| Limit::new(algorithm, quota()).unwrap();
     let all = Limit::all_of(Algorithm::ALL.map(each)).unwrap();
-    let single = Algorithm::ALL.into_iter().map(move |algorithm| (algorithm.to_string(), each(algorithm)));
+    let single = Algorithm::ALL
+        .into_iter()
+        .map(move |algorithm| (algorithm.to_string(), each(algorithm)));
     single.chain([("all at once".to_owned(), all)])
 }
 
@@ -42,19 +44,30 @@ fn check(name: &str, clock: &ManualClock, apart: Duration, mut decide: impl FnMu
     let info = measure(|| drive(DECISIONS));
     assert_eq!(info.count_total, 0, "{name}: {info:?}");
     let share = allowed as f64 / (2 * DECISIONS) as f64;
-    assert!((0.05..0.95).contains(&share), "{name}: {share} allowed, so that one path was hardly taken");
+    assert!(
+        (0.05..0.95).contains(&share),
+        "{name}: {share} allowed, so that one path was hardly taken"
+    );
 }
 
 #[test]
 fn nothing_is_allocated_for_a_key_that_is_known() {
     for (name, limit) in limits() {
         let clock = ManualClock::new();
-        let store = Memory::builder().clock(clock.clone()).build::<u64, Limit>().unwrap();
+        let store = Memory::builder()
+            .clock(clock.clone())
+            .build::<u64, Limit>()
+            .unwrap();
         let limiter = RateLimiter::new(store, limit.clone());
-        check(&format!("{name} by u64"), &clock, KEYED, |i| limiter.try_allow(&hot(i)).unwrap());
+        check(&format!("{name} by u64"), &clock, KEYED, |i| {
+            limiter.try_allow(&hot(i)).unwrap()
+        });
 
         let clock = ManualClock::new();
-        let store = Memory::builder().clock(clock.clone()).build::<String, Limit>().unwrap();
+        let store = Memory::builder()
+            .clock(clock.clone())
+            .build::<String, Limit>()
+            .unwrap();
         let limiter = RateLimiter::new(store, limit);
         let keys: Vec<String> = (0..KEYS).map(|key| format!("tenant-7:user-{key:08}")).collect();
         check(&format!("{name} by String"), &clock, KEYED, |i| {
@@ -66,9 +79,14 @@ fn nothing_is_allocated_for_a_key_that_is_known() {
 #[test]
 fn nothing_is_allocated_for_a_rule_chosen_at_compile_time() {
     let clock = ManualClock::new();
-    let store = Memory::builder().clock(clock.clone()).build::<u64, TokenBucket>().unwrap();
+    let store = Memory::builder()
+        .clock(clock.clone())
+        .build::<u64, TokenBucket>()
+        .unwrap();
     let rule = TokenBucket::new(&quota()).unwrap();
-    check("typed", &clock, KEYED, |i| store.try_acquire(&hot(i), &rule, 1).unwrap().is_allowed());
+    check("typed", &clock, KEYED, |i| {
+        store.try_acquire(&hot(i), &rule, 1).unwrap().is_allowed()
+    });
 }
 
 #[test]
@@ -82,7 +100,11 @@ fn nothing_is_allocated_without_keys() {
 
 /// Returns one of the most requested keys for every second request. These exceed their quota, and the others do not.
 const fn hot(i: u64) -> u64 {
-    if i.is_multiple_of(2) { i / 2 % KEYS } else { i / 2 % 16 }
+    if i.is_multiple_of(2) {
+        i / 2 % KEYS
+    } else {
+        i / 2 % 16
+    }
 }
 
 #[test]

@@ -17,11 +17,26 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[test]
 fn nothing_is_allocated_by_a_read() {
     for policy in [Policy::Lru, Policy::S3Fifo] {
-        let store = Memory::builder().capacity(KEYS as usize).policy(policy).build::<String, u64>().unwrap();
-        let keys: Vec<String> = (0..2 * KEYS).map(|key| format!("tenant-7:user-{key:08}")).collect();
+        let store = Memory::builder()
+            .capacity(KEYS as usize)
+            .policy(policy)
+            .build::<String, u64>()
+            .unwrap();
+        let keys: Vec<String> = (0..2 * KEYS)
+            .map(|key| format!("tenant-7:user-{key:08}"))
+            .collect();
         let (version, load_time) = (Version::ABSENT, Duration::ZERO);
         for (key, value) in keys.iter().zip(0..KEYS) {
-            store.put_now(key, Fill { value: Some(value), version, fresh: MINUTE, keep: MINUTE, load_time });
+            store.put_now(
+                key,
+                Fill {
+                    value: Some(value),
+                    version,
+                    fresh: MINUTE,
+                    keep: MINUTE,
+                    load_time,
+                },
+            );
         }
         let mut hits = 0;
         let info = measure(|| {
@@ -37,7 +52,10 @@ fn nothing_is_allocated_by_a_read() {
 
 #[test]
 fn nothing_is_allocated_by_a_hit_of_get_with() {
-    let cache = SimpleCache::<String, u64>::builder().time_to_live(MINUTE).time_to_idle(MINUTE).build();
+    let cache = SimpleCache::<String, u64>::builder()
+        .time_to_live(MINUTE)
+        .time_to_idle(MINUTE)
+        .build();
     let read = |value| {
         let read = pin!(cache.get_with("ann", ready(Ok::<_, ()>(value))));
         read.poll(&mut Context::from_waker(Waker::noop()))

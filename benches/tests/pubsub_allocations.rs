@@ -9,9 +9,12 @@ const TOPICS: u64 = 1_000;
 fn nothing_is_allocated_by_a_match() {
     let (mut trie, routes) = (Trie::new(), Routes::new());
     for number in 0..TOPICS {
-        for text in
-            [format!("a.{number}.b"), format!("a.{number}.*"), "a.*.b".to_owned(), format!("*.{number}.>")]
-        {
+        for text in [
+            format!("a.{number}.b"),
+            format!("a.{number}.*"),
+            "a.*.b".to_owned(),
+            format!("*.{number}.>"),
+        ] {
             let pattern = Pattern::parse(&text).unwrap();
             trie.insert(&pattern, number);
             routes.insert(&pattern, number);
@@ -29,7 +32,11 @@ fn nothing_is_allocated_by_a_match() {
         }
     });
     // Half of the topics match three patterns of their own, and each topic matches the patterns for all numbers.
-    assert_eq!((info.count_total, found), (0, 2 * (3 * TOPICS + 2 * TOPICS * TOPICS)), "{info:?}");
+    assert_eq!(
+        (info.count_total, found),
+        (0, 2 * (3 * TOPICS + 2 * TOPICS * TOPICS)),
+        "{info:?}"
+    );
     let info = measure(|| _ = Topic::parse("a.b"));
     assert!(info.count_total > 0, "what is allocated is seen: {info:?}");
 }

@@ -10,16 +10,18 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let profile = profile().unwrap_or_default();
     println!("cargo::rustc-env=BENCH_PROFILE={profile}");
+
     // Debug builds are not measured, and should not be rebuilt after each commit.
     if profile == "debug" {
         return;
     }
+
     let commit = packaged().or_else(checked_out).unwrap_or_default();
     println!("cargo::rustc-env=BENCH_COMMIT={commit}");
 }
 
-/// The name of the profile, taken from a path like `target/dist/build/bench-0123/out`: `PROFILE` is only `release` or
-/// `debug`.
+/// The name of the profile, taken from a path like `target/dist/build/bench-0123/out`: `PROFILE` is only
+/// `release` or `debug`.
 fn profile() -> Option<String> {
     let out = PathBuf::from(env::var_os("OUT_DIR")?);
     Some(out.ancestors().nth(3)?.file_name()?.to_str()?.to_owned())
@@ -37,6 +39,7 @@ fn checked_out() -> Option<String> {
     if !Path::new("../../.git").exists() {
         return None;
     }
+
     // This file grows whenever the head moves.
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
     if Path::new(&log).is_file() {
@@ -46,8 +49,11 @@ fn checked_out() -> Option<String> {
 }
 
 fn git(arguments: &[&str]) -> Option<String> {
-    let output =
-        Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
+    let output = Command::new("git")
+        .args(arguments)
+        .output()
+        .ok()
+        .filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 

@@ -22,9 +22,14 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<(), Error> {
     let args: Vec<String> = env::args().skip(1).collect();
-    let [folder, tasks, millis] = &args[..] else { return Err("use FOLDER TASKS MILLISECONDS".into()) };
+    let [folder, tasks, millis] = &args[..] else {
+        return Err("use FOLDER TASKS MILLISECONDS".into());
+    };
     let store = open(Path::new(folder)).await?;
-    println!("{}", rate(store, tasks.parse()?, Duration::from_millis(millis.parse()?)).await?);
+    println!(
+        "{}",
+        rate(store, tasks.parse()?, Duration::from_millis(millis.parse()?)).await?
+    );
     Ok(())
 }
 
@@ -37,7 +42,9 @@ async fn open(folder: &Path) -> Result<Arc<SqliteProvider>, Error> {
     let mut all = Vec::new();
     for _ in 0..pool.options().get_max_connections() {
         let mut connection = pool.acquire().await?;
-        sqlx::query("PRAGMA synchronous = FULL").execute(&mut *connection).await?;
+        sqlx::query("PRAGMA synchronous = FULL")
+            .execute(&mut *connection)
+            .await?;
         all.push(connection);
     }
     drop(all);

@@ -26,7 +26,11 @@ impl OnDisk {
     /// If the folder cannot be created.
     pub fn scratch(&self) -> io::Result<Scratch> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("event-peers-{}-{}", process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            "event-peers-{}-{}",
+            process::id(),
+            COUNT.fetch_add(1, Ordering::Relaxed)
+        );
         let folder = self.folder.clone().unwrap_or_else(env::temp_dir).join(name);
         fs::create_dir_all(&folder)?;
         Ok(Scratch(folder))

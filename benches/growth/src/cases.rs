@@ -35,9 +35,21 @@ const fn case(name: &'static str, items: u64, measure: fn(u64) -> Result<Cost, E
 }
 
 pub(crate) const CASES: [Case; 9] = [
-    case("keys of a rate limiter, two decisions each", 100_000, limited_keys),
-    case("entries of a cache, each written and read", 100_000, cached_entries),
-    case("keys of a Bloom filter, each inserted and looked up", 1_000_000, filtered_keys),
+    case(
+        "keys of a rate limiter, two decisions each",
+        100_000,
+        limited_keys,
+    ),
+    case(
+        "entries of a cache, each written and read",
+        100_000,
+        cached_entries,
+    ),
+    case(
+        "keys of a Bloom filter, each inserted and looked up",
+        1_000_000,
+        filtered_keys,
+    ),
     case("rows behind a filter that is built from them", 1_000_000, rows),
     case("subscribers to one pattern, 20 messages each", 3_000, subscribers),
     case("patterns, a message to each", 10_000, patterns),
@@ -63,9 +75,14 @@ fn limited_keys(items: u64) -> Result<Cost, Error> {
     let limit = Limit::token_bucket("2/day".parse()?)?;
     let meter = Meter::start()?;
     let room = usize::try_from(items + items / 5)?;
-    let store = rate_limiter::Memory::builder().max_keys(room).build::<u64, Limit>()?;
+    let store = rate_limiter::Memory::builder()
+        .max_keys(room)
+        .build::<u64, Limit>()?;
     for key in scattered(items).chain(scattered(items)) {
-        expect(store.try_acquire(&key, &limit, 1)?.is_allowed(), "a key was denied its quota")?;
+        expect(
+            store.try_acquire(&key, &limit, 1)?.is_allowed(),
+            "a key was denied its quota",
+        )?;
     }
     meter.cost(items)
 }
@@ -75,11 +92,19 @@ fn cached_entries(items: u64) -> Result<Cost, Error> {
     let version = Version::new(1).ok_or("no version")?;
     let meter = Meter::start()?;
     // The shards are not equally full.
-    let store = cache::Memory::builder().capacity(usize::try_from(items + items / 5)?).build()?;
+    let store = cache::Memory::builder()
+        .capacity(usize::try_from(items + items / 5)?)
+        .build()?;
     for key in scattered(items) {
         store.put_now(
             &key,
-            Fill { value: Some(key), version, fresh: hour, keep: hour, load_time: Duration::ZERO },
+            Fill {
+                value: Some(key),
+                version,
+                fresh: hour,
+                keep: hour,
+                load_time: Duration::ZERO,
+            },
         );
     }
     for key in scattered(items) {
@@ -126,7 +151,10 @@ fn subscribers(items: u64) -> Result<Cost, Error> {
     }
     for subscription in &mut subscriptions {
         for _ in 0..MESSAGES {
-            expect(matches!(subscription.try_next(), Some(Event::Message(_))), "a message is missing")?;
+            expect(
+                matches!(subscription.try_next(), Some(Event::Message(_))),
+                "a message is missing",
+            )?;
         }
     }
     meter.cost(items)
@@ -144,7 +172,10 @@ fn patterns(items: u64) -> Result<Cost, Error> {
     for (n, subscription) in subscriptions.iter_mut().enumerate() {
         let topic: Topic = format!("orders.{n}.created").parse()?;
         bus.try_publish(Message::new(&topic, "payload"))?;
-        expect(matches!(subscription.try_next(), Some(Event::Message(_))), "a message is missing")?;
+        expect(
+            matches!(subscription.try_next(), Some(Event::Message(_))),
+            "a message is missing",
+        )?;
     }
     meter.cost(items)
 }
@@ -156,7 +187,11 @@ async fn act(_: &mut u64, _: &Call<()>) -> StepResult {
 fn sagas(items: u64) -> Result<Cost, Error> {
     let runtime = runtime()?;
     let meter = Meter::start()?;
-    let saga = Saga::new([step("a", act, no_undo), step("b", act, no_undo), step("c", act, no_undo)]);
+    let saga = Saga::new([
+        step("a", act, no_undo),
+        step("b", act, no_undo),
+        step("c", act, no_undo),
+    ]);
     let engine = Engine::new(saga, (), saga::Memory::keeping(usize::MAX))?;
     runtime.block_on(async {
         for n in 0..items {
@@ -175,7 +210,13 @@ fn links(items: u64) -> Result<Cost, Error> {
     runtime.block_on(async {
         for n in 0..items {
             let url = format!("https://example.com/articles/{n}");
-            let created = shortener.create(Wish { owner: "ann", url: &url, ..Wish::default() }).await?;
+            let created = shortener
+                .create(Wish {
+                    owner: "ann",
+                    url: &url,
+                    ..Wish::default()
+                })
+                .await?;
             let code = created.code().ok_or("no code")?;
             expect(shortener.find(&code).await?.is_some(), "a link is missing")?;
         }
@@ -193,7 +234,9 @@ fn consumers(items: u64) -> Result<Cost, Error> {
         let handled = Arc::new(AtomicU64::new(0));
         let mut consumers = Vec::new();
         for _ in 0..items {
-            consumers.push(Arc::new(Consumer::join(&stream, "workers", streams::Options::new()).await?));
+            consumers.push(Arc::new(
+                Consumer::join(&stream, "workers", streams::Options::new()).await?,
+            ));
         }
         for n in 0..records {
             stream.try_append(Record::new("payload").with_key(n.to_string()))?;

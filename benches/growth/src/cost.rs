@@ -22,14 +22,20 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub(crate) fn start() -> Result<Self, Error> {
-        Ok(Self { nanos: processor_time(), bytes: resident()? })
+        Ok(Self {
+            nanos: processor_time(),
+            bytes: resident()?,
+        })
     }
 
     /// The cost of each of `items` since the start. What they hold must still exist.
     pub(crate) fn cost(&self, items: u64) -> Result<Cost, Error> {
         let each = |sum: u64| sum as f64 / items as f64;
         let nanos = each(processor_time() - self.nanos);
-        Ok(Cost { nanos, bytes: each(resident()?.saturating_sub(self.bytes)) })
+        Ok(Cost {
+            nanos,
+            bytes: each(resident()?.saturating_sub(self.bytes)),
+        })
     }
 }
 
@@ -41,6 +47,8 @@ fn processor_time() -> u64 {
 fn resident() -> Result<u64, Error> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix("kB")).ok_or("no VmRSS in /proc/self/status")?;
+    let kib = line
+        .and_then(|line| line.trim().strip_suffix("kB"))
+        .ok_or("no VmRSS in /proc/self/status")?;
     Ok(kib.trim().parse::<u64>()? << 10)
 }

@@ -58,8 +58,10 @@ fn run(args: &Args) -> Result<ExitStatus, Error> {
     )?;
     let mut status = ExitStatus::Ok;
     for case in chosen {
-        let (few, many) =
-            (median(case, case.items, args.rounds)?, median(case, case.items * FACTOR, args.rounds)?);
+        let (few, many) = (
+            median(case, case.items, args.rounds)?,
+            median(case, case.items * FACTOR, args.rounds)?,
+        );
         // Below a hundred bytes, the pages of the process itself count.
         let has_met =
             many.nanos <= few.nanos * MOST_TIME && many.bytes <= (few.bytes * MOST_BYTES).max(100.0);
@@ -85,10 +87,14 @@ fn median(case: &Case, items: u64, rounds: u16) -> Result<Cost, Error> {
     let (mut nanos, mut bytes) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         let items = items.to_string();
-        let done =
-            Command::new(env::current_exe()?).args(["--only", case.name, "--items", &items]).output()?;
+        let done = Command::new(env::current_exe()?)
+            .args(["--only", case.name, "--items", &items])
+            .output()?;
         let text = String::from_utf8(done.stdout)?;
-        let figures = text.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
+        let figures = text
+            .split_whitespace()
+            .map(str::parse)
+            .collect::<Result<Vec<f64>, _>>()?;
         let [time, memory] = figures[..] else {
             return Err(format!("{}: {}", case.name, String::from_utf8_lossy(&done.stderr)).into());
         };
@@ -99,5 +105,8 @@ fn median(case: &Case, items: u64, rounds: u16) -> Result<Cost, Error> {
         values.sort_unstable_by(f64::total_cmp);
         values[values.len() / 2]
     };
-    Ok(Cost { nanos: middle(nanos), bytes: middle(bytes) })
+    Ok(Cost {
+        nanos: middle(nanos),
+        bytes: middle(bytes),
+    })
 }

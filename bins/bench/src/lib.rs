@@ -83,12 +83,19 @@ fn noop(args: &NoopArgs) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     let config = args.run.config(args.run.virtual_clock());
     let version = env!("CARGO_PKG_VERSION");
+
     let status = match args.stall {
-        None => args.run.drive("noop", version, &config, bench::calibrate::Noop, |_| ()),
+        None => args
+            .run
+            .drive("noop", version, &config, bench::calibrate::Noop, |_| ()),
         Some(stall) => {
-            let workload = stall::Stall { at: args.stall_at, length: stall };
+            let workload = stall::Stall {
+                at: args.stall_at,
+                length: stall,
+            };
             args.run.drive("noop", version, &config, workload, |_| ())
         }
     };
+
     status.map_err(anyhow::Error::from_boxed)
 }

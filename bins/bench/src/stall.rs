@@ -16,7 +16,10 @@ impl Workload for Stall {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[Class { name: "done", kind: ClassKind::Success }]
+        &[Class {
+            name: "done",
+            kind: ClassKind::Success,
+        }]
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {

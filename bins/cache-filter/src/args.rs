@@ -20,8 +20,8 @@ use crate::{
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Filter")]
 pub(crate) struct FilterArgs {
-    /// Filter in front of the cache: none; bloom, blocked, split, counting, fuse8, fuse16, ribbon or rfilter, each in memory; or
-    /// hosted, on the server that has the cache entries
+    /// Filter in front of the cache: none; bloom, blocked, split, counting, fuse8, fuse16, ribbon or rfilter,
+    /// each in memory; or hosted, on the server that has the cache entries
     #[arg(long, default_value = "bloom")]
     pub(crate) filter: FilterName,
     /// Bits of the filter per row [default: 10]
@@ -94,6 +94,7 @@ impl crate::Args {
     /// Checks for flags that contradict each other, and warns of a hash function that may change.
     pub(crate) fn check(&self) -> Result<(), String> {
         const RUN: &str = "run: cargo run --release --bin cache-filter";
+
         match self.backend {
             Backend::Kafka => {
                 return Err(format!(
@@ -107,38 +108,65 @@ impl crate::Args {
             }
             _ => {}
         }
+
         self.db.check("cache-filter", cfg!(feature = "scylla"), None)?;
         check_run(&self.run)?;
         self.check_places()?;
         self.check_filter()?;
+
         if !(1..=MAX_ITEMS).contains(&self.rows.items) {
             return Err(format!("{} rows; use 1 to {MAX_ITEMS}", self.rows.items));
         }
+
         self.rows.size.check(MIN_PAYLOAD)?;
         self.plan(self.planned())?;
+
         if self.filter.hash == HashName::Sip && self.filter_is_kept() {
             bench::complain(
                 "cache-filter: --hash sip: the hashes of the standard library may change in its next release, and a stored or shared filter is then rebuilt; xxh3 is stable",
             );
         }
+
         Ok(())
     }
 
     fn check_places(&self) -> Result<(), String> {
-        let (backend, db, entries) = (self.backend, self.db, &self.cache.entries);
+        let backend = self.backend;
+        let db = self.db;
+        let entries = &self.cache.entries;
         let asks_server = !backend.is_memory() || self.filter.filter == FilterName::Hosted;
         let use_server = "use --backend redis or redis-cluster, or --filter hosted";
         let no_capacity = "the server decides how much it holds";
+
         let flags = [
             ("--url", self.url.is_some() && !asks_server, use_server),
-            ("--capacity", entries.capacity.is_some() && !backend.is_memory(), no_capacity),
-            ("--policy", entries.policy.is_some() && !backend.is_memory(), "use --backend memory"),
+            (
+                "--capacity",
+                entries.capacity.is_some() && !backend.is_memory(),
+                no_capacity,
+            ),
+            (
+                "--policy",
+                entries.policy.is_some() && !backend.is_memory(),
+                "use --backend memory",
+            ),
         ];
+
         check_conflicts(&format!("--backend {backend}"), &flags)?;
+
         let flags = [
-            ("--db-url", self.db_url.is_some() && db.is_memory(), "use --db scylla or scylla-cluster"),
-            ("--db-latency", self.faults.db_latency.is_some() && !db.is_memory(), "use --db memory"),
+            (
+                "--db-url",
+                self.db_url.is_some() && db.is_memory(),
+                "use --db scylla or scylla-cluster",
+            ),
+            (
+                "--db-latency",
+                self.faults.db_latency.is_some() && !db.is_memory(),
+                "use --db memory",
+            ),
         ];
+
         check_conflicts(&format!("--db {db}"), &flags)
     }
 
@@ -146,11 +174,13 @@ impl crate::Args {
         let args = &self.filter;
         let none = args.filter == FilterName::None && !args.compare_filters;
         let is_local = matches!(args.filter, FilterName::Local(_));
+
         let use_other = if args.filter == FilterName::Hosted {
             "the server keeps it; use a filter in memory, like --filter bloom"
         } else {
             "there is nothing to build; use --filter bloom"
         };
+
         let leave_out = "this filter has a fixed value; leave it out, or use --filter bloom";
         let flags = [
             ("--bits", args.bits.is_some() && none, use_other),
@@ -160,16 +190,31 @@ impl crate::Args {
             ("--rebuild-every", args.rebuild_every.is_some() && none, use_other),
             ("--lose-keys", self.faults.lose_keys.is_some() && none, use_other),
             ("--folder", args.folder.is_some() && !is_local, use_other),
-            ("--positions", args.positions.is_some() && !args.filter.has_positions(), leave_out),
-            ("--bits", args.bits.is_some() && !args.filter.has_bits(), leave_out),
-            ("--memory", args.memory.is_some() && !args.filter.has_bits(), leave_out),
+            (
+                "--positions",
+                args.positions.is_some() && !args.filter.has_positions(),
+                leave_out,
+            ),
+            (
+                "--bits",
+                args.bits.is_some() && !args.filter.has_bits(),
+                leave_out,
+            ),
+            (
+                "--memory",
+                args.memory.is_some() && !args.filter.has_bits(),
+                leave_out,
+            ),
         ];
+
         check_conflicts(&format!("--filter {}", args.filter), &flags)?;
+
         if args.folder.is_some() && self.faults.lose_keys.is_some() {
             return Err("--lose-keys does not go with --folder: the next run would continue with a filter that lacks rows; \
                         leave one of them out"
                 .to_owned());
         }
+
         if args.compare_filters {
             let useless = [
                 ("--json, --report and --hgrm", self.run.output.is_file()),
@@ -178,10 +223,14 @@ impl crate::Args {
                 ("--lose-keys", self.faults.lose_keys.is_some()),
                 ("--writes", self.rows.writes > 0.0),
             ];
+
             if let Some((flag, _)) = useless.into_iter().find(|(_, is_given)| *is_given) {
-                return Err(format!("--compare-filters measures only the filters, so {flag} has no effect"));
+                return Err(format!(
+                    "--compare-filters measures only the filters, so {flag} has no effect"
+                ));
             }
         }
+
         Ok(())
     }
 
@@ -204,12 +253,18 @@ impl crate::Args {
         report.add_flag("present-share", percentage(self.rows.present_share));
         report.add_flag("distribution", self.rows.distribution);
         report.add_flag("writes", percentage(self.rows.writes));
+
         if self.backend.is_memory() {
             report.add_flag("capacity", self.cache.entries.capacity(self.rows.items));
             report.add_flag("policy", self.cache.entries.policy_name());
         }
+
         if self.filter.filter != FilterName::None {
-            report.add_flag("hash", format!("{}, seed {}", self.filter.hash, self.filter.hash_seed));
+            report.add_flag(
+                "hash",
+                format!("{}, seed {}", self.filter.hash, self.filter.hash_seed),
+            );
+
             if let Ok(plan) = self.plan(self.planned()) {
                 if self.filter.filter.has_bits() {
                     report.add_flag("bits", format!("{:.4}", plan.bits()));
@@ -219,10 +274,14 @@ impl crate::Args {
                 }
             }
         }
+
         report.add_optional_flag("fpr", self.filter.fpr);
         report.add_optional_flag("memory", self.filter.memory);
         report.add_optional_flag("rebuild-every", self.filter.rebuild_every.map(seconds));
-        report.add_optional_flag("folder", self.filter.folder.as_ref().map(|folder| folder.display()));
+        report.add_optional_flag(
+            "folder",
+            self.filter.folder.as_ref().map(|folder| folder.display()),
+        );
         report.add_optional_flag("db-latency", self.faults.db_latency.map(seconds));
         report.add_optional_flag("lose-keys", self.faults.lose_keys.map(percentage));
     }

@@ -35,12 +35,16 @@ struct Row {
 
 /// Builds each kind of filter from the same keys, and queries it for these and for absent keys.
 pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
-    let (items, hasher) = (args.rows.items, args.hasher());
+    let items = args.rows.items;
+    let hasher = args.hasher();
     let plan = args.plan(items).map_err(Usage)?;
     let present: Vec<u64> = (0..items).map(|key| hasher.of(key)).collect();
     let absent_count = items.clamp(MIN_ABSENT_KEYS, 10_000_000);
     let absent_key = |index| ABSENT + Rng::new(args.run.seed, index).below(ABSENT_KEYS);
-    let absent: Vec<u64> = (0..absent_count).map(|index| hasher.of(absent_key(index))).collect();
+    let absent: Vec<u64> = (0..absent_count)
+        .map(|index| hasher.of(absent_key(index)))
+        .collect();
+
     bench::print(&format!(
         "{} keys, {} absent keys; planned {:.2} bits a key, {} positions; hash {}\n\n{:<10}{:>10}{:>10}{:>12}{:>26}{:>12}{:>11}{:>9}{:>9}{:>9}{:>11}\n",
         grouped(items),
@@ -60,6 +64,7 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
         "miss ns",
         "batched ns"
     ))?;
+
     let mut status = ExitStatus::Ok;
     for &kind in Kind::all() {
         match measure(kind, plan, &present, &absent) {
@@ -76,10 +81,12 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
             Err(error) => return Err(error.into()),
         }
     }
+
     let verdict = match status {
         ExitStatus::Ok => "held: no kind denied a key",
         _ => "BROKEN: keys were denied; the figures are not valid",
     };
+
     bench::print(&format!("\n{verdict}\n"))?;
     Ok(status)
 }
@@ -89,6 +96,7 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
     let began = clock.now();
     let filter = AnyFilter::build(kind, plan, present)?;
     let build = clock.now().since(began);
+
     let one_by_one = |hashes: &[u64]| {
         let part = |hashes: &[u64]| {
             for hash in hashes {
@@ -97,26 +105,36 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
         };
         typical(&clock, &hashes[..hashes.len().min(MAX_TIMED)], part)
     };
+
     let found = |hashes: &[u64]| {
-        let (mut found, mut count) = (Vec::with_capacity(BATCH), 0);
+        let mut found = Vec::with_capacity(BATCH);
+        let mut count = 0;
         let part = |hashes: &[u64]| {
             for batch in hashes.chunks(BATCH) {
                 filter.contains_hashes(batch, &mut found);
                 count += found.iter().filter(|found| **found).count() as u64;
             }
         };
+
         let nanos = typical(&clock, hashes, part);
         (count, nanos)
     };
-    let (hit_ns, miss_ns) = (one_by_one(present), one_by_one(absent));
+
+    let hit_ns = one_by_one(present);
+    let miss_ns = one_by_one(absent);
     let (positives, batched_ns) = found(absent);
     let denied = present.len() as u64 - found(present).0;
-    let (bytes, keys) = (filter.size_bytes() as u64, present.len() as u64);
+    let bytes = filter.size_bytes() as u64;
+    let keys = present.len() as u64;
     let theory = theory(FilterName::Local(kind), bytes, keys, plan.positions());
+
     Ok(Row {
         kind,
         size: filter.size_bytes(),
-        observed: Observed { positives, trials: absent.len() as u64 },
+        observed: Observed {
+            positives,
+            trials: absent.len() as u64,
+        },
         theory: theory.unwrap_or_else(|| filter.expected_rate()),
         denied,
         build,
@@ -126,14 +144,17 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
     })
 }
 
-/// The nanoseconds for each of `hashes`: the median over several parts, since other processes slow down some of them.
+/// The nanoseconds for each of `hashes`: the median over several parts, since other processes slow down some
+/// of them.
 fn typical(clock: &PreciseClock, hashes: &[u64], mut part: impl FnMut(&[u64])) -> f64 {
     const PARTS: usize = 64;
+
     let timed = hashes.chunks(hashes.len().div_ceil(PARTS).max(1)).map(|hashes| {
         let began = clock.now();
         part(hashes);
         clock.now().since(began).as_nanos() as f64 / hashes.len() as f64
     });
+
     let mut timed: Vec<f64> = timed.collect();
     timed.sort_by(f64::total_cmp);
     timed.get(timed.len() / 2).copied().unwrap_or_default()

@@ -108,9 +108,11 @@ impl WorkerCounters {
             Existence::Unsettled => &self.unsettled,
             Existence::Absent => &self.absent,
         });
+
         if answer == Some(Answer::Absent) {
             increment(&self.denied);
         }
+
         match (existence, answer) {
             (Existence::Present, Some(Answer::Absent)) => increment(&self.denied_present),
             (Existence::Absent, Some(answer)) => {
@@ -121,6 +123,7 @@ impl WorkerCounters {
             }
             _ => {}
         }
+
         match (value, existence) {
             (Err(_), _) => increment(&self.failed),
             (Ok(None), Existence::Present) => increment(&self.lost),
@@ -142,7 +145,10 @@ impl Totals {
 
     /// The false positives among the absent keys.
     pub(crate) const fn false_positives(&self) -> Observed {
-        Observed { positives: self.passed_absent, trials: self.answered_absent }
+        Observed {
+            positives: self.passed_absent,
+            trials: self.answered_absent,
+        }
     }
 
     pub(crate) fn none_denied(&self) -> Invariant {
@@ -204,6 +210,7 @@ mod tests {
     fn a_denied_row_breaks_the_run_and_so_does_one_that_is_not_found() {
         let found = || Ok(Some(value(7, 20)));
         let failed = Err(Error::new(ErrorKind::Unavailable, "table", "load", "gone"));
+
         let all_well = total(&[
             (7, Existence::Present, Answer::Maybe, found()),
             (7, Existence::Unsettled, Answer::Absent, Ok(None)),
@@ -211,12 +218,33 @@ mod tests {
             (ABSENT, Existence::Absent, Answer::Absent, Ok(None)),
             (ABSENT, Existence::Absent, Answer::Maybe, Ok(None)),
         ]);
-        assert!(all_well.none_denied().held && all_well.none_wrong().held, "{all_well:?}");
-        assert_eq!(all_well.false_positives(), Observed { positives: 1, trials: 2 });
+
+        assert!(
+            all_well.none_denied().held && all_well.none_wrong().held,
+            "{all_well:?}"
+        );
+
+        assert_eq!(
+            all_well.false_positives(),
+            Observed {
+                positives: 1,
+                trials: 2
+            }
+        );
+
         assert_eq!((all_well.reads(), all_well.failed, all_well.denied), (5, 1, 2));
         // A fault that hides itself: the filter denies a key that is found nevertheless.
-        assert!(!total(&[(7, Existence::Present, Answer::Absent, found())]).none_denied().held);
-        assert!(!total(&[(7, Existence::Present, Answer::Maybe, Ok(None))]).none_denied().held);
+        assert!(
+            !total(&[(7, Existence::Present, Answer::Absent, found())])
+                .none_denied()
+                .held
+        );
+
+        assert!(
+            !total(&[(7, Existence::Present, Answer::Maybe, Ok(None))])
+                .none_denied()
+                .held
+        );
     }
 
     #[test]
@@ -229,9 +257,20 @@ mod tests {
 
     #[test]
     fn a_value_of_another_row_breaks_the_run_and_so_does_one_where_there_is_none() {
-        let (own, other) = (value(7, 20), value(ABSENT, 20));
-        assert!(!total(&[(8, Existence::Present, Answer::Maybe, Ok(Some(own)))]).none_wrong().held);
-        assert!(!total(&[(ABSENT, Existence::Absent, Answer::Maybe, Ok(Some(other)))]).none_wrong().held);
+        let own = value(7, 20);
+        let other = value(ABSENT, 20);
+
+        assert!(
+            !total(&[(8, Existence::Present, Answer::Maybe, Ok(Some(own)))])
+                .none_wrong()
+                .held
+        );
+
+        assert!(
+            !total(&[(ABSENT, Existence::Absent, Answer::Maybe, Ok(Some(other)))])
+                .none_wrong()
+                .held
+        );
     }
 
     #[test]
@@ -240,8 +279,12 @@ mod tests {
         let mut stats = Stats::default();
         assert!(!seen.adds_up(&stats).held);
         stats.misses = 1;
-        assert!(!seen.adds_up(&stats).held, "a denial that the cache did not count");
-        (stats.misses, stats.filtered) = (0, 1);
+        assert!(
+            !seen.adds_up(&stats).held,
+            "a denial that the cache did not count"
+        );
+        stats.misses = 0;
+        stats.filtered = 1;
         assert!(seen.adds_up(&stats).held);
     }
 }

@@ -45,7 +45,11 @@ impl Rows {
     /// Deletes the rows that the run inserted, if the database is persistent.
     #[cfg_attr(
         not(feature = "scylla"),
-        expect(clippy::unused_async, unused_variables, reason = "only a server needs an async call")
+        expect(
+            clippy::unused_async,
+            unused_variables,
+            reason = "only a server needs an async call"
+        )
     )]
     pub(crate) async fn tidy_up(
         &self,
@@ -61,7 +65,10 @@ impl Rows {
 
 impl CountedRows {
     pub(crate) const fn new(rows: Rows) -> Self {
-        Self { rows, absent_loads: AtomicU64::new(0) }
+        Self {
+            rows,
+            absent_loads: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn absent_loads(&self) -> u64 {
@@ -82,6 +89,7 @@ impl Source<u64, Bytes> for CountedRows {
         if *key >= ABSENT {
             self.absent_loads.fetch_add(1, Ordering::Relaxed);
         }
+
         match &self.rows {
             Rows::Memory(table) => Ok(table.load(*key).await),
             #[cfg(feature = "scylla")]
@@ -89,7 +97,10 @@ impl Source<u64, Bytes> for CountedRows {
         }
     }
 
-    #[cfg_attr(not(feature = "scylla"), expect(unused_variables, reason = "the table makes its own"))]
+    #[cfg_attr(
+        not(feature = "scylla"),
+        expect(unused_variables, reason = "the table makes its own")
+    )]
     async fn store(&self, key: &u64, value: Option<&Bytes>) -> Result<Floor, SourceError> {
         match &self.rows {
             Rows::Memory(table) => table.store(*key).await.map_err(SourceError::from),

@@ -47,19 +47,40 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None).in_batches(args.rows.size.batch);
     let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
     let runtime = Runtime::with_threads(2)?;
+
     let (database, mut ceilings) = runtime.block_on(database(args, &config))?;
     match &database.inner.rows {
         Rows::Memory(table) => {
-            let (table, keys, batch) = (Arc::clone(table), keys.clone(), args.rows.size.batch);
-            ceilings.push(alone(&config, "database alone: loads", floor::Loads { table, keys, batch })?);
+            let table = Arc::clone(table);
+            let keys = keys.clone();
+            let batch = args.rows.size.batch;
+
+            ceilings.push(alone(
+                &config,
+                "database alone: loads",
+                floor::Loads { table, keys, batch },
+            )?);
         }
         // Its limit was measured when it was opened.
         #[cfg(feature = "scylla")]
         Rows::Cql(_) => {}
     }
+
     let filter = runtime.block_on(filter::open(args, &database.inner.rows))?;
     let opened = filter.as_ref().map(|(filter, _)| Arc::clone(filter));
-    let status = run(args, Parts { config, keys, runtime: &runtime, database, filter, ceilings });
+
+    let status = run(
+        args,
+        Parts {
+            config,
+            keys,
+            runtime: &runtime,
+            database,
+            filter,
+            ceilings,
+        },
+    );
+
     // This is necessary whether the run succeeded or not.
     let ended = opened.map_or(Ok(()), |filter| runtime.block_on(filter.end()));
     let status = status?;
@@ -69,43 +90,81 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
 fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     if let Some((filter, _)) = &parts.filter {
-        let (filter, hasher, present) = (Arc::clone(&filter.inner), args.hasher(), args.rows.present_share);
-        let queries =
-            floor::Queries { filter, hasher, keys: parts.keys.clone(), present, batch: args.rows.size.batch };
-        parts.ceilings.push(alone(&parts.config, "filter alone: queries", queries)?);
+        let filter = Arc::clone(&filter.inner);
+        let hasher = args.hasher();
+        let present = args.rows.present_share;
+
+        let queries = floor::Queries {
+            filter,
+            hasher,
+            keys: parts.keys.clone(),
+            present,
+            batch: args.rows.size.batch,
+        };
+
+        parts
+            .ceilings
+            .push(alone(&parts.config, "filter alone: queries", queries)?);
     }
+
     if args.backend.is_memory() {
-        let (entries, rows) = (&args.cache.entries, args.rows.items);
+        let entries = &args.cache.entries;
+        let rows = args.rows.items;
         let store = entries.memory(rows)?;
-        return measure(args, parts, Arc::clone(&store), || vec![entries.fact(rows, &store)]);
+        return measure(args, parts, Arc::clone(&store), || {
+            vec![entries.fact(rows, &store)]
+        });
     }
+
     let server = args.server()?;
     let store = parts.runtime.block_on(servers::store(&server))?;
-    parts.ceilings.extend(args.rows.size.ceiling(&server, parts.config.concurrency));
+    parts
+        .ceilings
+        .extend(args.rows.size.ceiling(&server, parts.config.concurrency));
     measure(args, parts, Arc::clone(&store), Vec::new)
 }
 
 /// Opens the database, and measures the limit of a server.
 #[cfg_attr(
     not(feature = "scylla"),
-    expect(clippy::unused_async, unused_variables, reason = "only a server needs an async call")
+    expect(
+        clippy::unused_async,
+        unused_variables,
+        reason = "only a server needs an async call"
+    )
 )]
 async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
     let (rows, every, ceilings) = match args.db {
         #[cfg(feature = "scylla")]
         Db::Scylla | Db::ScyllaCluster => {
             let rows = crate::scylla::CqlRows::open(args).await?;
-            let ceiling = rows.table.ceiling(config.concurrency, args.rows.size.batch).await?;
-            let ceiling = Ceiling { name: format!("database alone: {}", ceiling.name), ..ceiling };
+            let ceiling = rows
+                .table
+                .ceiling(config.concurrency, args.rows.size.batch)
+                .await?;
+            let ceiling = Ceiling {
+                name: format!("database alone: {}", ceiling.name),
+                ..ceiling
+            };
+
             (Rows::Cql(Box::new(rows)), 1, vec![ceiling])
         }
         _ => {
             let latency = args.faults.db_latency.unwrap_or_default();
             let table = Table::new(args.rows.items, room(args), args.rows.size.payload, latency);
-            (Rows::Memory(Arc::new(table)), timed_every(latency.is_zero()), Vec::new())
+
+            (
+                Rows::Memory(Arc::new(table)),
+                timed_every(latency.is_zero()),
+                Vec::new(),
+            )
         }
     };
-    Ok((Database::new(CountedRows::new(rows), every).map_err(anyhow::Error::from_boxed)?, ceilings))
+
+    Ok((
+        Database::new(CountedRows::new(rows), every).map_err(anyhow::Error::from_boxed)?,
+        ceilings,
+    ))
 }
 
 /// The space for inserted rows, including the warm-up.
@@ -122,17 +181,35 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     store: T,
     extra_facts: impl FnOnce() -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
-    let Parts { config, keys, runtime, database, filter, mut ceilings } = parts;
-    let reads = EntryReads::of(store.clone(), args.rows.size.batch, |key| value(key, args.rows.size.payload));
-    ceilings.push(alone(&config, "store alone: reads of one entry", runtime.block_on(reads)?)?);
+    let Parts {
+        config,
+        keys,
+        runtime,
+        database,
+        filter,
+        mut ceilings,
+    } = parts;
+
+    let reads = EntryReads::of(store.clone(), args.rows.size.batch, |key| {
+        value(key, args.rows.size.payload)
+    });
+
+    ceilings.push(alone(
+        &config,
+        "store alone: reads of one entry",
+        runtime.block_on(reads)?,
+    )?);
+
     let store = TimedStore::new(store, timed_every(args.backend.is_memory()), Trace::hit);
     let store = store.map_err(anyhow::Error::from_boxed)?;
     let builder = args.cache.entries.cache(database, store, args.run.seed);
+
     let (filter, initial) = filter.unzip();
     let builder = match &filter {
         Some(filter) => builder.filter(Arc::clone(filter) as _, args.hasher()),
         None => builder,
     };
+
     let shared = Arc::new(RunState {
         cache: builder.build()?,
         filter,
@@ -148,25 +225,49 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         handle: runtime.handle().clone(),
         measured: Mutex::default(),
     });
+
     if let Some(every) = args.filter.rebuild_every {
-        Rebuilds::start(&shared, RebuildSettings { every, size: args.size(), planned: args.planned() }, args);
+        Rebuilds::start(
+            &shared,
+            RebuildSettings {
+                every,
+                size: args.size(),
+                planned: args.planned(),
+            },
+            args,
+        );
     }
+
     let complete = |report: &mut Report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
+
         // Read the state after the run, and before the report is judged.
-        let state =
-            shared.filter.as_ref().map(|filter| runtime.block_on(filters::Membership::state(&**filter)));
+        let state = shared
+            .filter
+            .as_ref()
+            .map(|filter| runtime.block_on(filters::Membership::state(&**filter)));
         let state = state.and_then(Result::ok);
         let positions = args.plan(args.planned()).map_or(0, |plan| plan.positions());
-        let known = FilterFacts { initial, state, name: args.filter.filter, positions };
+
+        let known = FilterFacts {
+            initial,
+            state,
+            name: args.filter.filter,
+            positions,
+        };
+
         facts::add(args, &shared, &known, report);
         report.facts.extend(extra_facts());
+
         let has_server = !args.backend.is_memory() || args.filter.filter == FilterName::Hosted;
         if let (true, Ok(server)) = (has_server, args.server()) {
-            report.facts.extend(runtime.block_on(binkit::servers::memory(&server)));
+            report
+                .facts
+                .extend(runtime.block_on(binkit::servers::memory(&server)));
         }
     };
+
     let workload = FilterWorkload(Arc::clone(&shared));
     binkit::drive("cache-filter", &args.run, &config, workload, complete)
 }

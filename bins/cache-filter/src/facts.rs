@@ -29,8 +29,8 @@ pub(crate) struct FilterFacts {
 }
 
 impl FilterFacts {
-    /// The theoretical false-positive rate for `rows` keys, if it depends on their number. The filter's own count is
-    /// slightly lower, since some keys appeared to be present already.
+    /// The theoretical false-positive rate for `rows` keys, if it depends on their number. The filter's own
+    /// count is slightly lower, since some keys appeared to be present already.
     fn theory(&self, state: &State, rows: Option<u64>) -> f64 {
         rows.and_then(|rows| theory(self.name, state.size_bytes, rows, self.positions))
             .unwrap_or(state.expected_rate)
@@ -40,6 +40,7 @@ impl FilterFacts {
 /// The theoretical rate of a table with this many bytes, for the kinds that are filled key by key.
 pub(crate) fn theory(name: FilterName, bytes: u64, keys: u64, positions: u32) -> Option<f64> {
     const BLOCK: u64 = 64;
+
     match name {
         FilterName::Local(Kind::Bloom) => Some(rate::bloom(bytes * 8, keys, positions)),
         // Counters have four bits.
@@ -57,8 +58,8 @@ pub(crate) fn theory(name: FilterName, bytes: u64, keys: u64, positions: u32) ->
 pub(crate) struct Measurements {
     pub(crate) stats: Stats,
     stages: Vec<Fact>,
-    /// The time in nanoseconds of a query of the filter, and of the processing of a key that it does not deny: a read
-    /// of the store, a lease, a load and a fill.
+    /// The time in nanoseconds of a query of the filter, and of the processing of a key that it does not
+    /// deny: a read of the store, a lease, a load and a fill.
     query: Option<f64>,
     miss: Option<f64>,
     /// The number of rows in the database at the end, if they were counted.
@@ -67,15 +68,28 @@ pub(crate) struct Measurements {
 
 impl Measurements {
     pub(crate) fn of<T: Store<u64, Bytes>>(shared: &RunState<T>) -> Self {
-        let (store, database) = (shared.cache.store(), shared.cache.source());
+        let store = shared.cache.store();
+        let database = shared.cache.source();
         let mut stages: Vec<Fact> = shared.filter.iter().flat_map(|filter| filter.facts()).collect();
         stages.extend(store.facts());
         stages.extend(database.facts());
+
         let miss = || {
             Some(store.reads.typical_ns()? + 2.0 * store.fills.typical_ns()? + database.loads.typical_ns()?)
         };
-        let query = shared.filter.as_ref().and_then(|filter| filter.queries.typical_ns());
-        Self { stats: shared.cache.stats(), stages, query, miss: miss(), rows: None }
+
+        let query = shared
+            .filter
+            .as_ref()
+            .and_then(|filter| filter.queries.typical_ns());
+
+        Self {
+            stats: shared.cache.stats(),
+            stages,
+            query,
+            miss: miss(),
+            rows: None,
+        }
     }
 }
 
@@ -86,8 +100,11 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     known: &FilterFacts,
     report: &mut Report,
 ) {
-    let (measured, total) = (shared.measured.lock().clone(), shared.counters.total());
-    let (stats, database) = (measured.stats, &shared.cache.source().inner);
+    let measured = shared.measured.lock().clone();
+    let total = shared.counters.total();
+    let stats = measured.stats;
+    let database = &shared.cache.source().inner;
+
     if shared.filter.is_some() {
         let theory = known.state.map(|state| known.theory(&state, measured.rows));
         let mut rate = observed(total.false_positives(), theory);
@@ -95,13 +112,16 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
             // The observed rate is the mean over a growing filter.
             rate.push_str(" at the end");
         }
+
         report.add_fact("false-positive rate", rate);
-        let (lost, present) = (total.denied_present.max(total.lost), total.present);
+        let lost = total.denied_present.max(total.lost);
+        let present = total.present;
         report.add_fact(
             "false negatives",
             format!("{} of {} reads of existing rows", grouped(lost), grouped(present)),
         );
     }
+
     let saved = total.absent.saturating_sub(database.absent_loads());
     report.add_fact(
         "database calls saved",
@@ -113,30 +133,45 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
             grouped(database.absent_loads())
         ),
     );
+
     if let Some(state) = &known.state {
         report.add_fact("filter: memory", memory(state));
         report.add_fact("filter: keys", keys(state, known.initial.as_ref()));
     }
-    report.facts.extend(break_even(args.rows.size.batch, &measured, &total, report));
+
+    report
+        .facts
+        .extend(break_even(args.rows.size.batch, &measured, &total, report));
+
     let found = stats.hits + stats.misses;
     report.add_fact(
         "hit rate",
-        format!("{} of {} reads that were not denied", percent(stats.hit_rate()), grouped(found)),
+        format!(
+            "{} of {} reads that were not denied",
+            percent(stats.hit_rate()),
+            grouped(found)
+        ),
     );
+
     if total.inserted > 0 {
-        let (inserted, unsettled) = (grouped(total.inserted), grouped(total.unsettled));
+        let inserted = grouped(total.inserted);
+        let unsettled = grouped(total.unsettled);
         report.add_fact(
             "rows inserted",
             format!("{inserted}; {unsettled} reads asked for a row whose write was in progress"),
         );
     }
+
     report.facts.extend(args.rows.size.keys_per_second(report));
+
     if stats.filter_errors + stats.store_errors > 0 {
-        let (filter, store) = (grouped(stats.filter_errors), grouped(stats.store_errors));
+        let filter = grouped(stats.filter_errors);
+        let store = grouped(stats.store_errors);
         let value =
             format!("{filter} of the filter, {store} of the store; these keys counted as possibly present");
         report.add_fact("errors", value);
     }
+
     report.facts.extend(shared.rebuilds.fact());
     report.facts.extend(measured.stages);
 }
@@ -145,6 +180,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
 pub(crate) fn observed(observed: Observed, theory: Option<f64>) -> String {
     let (low, high) = observed.interval();
     let theory = theory.map_or_else(String::new, |theory| format!("; theory {}", percent(theory)));
+
     format!(
         "{} ({} of {} absent keys), 95 % interval {} to {}{theory}",
         percent(observed.rate()),
@@ -176,16 +212,29 @@ fn memory(state: &State) -> String {
 }
 
 fn keys(state: &State, initial: Option<&InitialFilter>) -> String {
-    let overloaded = if state.is_overloaded() { ": more than its capacity" } else { "" };
+    let overloaded = if state.is_overloaded() {
+        ": more than its capacity"
+    } else {
+        ""
+    };
+
     let initial = match initial {
         Some(InitialFilter::Built { rows, took }) => {
-            format!("; built from {} rows in {}", grouped(*rows), nanos(took.as_nanos() as f64))
+            format!(
+                "; built from {} rows in {}",
+                grouped(*rows),
+                nanos(took.as_nanos() as f64)
+            )
         }
         Some(InitialFilter::Found { keys }) => {
-            format!("; found with {} keys, as an earlier process left it", grouped(*keys))
+            format!(
+                "; found with {} keys, as an earlier process left it",
+                grouped(*keys)
+            )
         }
         None => String::new(),
     };
+
     format!(
         "{} of {} planned{overloaded}{initial}; epoch {}",
         grouped(state.len),
@@ -198,20 +247,31 @@ fn keys(state: &State, initial: Option<&InitialFilter>) -> String {
 fn break_even(batch: usize, measured: &Measurements, total: &Totals, report: &Report) -> Option<Fact> {
     /// The fewest operations for a meaningful mean.
     const ENOUGH: u64 = 30;
+
     if batch > 1 {
         return None;
     }
+
     let class = report.classes.iter().find(|class| class.name == IN_VAIN_CLASS);
-    let timed =
-        |class: &ClassReport| class.service.as_ref().filter(|service| service.count >= ENOUGH).map(typical);
+    let timed = |class: &ClassReport| {
+        class
+            .service
+            .as_ref()
+            .filter(|service| service.count >= ENOUGH)
+            .map(typical)
+    };
+
     let clock = report.harness.clock_ns;
     let query = measured.query.map(|mean| (mean - clock).max(0.1));
+
     let cost = match class.and_then(timed) {
         Some(mean) => (mean - clock - query.unwrap_or_default()).max(1.0),
         None => (measured.miss? - 4.0 * clock).max(1.0),
     };
+
     let absent = total.absent as f64 / total.reads().max(1) as f64;
     let here = percent(absent);
+
     let value = match query {
         None => format!(
             "an absent key costs {}: at {here} absent keys, a filter whose query takes less than {} is worth it",
@@ -220,7 +280,9 @@ fn break_even(batch: usize, measured: &Measurements, total: &Totals, report: &Re
         ),
         Some(query) => {
             let share = query / (cost * (1.0 - total.false_positives().rate()).max(f64::MIN_POSITIVE));
-            let (query, cost) = (nanos(query), nanos(cost));
+            let query = nanos(query);
+            let cost = nanos(cost);
+
             if share > 1.0 {
                 format!("never: a query takes {query}, and an absent key costs {cost} without the filter")
             } else {
@@ -232,16 +294,19 @@ fn break_even(batch: usize, measured: &Measurements, total: &Totals, report: &Re
             }
         }
     };
+
     Some(Fact::new("break-even", value))
 }
 
 /// The mean without the slowest 1 %, which other processes cause.
 fn typical(latency: &Latency) -> f64 {
-    let (mut sum, mut from) = (0.0, 0.0);
+    let mut sum = 0.0;
+    let mut from = 0.0;
     for point in latency.spectrum.iter().filter(|point| point.quantile <= 0.99) {
         sum += point.ns as f64 * (point.quantile - from).max(0.0);
         from = point.quantile;
     }
+
     if from > 0.0 { sum / from } else { latency.mean_ns }
 }
 
@@ -255,7 +320,18 @@ mod tests {
         assert_eq!(percent(0.000_008), "0.000800 %");
         assert_eq!(percent(1.0), "100 %");
         assert_eq!(percent(0.0), "0 %");
-        let text = observed(Observed { positives: 82, trials: 10_000 }, Some(0.008_194));
-        assert!(text.contains("82 of 10,000") && text.contains("theory 0.819 %"), "{text}");
+
+        let text = observed(
+            Observed {
+                positives: 82,
+                trials: 10_000,
+            },
+            Some(0.008_194),
+        );
+
+        assert!(
+            text.contains("82 of 10,000") && text.contains("theory 0.819 %"),
+            "{text}"
+        );
     }
 }

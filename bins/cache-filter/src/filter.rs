@@ -44,11 +44,18 @@ impl TimedFilter {
     ) -> Result<Self, BoxError> {
         let at_once = inner.look(0).is_some();
         let every = cachekit::timed_every(at_once);
-        Ok(Self { inner, hosted, at_once, queries: Stage::new(every)?, announces: Stage::new(1)? })
+
+        Ok(Self {
+            inner,
+            hosted,
+            at_once,
+            queries: Stage::new(every)?,
+            announces: Stage::new(1)?,
+        })
     }
 
-    /// Removes a hosted filter from the server, and closes a stored one, which remains valid after a restart of the
-    /// machine.
+    /// Removes a hosted filter from the server, and closes a stored one, which remains valid after a restart
+    /// of the machine.
     pub(crate) async fn end(&self) -> Result<()> {
         match &self.hosted {
             Some(hosted) => hosted.remove().await,
@@ -57,7 +64,10 @@ impl TimedFilter {
     }
 
     pub(crate) fn facts(&self) -> impl Iterator<Item = Fact> {
-        self.queries.fact("filter: queries").into_iter().chain(self.announces.fact("filter: announcements"))
+        self.queries
+            .fact("filter: queries")
+            .into_iter()
+            .chain(self.announces.fact("filter: announcements"))
     }
 }
 
@@ -72,17 +82,24 @@ pub(crate) async fn open(
         FilterName::None => return Ok(None),
         FilterName::Local(kind) => {
             let late = args.expected_inserts().max(64);
-            let builder = Local::builder().kind(kind).hasher(fingerprint(&hasher)).late_keys(late);
+            let builder = Local::builder()
+                .kind(kind)
+                .hasher(fingerprint(&hasher))
+                .late_keys(late);
+
             let builder = match &args.filter.folder {
-                // The name of the folder includes all parameters, so that a filter for other rows or of another size is
-                // not reused.
+                // The name of the folder includes all parameters, so that a filter for other rows or of
+                // another size is not reused.
                 Some(folder) => {
                     let plan = args.plan(args.planned()).map_err(Usage)?;
-                    let (items, bits, positions) = (args.rows.items, plan.total_bits(), plan.positions());
+                    let items = args.rows.items;
+                    let bits = plan.total_bits();
+                    let positions = plan.positions();
                     builder.folder(folder.join(format!("{kind}-{items}-{bits}-{positions}")))
                 }
                 None => builder,
             };
+
             Arc::new(builder.build()?)
         }
         FilterName::Hosted => {
@@ -91,6 +108,7 @@ pub(crate) async fn open(
             filter
         }
     };
+
     let filter = TimedFilter::new(inner, hosted).map_err(anyhow::Error::from_boxed)?;
     match fill(args, rows, &*filter.inner).await {
         Ok(initial) => Ok(Some((Arc::new(filter), initial))),
@@ -112,12 +130,20 @@ async fn fill(
     if args.filter.folder.is_some() && state.epoch > 0 {
         return Ok(InitialFilter::Found { keys: state.len });
     }
+
     let clock = PreciseClock::new();
     let plan = args.plan(args.planned()).map_err(Usage)?;
     let mut scan = LossyScan::of(rows.scan(args.hasher()).await?, args);
     let began = clock.now();
-    let rebuilt = filter.rebuild(plan, &mut scan).await.context("the filter cannot be built")?;
-    Ok(InitialFilter::Built { rows: rebuilt.scanned, took: clock.now().since(began) })
+    let rebuilt = filter
+        .rebuild(plan, &mut scan)
+        .await
+        .context("the filter cannot be built")?;
+
+    Ok(InitialFilter::Built {
+        rows: rebuilt.scanned,
+        took: clock.now().since(began),
+    })
 }
 
 /// A scan that omits some keys, as requested by `--lose-keys`.
@@ -129,7 +155,11 @@ pub(crate) struct LossyScan {
 
 impl LossyScan {
     pub(crate) fn of(scan: Box<dyn Scan>, args: &Args) -> Self {
-        Self { scan, share: args.faults.lose_keys.unwrap_or_default(), seed: args.run.seed }
+        Self {
+            scan,
+            share: args.faults.lose_keys.unwrap_or_default(),
+            seed: args.run.seed,
+        }
     }
 }
 
@@ -143,10 +173,12 @@ impl Scan for LossyScan {
                     let new: Vec<u64> = hashes.drain(before..).filter(kept).collect();
                     hashes.extend(new);
                 }
+
                 if hashes.len() > before {
                     return Ok(true);
                 }
             }
+
             Ok(false)
         })
     }
@@ -162,9 +194,11 @@ impl Membership for TimedFilter {
         if !self.at_once {
             return None;
         }
+
         let began = self.queries.begin();
         let answer = self.inner.look(hash);
         self.queries.end(began);
+
         if let Some(answer) = answer {
             Trace::answered(answer);
         }

@@ -23,7 +23,10 @@ impl FilterName {
 
     /// Whether `--positions` determines the number of bits for each key.
     pub(crate) const fn has_positions(self) -> bool {
-        !matches!(self, Self::Local(Kind::Split | Kind::Fuse8 | Kind::Fuse16 | Kind::Ribbon | Kind::RFilter))
+        !matches!(
+            self,
+            Self::Local(Kind::Split | Kind::Fuse8 | Kind::Fuse16 | Kind::Ribbon | Kind::RFilter)
+        )
     }
 }
 

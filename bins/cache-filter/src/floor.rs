@@ -38,6 +38,7 @@ impl Part for Queries {
             };
             self.hasher.of(key)
         };
+
         if self.batch == 1 {
             let hash = hash();
             return match black_box(self.filter.look(hash)) {
@@ -45,6 +46,7 @@ impl Part for Queries {
                 None => self.filter.check(&[hash]).await.is_ok(),
             };
         }
+
         let hashes: Vec<u64> = (0..self.batch).map(|_| hash()).collect();
         self.filter.check(&hashes).await.is_ok()
     }

@@ -83,7 +83,12 @@ mod tests {
                 key.encode(&mut bytes);
                 assert_eq!(hasher.of(key), hasher.hash(&bytes), "{name} {key}");
             }
-            assert_ne!(hasher.of(1), AnyHasher::new(name, 8).of(1), "{name}: the seed counts");
+
+            assert_ne!(
+                hasher.of(1),
+                AnyHasher::new(name, 8).of(1),
+                "{name}: the seed counts"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Drives a membership filter in front of the cache at 10-million-request scale, and checks that it denies no existing
-//! row.
+//! Drives a membership filter in front of the cache at 10-million-request scale, and checks that it denies no
+//! existing row.
 
 use bench::{ExitStatus, RunArgs, Usage};
 use binkit::Backend;
@@ -54,7 +54,8 @@ pub struct Args {
     /// Where rows are stored
     #[arg(long, default_value = "memory")]
     db: Db,
-    /// URL of the server for cache entries and for a hosted filter [default: the one that scripts/backends starts]
+    /// URL of the server for cache entries and for a hosted filter [default: the one that scripts/backends
+    /// starts]
     #[arg(long)]
     url: Option<String>,
     /// URL of the database, with its keyspace [default: the one that scripts/backends starts]
@@ -76,8 +77,13 @@ pub struct Args {
 ///
 /// # Errors
 ///
-/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot be written.
+/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
+/// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
-    if args.filter.compare_filters { compare::show(args) } else { drive::drive(args) }
+    if args.filter.compare_filters {
+        compare::show(args)
+    } else {
+        drive::drive(args)
+    }
 }

@@ -1,5 +1,5 @@
-//! Drives a membership filter in front of the cache at 10-million-request scale, and checks that it denies no existing
-//! row.
+//! Drives a membership filter in front of the cache at 10-million-request scale, and checks that it denies no
+//! existing row.
 
 use std::process::ExitCode;
 

@@ -62,15 +62,24 @@ impl Rebuilds {
     ) {
         let lose = (args.faults.lose_keys.unwrap_or_default(), args.run.seed);
         let copy = Arc::clone(shared);
+
         let task = shared.handle.spawn(async move {
             let rebuilds = &copy.rebuilds;
-            while tokio::time::timeout(settings.every, rebuilds.stop.notified()).await.is_err() {
-                let (clock, memory) = (PreciseClock::new(), MemoryWatch::watch());
+            while tokio::time::timeout(settings.every, rebuilds.stop.notified())
+                .await
+                .is_err()
+            {
+                let clock = PreciseClock::new();
+                let memory = MemoryWatch::watch();
                 let began = clock.now();
                 let rebuilt = copy.rebuild(settings, lose).await;
-                rebuilds.statistics.lock().add(rebuilt, clock.now().since(began), memory.end());
+                rebuilds
+                    .statistics
+                    .lock()
+                    .add(rebuilt, clock.now().since(began), memory.end());
             }
         });
+
         *shared.rebuilds.task.lock() = Some(task);
     }
 
@@ -93,13 +102,25 @@ impl Rebuilds {
 
     pub(crate) fn fact(&self) -> Option<Fact> {
         let statistics = self.statistics.lock().clone();
-        let Statistics { done, scanned, carried, longest, all, extra, failed, .. } = statistics;
+        let Statistics {
+            done,
+            scanned,
+            carried,
+            longest,
+            all,
+            extra,
+            failed,
+            ..
+        } = statistics;
+
         if done + failed == 0 {
             return None;
         }
+
         let of = |time: Duration| nanos(time.as_nanos() as f64);
         let mean = of(all / u32::try_from(done.max(1)).unwrap_or(u32::MAX));
         let extra = extra.map_or_else(|| "unknown".to_owned(), bytes);
+
         let value = format!(
             "{done} while it served, {failed} failed; {} keys in the last, {} carried over in all; {mean} each, {} the \
              longest; {extra} of extra memory at most",
@@ -132,12 +153,21 @@ impl Statistics {
 
 impl<T: Store<u64, Bytes>> RunState<T> {
     async fn rebuild(&self, settings: RebuildSettings, (share, seed): (f64, u64)) -> anyhow::Result<Rebuilt> {
-        let Some(filter) = &self.filter else { bail!("there is no filter") };
+        let Some(filter) = &self.filter else {
+            bail!("there is no filter")
+        };
+
         // If more rows were inserted than planned, allow for a quarter more.
-        let items = settings.planned.max(self.keys.count() + self.inserts.begun() * 5 / 4);
+        let items = settings
+            .planned
+            .max(self.keys.count() + self.inserts.begun() * 5 / 4);
         let plan = settings.size.plan(items).map_err(anyhow::Error::msg)?;
-        let mut scan =
-            LossyScan { scan: self.cache.source().inner.rows.scan(self.hasher).await?, share, seed };
+
+        let mut scan = LossyScan {
+            scan: self.cache.source().inner.rows.scan(self.hasher).await?,
+            share,
+            seed,
+        };
         Ok(filter.rebuild(plan, &mut scan).await?)
     }
 }
@@ -155,6 +185,7 @@ impl MemoryWatch {
     fn watch() -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let is_over = Arc::clone(&over);
+
         let reader = thread::spawn(move || {
             let mut most = bench::resident_bytes();
             while !is_over.load(Ordering::Relaxed) {
@@ -163,7 +194,12 @@ impl MemoryWatch {
             }
             most
         });
-        Self { before: bench::resident_bytes(), over, reader }
+
+        Self {
+            before: bench::resident_bytes(),
+            over,
+            reader,
+        }
     }
 
     /// The largest increase of the memory.

@@ -24,12 +24,16 @@ pub(crate) struct CqlRows {
 impl CqlRows {
     /// Connects to the server, creates the keyspace and the table if necessary, and writes missing rows.
     pub(crate) async fn open(args: &Args) -> anyhow::Result<Self> {
-        let (items, payload) = (args.rows.items, args.rows.size.payload);
+        let items = args.rows.items;
+        let payload = args.rows.size.payload;
         let url = args.db_url.as_deref();
         let table = CqlTable::open(args.db, url, "cache_filter_bench", items, payload).await?;
         let rows = table.source(Consistency::Quorum, Consistency::Quorum).await?;
         let value = move |key| value(key, payload);
-        table.fill(&rows, value, (!args.run.quiet).then_some("cache-filter")).await?;
+
+        table
+            .fill(&rows, value, (!args.run.quiet).then_some("cache-filter"))
+            .await?;
         Ok(Self { rows, table })
     }
 
@@ -41,14 +45,19 @@ impl CqlRows {
         let keys = Arc::new(Mutex::new(keys.fuse()));
         let mut writers = JoinSet::new();
         for _ in 0..IN_FLIGHT {
-            let (rows, keys) = (Arc::clone(&self.rows), Arc::clone(&keys));
+            let rows = Arc::clone(&self.rows);
+            let keys = Arc::clone(&keys);
+
             writers.spawn(async move {
                 loop {
-                    let Some(key) = keys.lock().next() else { return anyhow::Ok(()) };
+                    let Some(key) = keys.lock().next() else {
+                        return anyhow::Ok(());
+                    };
                     Source::store(&*rows, &key, None).await?;
                 }
             });
         }
+
         while let Some(writer) = writers.join_next().await {
             writer?.context("cannot delete the rows that were inserted")?;
         }

@@ -14,7 +14,12 @@ use crate::Args;
 impl Args {
     pub(crate) fn server(&self) -> Result<Config, Usage> {
         // A hosted filter needs a server, too.
-        let backend = if self.backend.is_memory() { Backend::Redis } else { self.backend };
+        let backend = if self.backend.is_memory() {
+            Backend::Redis
+        } else {
+            self.backend
+        };
+
         backend.config(self.url.as_deref())
     }
 }
@@ -22,13 +27,23 @@ impl Args {
 /// A store on the server.
 pub(crate) async fn store(server: &Config) -> anyhow::Result<Arc<dyn DynStore<u64, Bytes>>> {
     let redis = Redis::connect(server).await?;
-    Ok(Arc::new(RedisStore::<u64, Bytes>::builder().prefix(run_name()).codec(Raw).build(redis)))
+    Ok(Arc::new(
+        RedisStore::<u64, Bytes>::builder()
+            .prefix(run_name())
+            .codec(Raw)
+            .build(redis),
+    ))
 }
 
 /// A filter on the server, which remains until it is [removed](HostedBloom::remove).
 pub(crate) async fn hosted(args: &Args) -> anyhow::Result<Arc<HostedBloom>> {
     let redis = Redis::connect(&args.server()?).await?;
-    Ok(Arc::new(HostedBloom::builder().prefix(run_name()).hasher(fingerprint(&args.hasher())).build(redis)?))
+    Ok(Arc::new(
+        HostedBloom::builder()
+            .prefix(run_name())
+            .hasher(fingerprint(&args.hasher()))
+            .build(redis)?,
+    ))
 }
 
 fn run_name() -> String {

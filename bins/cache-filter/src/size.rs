@@ -37,11 +37,12 @@ impl Size {
             SizeBy::Memory(bytes, width) => ("--memory", in_bits(bytes / width, items)?),
             SizeBy::Bits(bits) => ("--bits", bits),
         };
+
         let plan = Plan::for_bits(items, bits).map_err(|error| format!("{flag}: {error}"))?;
         match self.positions {
-            Some(positions) => {
-                plan.with_positions(positions).map_err(|error| format!("--positions: {error}"))
-            }
+            Some(positions) => plan
+                .with_positions(positions)
+                .map_err(|error| format!("--positions: {error}")),
             None => Ok(plan),
         }
     }
@@ -51,14 +52,23 @@ impl Args {
     pub(crate) fn size(&self) -> Size {
         let size = &self.filter;
         // A counting filter has four bits in each position, and the others have one.
-        let width = if size.filter == FilterName::Local(Kind::Counting) { 4 } else { 1 };
+        let width = if size.filter == FilterName::Local(Kind::Counting) {
+            4
+        } else {
+            1
+        };
+
         let by = match (size.fpr, size.memory, size.bits) {
             (Some(rate), ..) => SizeBy::Rate(rate),
             (_, Some(bytes), _) => SizeBy::Memory(bytes, width),
             (.., bits) => SizeBy::Bits(bits.unwrap_or(BITS)),
         };
+
         let usual = (size.memory.is_none() && size.bits.is_none()).then_some(POSITIONS);
-        Size { by, positions: size.positions.or(usual) }
+        Size {
+            by,
+            positions: size.positions.or(usual),
+        }
     }
 
     /// The plan for `items` keys.
@@ -70,8 +80,8 @@ impl Args {
         self.size().plan(items)
     }
 
-    /// The number of keys that the filter has room for from the start: the existing rows, and those that the run will
-    /// insert.
+    /// The number of keys that the filter has room for from the start: the existing rows, and those that the
+    /// run will insert.
     pub(crate) fn planned(&self) -> u64 {
         self.rows.items + self.expected_inserts()
     }
@@ -80,8 +90,14 @@ impl Args {
         if self.rows.writes <= 0.0 {
             return 0;
         }
+
         // The number of inserts in a run that is limited by time is unknown.
-        let requests = if self.run.duration.is_some() { 10_000_000 } else { self.run.requests };
+        let requests = if self.run.duration.is_some() {
+            10_000_000
+        } else {
+            self.run.requests
+        };
+
         ((requests as f64 * self.rows.writes * 1.05).ceil() as u64).max(1_000)
     }
 }
@@ -96,6 +112,7 @@ fn in_bits(bytes: u64, items: u64) -> Result<f64, String> {
             grouped(items)
         ));
     }
+
     // A table consists of whole words. Subtract half a bit, so that rounding does not add another word.
     Ok(((bytes / 8 * 64) as f64 - 0.5) / items as f64)
 }
@@ -111,9 +128,12 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
         ("kB", 1_000),
         ("B", 1),
     ];
+
     let wrong = || format!("{text:?} is not a size; write it like 95MB or 64MiB");
-    let (number, unit) =
-        UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit))).ok_or_else(wrong)?;
+    let (number, unit) = UNITS
+        .iter()
+        .find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)))
+        .ok_or_else(wrong)?;
     let bytes = parse_count(number)?.checked_mul(unit).filter(|bytes| *bytes >= 8);
     bytes.ok_or_else(wrong)
 }
@@ -134,7 +154,12 @@ mod tests {
     #[test]
     fn a_table_of_so_much_memory_is_no_larger() {
         let bits = in_bits(95_000_000, 31_000_000).unwrap();
-        let table = Plan::for_bits(31_000_000, bits).unwrap().total_bits().div_ceil(64) * 8;
+        let table = Plan::for_bits(31_000_000, bits)
+            .unwrap()
+            .total_bits()
+            .div_ceil(64)
+            * 8;
+
         assert!((94_999_980..=95_000_000).contains(&table), "{table}");
         let error = in_bits(95_000_000, 10_000_000).unwrap_err();
         assert!(error.contains("11875000"), "{error}");

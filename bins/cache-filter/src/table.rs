@@ -27,11 +27,19 @@ const VERSION: u64 = 1;
 impl Table {
     /// Creates a table with `items` rows, and room for `inserts` more. A load or a write takes `latency`.
     pub(crate) fn new(items: u64, inserts: u64, payload: usize, latency: Duration) -> Self {
-        Self { items, payload, latency, inserted: Bits::new(inserts) }
+        Self {
+            items,
+            payload,
+            latency,
+            inserted: Bits::new(inserts),
+        }
     }
 
     pub(crate) fn has(&self, key: u64) -> bool {
-        key < self.items || key.checked_sub(INSERTED).is_some_and(|number| self.inserted.has(number))
+        key < self.items
+            || key
+                .checked_sub(INSERTED)
+                .is_some_and(|number| self.inserted.has(number))
     }
 
     #[inline]
@@ -45,16 +53,29 @@ impl Table {
 
     pub(crate) async fn store(&self, key: u64) -> Result<Floor> {
         self.wait().await;
-        let is_there = key.checked_sub(INSERTED).is_some_and(|number| self.inserted.set(number));
+        let is_there = key
+            .checked_sub(INSERTED)
+            .is_some_and(|number| self.inserted.set(number));
+
         if !is_there {
-            return Err(Error::new(ErrorKind::Invalid, "table", "store", format!("no room for a row {key}")));
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "table",
+                "store",
+                format!("no room for a row {key}"),
+            ));
         }
+
         // Earlier loads have not seen the row.
         Ok(Version::new(VERSION).map_or(Floor::UNKNOWN, Floor::below))
     }
 
     pub(crate) fn scan(self: &Arc<Self>, hasher: AnyHasher) -> TableScan {
-        TableScan { table: Arc::clone(self), hasher, next: 0 }
+        TableScan {
+            table: Arc::clone(self),
+            hasher,
+            next: 0,
+        }
     }
 
     async fn wait(&self) {
@@ -82,6 +103,7 @@ impl Scan for TableScan {
             tokio::task::yield_now().await;
             let Self { table, hasher, next } = self;
             let before = hashes.len();
+
             let end = table.items + table.inserted.end();
             while *next < end && hashes.len() == before {
                 let batch = *next..(*next + BATCH).min(end);
@@ -91,6 +113,7 @@ impl Scan for TableScan {
                     Some(number) => table.inserted.has(number).then(|| hasher.of(INSERTED + number)),
                 }));
             }
+
             Ok(hashes.len() > before)
         })
     }
@@ -109,17 +132,23 @@ mod tests {
             table.store(INSERTED + 99_999).await.unwrap();
             table.store(INSERTED + 3).await.unwrap();
             assert!(table.store(INSERTED + 200_000).await.is_err() && table.store(5).await.is_err());
+
             let hasher = AnyHasher::new(HashName::Xxh3, 0);
-            let (mut scan, mut found) = (table.scan(hasher), Vec::new());
+            let mut scan = table.scan(hasher);
+            let mut found = Vec::new();
             while scan.next(&mut found).await.unwrap() {}
-            let mut expected: Vec<u64> =
-                (0..20_000).chain([INSERTED + 3, INSERTED + 99_999]).map(|key| hasher.of(key)).collect();
+
+            let mut expected: Vec<u64> = (0..20_000)
+                .chain([INSERTED + 3, INSERTED + 99_999])
+                .map(|key| hasher.of(key))
+                .collect();
             found.sort_unstable();
             expected.sort_unstable();
             assert_eq!(found, expected);
             assert!(
                 table.load(19_999).await.value.is_some() && table.load(INSERTED + 3).await.value.is_some()
             );
+
             for absent in [20_000, INSERTED, ABSENT] {
                 assert!(table.load(absent).await.value.is_none(), "{absent}");
             }

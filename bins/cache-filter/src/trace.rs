@@ -31,8 +31,8 @@ impl Trace {
         let _ = TRACE.try_with(|seen| seen.many.borrow_mut().extend_from_slice(answers));
     }
 
-    /// Whether the store had an entry, and the answer of the filter for a single key; `None` if there is no filter, or
-    /// if it did not answer.
+    /// Whether the store had an entry, and the answer of the filter for a single key; `None` if there is no
+    /// filter, or if it did not answer.
     pub(crate) fn read() -> (bool, Option<Answer>) {
         TRACE.with(|seen| {
             let first = || seen.many.borrow().first().copied();

@@ -55,7 +55,10 @@ pub(crate) struct Inserts {
 impl Inserts {
     /// Creates room for `room` rows; further inserts start again with the first.
     pub(crate) fn new(room: u64) -> Self {
-        Self { begun: AtomicU64::new(0), done: Bits::new(room) }
+        Self {
+            begun: AtomicU64::new(0),
+            done: Bits::new(room),
+        }
     }
 
     pub(crate) fn begun(&self) -> u64 {
@@ -101,15 +104,42 @@ pub(crate) enum Output {
 }
 
 const CLASSES: [Class; 9] = [
-    Class { name: "denied", kind: ClassKind::Success },
-    Class { name: "hit", kind: ClassKind::Success },
-    Class { name: "miss", kind: ClassKind::Success },
-    Class { name: IN_VAIN_CLASS, kind: ClassKind::Success },
-    Class { name: "read failed", kind: ClassKind::Error },
-    Class { name: "insert", kind: ClassKind::Success },
-    Class { name: "insert failed", kind: ClassKind::Error },
-    Class { name: "inserted, queued", kind: ClassKind::Rejected },
-    Class { name: "batch", kind: ClassKind::Success },
+    Class {
+        name: "denied",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "hit",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "miss",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: IN_VAIN_CLASS,
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "read failed",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "insert",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "insert failed",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "inserted, queued",
+        kind: ClassKind::Rejected,
+    },
+    Class {
+        name: "batch",
+        kind: ClassKind::Success,
+    },
 ];
 /// The number of classes in a run without inserts, and in a run with single keys.
 const READS: usize = 5;
@@ -139,8 +169,12 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             Request::Absent(key) => (key, Existence::Absent),
             Request::Inserted(place) => {
                 let number = ((u128::from(place) * u128::from(self.inserts.begun())) >> 64) as u64;
-                let existence =
-                    if self.inserts.is_done(number) { Existence::Present } else { Existence::Unsettled };
+                let existence = if self.inserts.is_done(number) {
+                    Existence::Present
+                } else {
+                    Existence::Unsettled
+                };
+
                 (INSERTED + number, existence)
             }
             Request::Insert => (INSERTED, Existence::Unsettled),
@@ -153,35 +187,57 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             .scope(Trace::default(), async {
                 let value = self.cache.get(&key).await;
                 let (hit, answer) = Trace::read();
-                Output::Read { key, existence, hit, answer, value }
+
+                Output::Read {
+                    key,
+                    existence,
+                    hit,
+                    answer,
+                    value,
+                }
             })
             .await
     }
 
     async fn read_many(&self, requests: &[Request]) -> Output {
-        let reads = requests.iter().filter(|request| !matches!(request, Request::Insert));
+        let reads = requests
+            .iter()
+            .filter(|request| !matches!(request, Request::Insert));
         let keys: Vec<(u64, Existence)> = reads.map(|request| self.key(*request)).collect();
         let wanted: Vec<u64> = keys.iter().map(|(key, _)| *key).collect();
+
         let read = async {
             let values = self.cache.get_many(&wanted).await;
             (values, Trace::read_many(wanted.len()))
         };
+
         let (values, answers) = TRACE.scope(Trace::default(), read).await;
         let mut inserts = Vec::with_capacity(requests.len() - keys.len());
         for _ in keys.len()..requests.len() {
             inserts.push(self.insert().await);
         }
-        Output::Many { keys, answers, values, inserts }
+
+        Output::Many {
+            keys,
+            answers,
+            values,
+            inserts,
+        }
     }
 
     async fn insert(&self) -> Result<Acks, WriteError> {
         let number = self.inserts.begun.fetch_add(1, Ordering::AcqRel) % self.inserts.done.end();
         let key = INSERTED + number;
         let written = self.cache.write(&key, value(key, self.rows.size.payload)).await;
+
         // The database has the row, even if its invalidation failed.
-        if matches!(written, Ok(_) | Err(WriteError::NotInvalidated { .. } | WriteError::Under { .. })) {
+        if matches!(
+            written,
+            Ok(_) | Err(WriteError::NotInvalidated { .. } | WriteError::Under { .. })
+        ) {
             self.inserts.done.set(number);
         }
+
         written
     }
 }
@@ -223,8 +279,15 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
 
     fn settle(&self, counts: &mut Arc<WorkerCounters>, _: Input, output: Output) -> Outcome {
         match output {
-            Output::Read { key, existence, hit, answer, value } => {
+            Output::Read {
+                key,
+                existence,
+                hit,
+                answer,
+                value,
+            } => {
                 counts.read(key, existence, answer, &value);
+
                 match value {
                     Err(error) => Outcome::Error(READ_FAILED, error.to_string().into()),
                     Ok(_) if answer == Some(Answer::Absent) => Outcome::Class(DENIED),
@@ -233,7 +296,12 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                 }
             }
             Output::Insert(written) => inserted(counts, written),
-            Output::Many { keys, answers, values, inserts } => {
+            Output::Many {
+                keys,
+                answers,
+                values,
+                inserts,
+            } => {
                 let mut outcome = Outcome::Class(BATCH);
                 for (((key, existence), answer), value) in keys.into_iter().zip(answers).zip(values) {
                     counts.read(key, existence, answer, &value);
@@ -241,12 +309,14 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                         outcome = Outcome::Error(READ_FAILED, error.to_string().into());
                     }
                 }
+
                 for written in inserts {
                     match inserted(counts, written) {
                         Outcome::Class(INSERT) => {}
                         failed => outcome = failed,
                     }
                 }
+
                 outcome
             }
         }
@@ -255,13 +325,16 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let shared = &*self.0;
         // Take the totals before the check, which also reads.
-        let (total, mut measured) = (shared.counters.total(), Measurements::of(shared));
+        let total = shared.counters.total();
+        let mut measured = Measurements::of(shared);
         let checked = shared.check(run.interrupted);
+
         let mut invariants = vec![total.none_denied(), total.none_wrong()];
         if !run.interrupted {
             // Only one of the two counts includes dropped operations, so skip this after an interruption.
             invariants.push(total.adds_up(&measured.stats));
         }
+
         invariants.extend(checked.invariants(run.interrupted));
         measured.rows = checked.scanned.map(|(scanned, _)| scanned);
         *shared.measured.lock() = measured;
@@ -270,7 +343,12 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
 }
 
 fn choose_request<T: Store<u64, Bytes>>(shared: &RunState<T>, rng: &mut Rng) -> Request {
-    let RowArgs { present_share, writes, .. } = shared.rows;
+    let RowArgs {
+        present_share,
+        writes,
+        ..
+    } = shared.rows;
+
     if writes > 0.0 && rng.unit() < writes {
         Request::Insert
     } else if rng.unit() >= present_share {

@@ -8,7 +8,12 @@ const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_cache-filter"));
 
 /// The number at the beginning of a figure.
 fn first_number(text: &str) -> f64 {
-    text.split(' ').next().unwrap().replace([',', ';'], "").parse().unwrap()
+    text.split(' ')
+        .next()
+        .unwrap()
+        .replace([',', ';'], "")
+        .parse()
+        .unwrap()
 }
 
 #[test]
@@ -46,13 +51,22 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--capacity 0", "at least one entry"),
         ("--policy arc", "lru or s3-fifo"),
         ("--virtual-time", "leave it out"),
-        ("--url redis://127.0.0.1", "--url does not go with --backend memory"),
+        (
+            "--url redis://127.0.0.1",
+            "--url does not go with --backend memory",
+        ),
         ("--backend redis --capacity 10%", "the server decides"),
         ("--backend redis --policy lru", "use --backend memory"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
-        ("--db-url scylla://127.0.0.1/k", "--db-url does not go with --db memory"),
+        (
+            "--db-url scylla://127.0.0.1/k",
+            "--db-url does not go with --db memory",
+        ),
         ("--backend mysql", "possible values"),
-        ("--backend kafka", "cargo run --release --bin cache-filter -- --backend redis"),
+        (
+            "--backend kafka",
+            "cargo run --release --bin cache-filter -- --backend redis",
+        ),
         ("--backend scylla", "--db scylla"),
         ("--db redis", "--bin cache-filter -- --backend redis"),
         ("--compare-filters --json a.json", "has no effect"),
@@ -85,9 +99,16 @@ fn a_server_that_is_not_there_is_said_in_a_line() {
 
 #[test]
 fn a_run_reports_its_rate_beside_the_theory_and_denies_no_row() {
-    for more in ["", "--batch 16", "--hash sip --hash-seed 9", "--present-share 80%", "--memory 12500B"] {
+    for more in [
+        "",
+        "--batch 16",
+        "--hash sip --hash-seed 9",
+        "--present-share 80%",
+        "--memory 12500B",
+    ] {
         let (code, report, said) = BINARY.report(&format!("--requests 100k --items 10k {more}"));
         assert_eq!((code, said.as_str()), (0, ""), "{more}: {report:#}");
+
         for invariant in [
             "no existing row was denied",
             "every value is that of its row",
@@ -95,16 +116,31 @@ fn a_run_reports_its_rate_beside_the_theory_and_denies_no_row() {
             "the filter knows every row of the database",
             "rows are found after the run",
         ] {
-            assert_eq!(report.held(invariant), Some(true), "{more}: {invariant}: {report:#}");
+            assert_eq!(
+                report.held(invariant),
+                Some(true),
+                "{more}: {invariant}: {report:#}"
+            );
         }
+
         let rate = report.fact("false-positive rate").unwrap();
         // The theoretical rate is (1 - e^(-7/10))^7 for a table of whole words.
         let theory = first_number(rate.split_once("; theory ").unwrap().1);
-        assert!(rate.contains("95 % interval") && (theory - 0.819).abs() < 0.003, "{more}: {rate}");
+        assert!(
+            rate.contains("95 % interval") && (theory - 0.819).abs() < 0.003,
+            "{more}: {rate}"
+        );
+
         // With ten bits for each key, the rate is 0.82 %, measured with 90,000 or 20,000 absent keys.
         assert!((0.6..1.1).contains(&first_number(rate)), "{more}: {rate}");
-        assert!(report.fact("false negatives").unwrap().starts_with("0 of "), "{more}");
-        assert!(report.fact("filter: memory").unwrap().contains("10.0"), "{more}: {report:#}");
+        assert!(
+            report.fact("false negatives").unwrap().starts_with("0 of "),
+            "{more}"
+        );
+        assert!(
+            report.fact("filter: memory").unwrap().contains("10.0"),
+            "{more}: {report:#}"
+        );
     }
 }
 
@@ -112,15 +148,21 @@ fn a_run_reports_its_rate_beside_the_theory_and_denies_no_row() {
 fn the_filter_spares_the_database_what_a_run_without_it_asks_in_vain() {
     let (code, with, _) = BINARY.report("--requests 50k --items 10k");
     assert_eq!(code, 0, "{with:#}");
+
     let (code, without, _) = BINARY.report("--requests 50k --items 10k --filter none");
     assert_eq!(code, 0, "{without:#}");
+
     // The same seed requests the same keys.
     let absent = with.count("denied") + with.count("in vain");
     assert_eq!(without.count("in vain"), absent);
     assert!((44_000..46_000).contains(&absent), "{absent}");
+
     let saved = first_number(with.fact("database calls saved").unwrap());
     assert_eq!(saved as u64, absent - with.count("in vain"));
-    assert!(without.fact("database calls saved").unwrap().starts_with("0 of "), "{without:#}");
+    assert!(
+        without.fact("database calls saved").unwrap().starts_with("0 of "),
+        "{without:#}"
+    );
     assert!(with.fact("break-even").is_some() && without.fact("break-even").is_some());
     assert_eq!(without.fact("false-positive rate"), None);
 }
@@ -130,34 +172,59 @@ fn rows_that_come_while_it_is_rebuilt_are_found() {
     let (code, report, said) = BINARY
         .report("--duration 2s --items 20k --writes 20% --rebuild-every 20ms --concurrency 32 --capacity 1k");
     assert_eq!((code, said.as_str()), (0, ""), "{report:#}");
-    assert!(first_number(report.fact("filter: rebuilds").unwrap()) >= 1.0, "{report:#}");
+    assert!(
+        first_number(report.fact("filter: rebuilds").unwrap()) >= 1.0,
+        "{report:#}"
+    );
     assert!(first_number(report.fact("rows inserted").unwrap()) > 100.0);
-    assert!(report.fact("false-positive rate").unwrap().ends_with(" % at the end"), "{report:#}");
+
+    assert!(
+        report
+            .fact("false-positive rate")
+            .unwrap()
+            .ends_with(" % at the end"),
+        "{report:#}"
+    );
+
     assert_eq!(report.held("no existing row was denied"), Some(true));
 }
 
 #[test]
 fn every_kind_serves_while_it_is_rebuilt_and_rows_come() {
-    for kind in ["bloom", "blocked", "split", "counting", "fuse8", "fuse16", "ribbon", "rfilter"] {
+    for kind in [
+        "bloom", "blocked", "split", "counting", "fuse8", "fuse16", "ribbon", "rfilter",
+    ] {
         let flags = "--requests 30k --items 5k --writes 5% --rebuild-every 50ms --concurrency 8";
         let (code, report, said) = BINARY.report(&format!("{flags} --filter {kind}"));
         assert_eq!((code, said.as_str()), (0, ""), "{kind}: {report:#}");
-        assert_eq!(report.held("the filter knows every row of the database"), Some(true), "{kind}");
+
+        assert_eq!(
+            report.held("the filter knows every row of the database"),
+            Some(true),
+            "{kind}"
+        );
     }
 }
 
 #[test]
 fn a_filter_that_lacks_rows_breaks_the_run() {
     for more in ["", "--batch 16", "--rebuild-every 10ms --duration 500ms"] {
-        let requests = if more.contains("--duration") { "" } else { "--requests 20k" };
+        let requests = if more.contains("--duration") {
+            ""
+        } else {
+            "--requests 20k"
+        };
+
         let (code, report, _) = BINARY.report(&format!("{requests} --items 10k --lose-keys 5% {more}"));
         assert_eq!(code, 6, "{more}: {report:#}");
+
         let invariants = report["invariants"].as_array().unwrap();
         let broken: Vec<&str> = invariants
             .iter()
             .filter(|invariant| invariant["held"] == false)
             .map(|invariant| invariant["name"].as_str().unwrap())
             .collect();
+
         assert_eq!(
             broken,
             [
@@ -174,21 +241,56 @@ fn a_filter_that_lacks_rows_breaks_the_run() {
 fn a_folder_gives_the_filter_to_the_next_run() {
     let scratch = Scratch::new().unwrap();
     let folder = scratch.path().join("filter");
-    let flags = format!("--requests 20k --items 5k --writes 5% --folder {}", folder.display());
+    let flags = format!(
+        "--requests 20k --items 5k --writes 5% --folder {}",
+        folder.display()
+    );
     let (code, first, _) = BINARY.report(&flags);
+
     assert_eq!(code, 0, "{first:#}");
-    assert!(first.fact("filter: keys").unwrap().contains("built from 5,000 rows"), "{first:#}");
+
+    assert!(
+        first
+            .fact("filter: keys")
+            .unwrap()
+            .contains("built from 5,000 rows"),
+        "{first:#}"
+    );
+
     let (code, second, _) = BINARY.report(&flags);
     assert_eq!(code, 0, "{second:#}");
-    assert!(second.fact("filter: keys").unwrap().contains("as an earlier process left it"), "{second:#}");
+
+    assert!(
+        second
+            .fact("filter: keys")
+            .unwrap()
+            .contains("as an earlier process left it"),
+        "{second:#}"
+    );
+
     let (code, larger, _) = BINARY.report(&format!("{flags} --bits 16"));
     assert_eq!(code, 0, "{larger:#}");
-    assert!(larger.fact("filter: keys").unwrap().contains("built from 5,000 rows"), "{larger:#}");
+
+    assert!(
+        larger
+            .fact("filter: keys")
+            .unwrap()
+            .contains("built from 5,000 rows"),
+        "{larger:#}"
+    );
+
     // With another hash function, the stored filter is not used.
     let (code, third, said) = BINARY.report(&format!("{flags} --hash sip"));
     assert_eq!(code, 0, "{third:#}");
     assert!(said.contains("may change in its next release"), "{said}");
-    assert!(third.fact("filter: keys").unwrap().contains("built from 5,000 rows"), "{third:#}");
+
+    assert!(
+        third
+            .fact("filter: keys")
+            .unwrap()
+            .contains("built from 5,000 rows"),
+        "{third:#}"
+    );
 }
 
 #[test]
@@ -196,17 +298,28 @@ fn every_kind_is_compared_on_the_same_keys() {
     let output = BINARY.run("--compare-filters --items 20k");
     let table = output.stdout;
     assert_eq!(output.code, Some(0), "{table}");
+
     let bloom = table.lines().find(|line| line.starts_with("bloom ")).unwrap();
     let columns: Vec<&str> = bloom.split_whitespace().collect();
-    assert!((9.9..10.1).contains(&columns[1].parse::<f64>().unwrap()), "{bloom}");
-    assert!((0.7..0.95).contains(&columns[3].parse::<f64>().unwrap()), "{bloom}");
-    for kind in ["blocked", "split", "counting", "fuse8", "fuse16", "ribbon", "rfilter"] {
+    assert!(
+        (9.9..10.1).contains(&columns[1].parse::<f64>().unwrap()),
+        "{bloom}"
+    );
+    assert!(
+        (0.7..0.95).contains(&columns[3].parse::<f64>().unwrap()),
+        "{bloom}"
+    );
+
+    for kind in [
+        "blocked", "split", "counting", "fuse8", "fuse16", "ribbon", "rfilter",
+    ] {
         assert!(
             table
                 .lines()
                 .any(|line| line.starts_with(kind) && line.ends_with(|end: char| end.is_ascii_digit()))
         );
     }
+
     assert!(table.contains("held: no kind denied a key"), "{table}");
 }
 
@@ -215,5 +328,8 @@ fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY.start("--duration 1h --items 10k").under_way().interrupt();
     let text = &ended.stdout;
     assert_eq!(ended.code, Some(130), "{ended:?}");
-    assert!(text.contains("verdict: interrupted") && text.contains("no existing row was denied"), "{text}");
+    assert!(
+        text.contains("verdict: interrupted") && text.contains("no existing row was denied"),
+        "{text}"
+    );
 }

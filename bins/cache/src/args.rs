@@ -23,7 +23,8 @@ pub(crate) struct CacheArgs {
     /// Serve an expired entry for this long while it is loaded again
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     pub(crate) stale_for: Duration,
-    /// Where an invalidation must have arrived before a write returns: none, replicas:N, fsync:local or fsync:local+N
+    /// Where an invalidation must have arrived before a write returns: none, replicas:N, fsync:local or
+    /// fsync:local+N
     #[arg(long, default_value = "none")]
     pub(crate) ack: AckFlag,
     /// Trust the server when it reports an invalidation as on disk, without testing it at the start
@@ -71,7 +72,8 @@ pub(crate) struct FaultArgs {
     /// Start a replica of it as well; for a cluster, one of each of its three masters
     #[arg(long)]
     pub(crate) spawn_replica: bool,
-    /// Program to start [default: redis-server or valkey-server from the path, or what scripts/backends has fetched]
+    /// Program to start [default: redis-server or valkey-server from the path, or what scripts/backends has
+    /// fetched]
     #[arg(long, value_name = "PATH")]
     pub(crate) redis_server: Option<PathBuf>,
     /// Kill the server at this interval and restart it [starts a server]
@@ -80,7 +82,8 @@ pub(crate) struct FaultArgs {
     /// Freeze the server at this interval, for a quarter of it but at most 1 s [starts a server]
     #[arg(long, value_name = "TIME", value_parser = parse_positive)]
     pub(crate) freeze_store: Option<Duration>,
-    /// Kill a master of the cluster at this interval, for good, so that its replica takes over [starts a cluster]
+    /// Kill a master of the cluster at this interval, for good, so that its replica takes over [starts a
+    /// cluster]
     #[arg(long, value_name = "TIME", value_parser = parse_positive)]
     pub(crate) fail_over: Option<Duration>,
     /// Disconnect the replica for this long before its master is killed, so that it misses writes
@@ -100,9 +103,15 @@ impl FromStr for AckFlag {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let ack = text.parse().ok().filter(|ack| match ack {
-            Ack::None | Ack::Fsync { local: true, replicas: 0..=1_000 } | Ack::Replicas(1..=1_000) => true,
+            Ack::None
+            | Ack::Fsync {
+                local: true,
+                replicas: 0..=1_000,
+            }
+            | Ack::Replicas(1..=1_000) => true,
             Ack::Replicas(_) | Ack::Fsync { .. } => false,
         });
+
         ack.map(Self).ok_or_else(|| {
             format!(
                 "{text:?} is not an acknowledgement level; use none, replicas:N, fsync:local or fsync:local+N"
@@ -128,14 +137,21 @@ impl FromStr for ReplicaLag {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (loads, delay) =
-            text.split_once(':').ok_or_else(|| format!("{text:?}: write it like 50%:20ms"))?;
-        Ok(Self { share: share(loads)?, delay: parse_duration(delay)? })
+        let (loads, delay) = text
+            .split_once(':')
+            .ok_or_else(|| format!("{text:?}: write it like 50%:20ms"))?;
+        Ok(Self {
+            share: share(loads)?,
+            delay: parse_duration(delay)?,
+        })
     }
 }
 
 fn per_second(text: &str) -> Result<f64, String> {
-    let number = text.strip_suffix("/s").ok_or_else(|| format!("{text:?}: write it like 100/s"))?;
+    let number = text
+        .strip_suffix("/s")
+        .ok_or_else(|| format!("{text:?}: write it like 100/s"))?;
+
     match parse_count(number)? {
         0 => Err("the rate must be above zero".to_owned()),
         count => Ok(count as f64),
@@ -146,29 +162,74 @@ impl crate::Args {
     /// Checks for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.backend.check()?;
-        self.db.check("cache", cfg!(feature = "scylla"), Some(cfg!(feature = "postgres")))?;
+
+        self.db.check(
+            "cache",
+            cfg!(feature = "scylla"),
+            Some(cfg!(feature = "postgres")),
+        )?;
+
         check_run(&self.run)?;
-        let (backend, db, faults, entries) = (self.backend, self.db, &self.faults, &self.cache.entries);
+        let backend = self.backend;
+        let db = self.db;
+        let faults = &self.faults;
+        let entries = &self.cache.entries;
         let has_redis = matches!(backend, Backend::Redis | Backend::Tiered);
         let is_cluster = backend == Backend::RedisCluster;
         let has_memory = matches!(backend, Backend::Memory | Backend::Tiered);
+
         let use_server = "use --backend redis, redis-cluster or tiered";
         let use_redis = "use --backend redis or tiered";
         let use_cluster = "a replica takes the place of a master in a cluster; use --backend redis-cluster";
         let use_memory = "the server decides how much it holds; use --backend memory or tiered";
+
         let flags = [
             ("--url", self.url.is_some() && backend.is_memory(), use_server),
-            ("--spawn-store", faults.spawn_store && backend.is_memory(), use_server),
-            ("--spawn-replica", faults.spawn_replica && backend.is_memory(), use_server),
-            ("--redis-server", faults.redis_server.is_some() && backend.is_memory(), use_server),
-            ("--kill-store", faults.kill_store.is_some() && !has_redis, use_redis),
-            ("--freeze-store", faults.freeze_store.is_some() && !has_redis, use_redis),
-            ("--fail-over", faults.fail_over.is_some() && !is_cluster, use_cluster),
+            (
+                "--spawn-store",
+                faults.spawn_store && backend.is_memory(),
+                use_server,
+            ),
+            (
+                "--spawn-replica",
+                faults.spawn_replica && backend.is_memory(),
+                use_server,
+            ),
+            (
+                "--redis-server",
+                faults.redis_server.is_some() && backend.is_memory(),
+                use_server,
+            ),
+            (
+                "--kill-store",
+                faults.kill_store.is_some() && !has_redis,
+                use_redis,
+            ),
+            (
+                "--freeze-store",
+                faults.freeze_store.is_some() && !has_redis,
+                use_redis,
+            ),
+            (
+                "--fail-over",
+                faults.fail_over.is_some() && !is_cluster,
+                use_cluster,
+            ),
             ("--cut-off", faults.cut_off.is_some() && !is_cluster, use_cluster),
-            ("--capacity", entries.capacity.is_some() && !has_memory, use_memory),
-            ("--policy", entries.policy.is_some() && !backend.is_memory(), "use --backend memory"),
+            (
+                "--capacity",
+                entries.capacity.is_some() && !has_memory,
+                use_memory,
+            ),
+            (
+                "--policy",
+                entries.policy.is_some() && !backend.is_memory(),
+                "use --backend memory",
+            ),
         ];
+
         check_conflicts(&format!("--backend {backend}"), &flags)?;
+
         if self.spawns() && self.url.is_some() {
             return Err(
                 "--url: faults act only on a server that this binary starts itself; leave the url out, \
@@ -177,15 +238,31 @@ impl crate::Args {
                     .to_owned(),
             );
         }
+
         let is_cql = matches!(db, Db::Scylla | Db::ScyllaCluster);
         let use_database = "use --db postgres, scylla or scylla-cluster";
+
         let flags = [
             ("--db-url", self.db_url.is_some() && db.is_memory(), use_database),
-            ("--db-latency", faults.db_latency.is_some() && !db.is_memory(), "use --db memory"),
-            ("--replica-lag", faults.replica_lag.is_some() && !db.is_memory(), "use --db memory"),
-            ("--consistency", self.consistency.is_some() && !is_cql, "use --db scylla or scylla-cluster"),
+            (
+                "--db-latency",
+                faults.db_latency.is_some() && !db.is_memory(),
+                "use --db memory",
+            ),
+            (
+                "--replica-lag",
+                faults.replica_lag.is_some() && !db.is_memory(),
+                "use --db memory",
+            ),
+            (
+                "--consistency",
+                self.consistency.is_some() && !is_cql,
+                "use --db scylla or scylla-cluster",
+            ),
         ];
+
         check_conflicts(&format!("--db {db}"), &flags)?;
+
         if self.cache.ack.0 != Ack::None {
             if backend.is_memory() {
                 return Err(format!(
@@ -193,6 +270,7 @@ impl crate::Args {
                     self.cache.ack
                 ));
             }
+
             if self.cache.protocol != Protocol::Lease {
                 return Err(format!(
                     "--ack {}: {} deletes without waiting for replicas; use --protocol lease",
@@ -200,12 +278,18 @@ impl crate::Args {
                 ));
             }
         }
+
         if self.cache.trust_fsync && !matches!(self.cache.ack.0, Ack::Fsync { .. }) {
             return Err("--trust-fsync: this flag needs --ack fsync:local".to_owned());
         }
+
         if !(1..=MAX_ROWS).contains(&self.rows.rows) {
-            return Err(format!("{} rows cannot be checked one by one; use 1 to {MAX_ROWS}", self.rows.rows));
+            return Err(format!(
+                "{} rows cannot be checked one by one; use 1 to {MAX_ROWS}",
+                self.rows.rows
+            ));
         }
+
         self.rows.size.check(MIN_PAYLOAD)
     }
 
@@ -242,17 +326,25 @@ impl crate::Args {
         report.add_flag("distribution", self.rows.distribution);
         report.add_flag("writes", percentage(self.rows.writes));
         report.add_flag("absent", percentage(self.rows.absent));
+
         if matches!(self.backend, Backend::Memory | Backend::Tiered) {
             report.add_flag("capacity", self.capacity());
         }
+
         if self.backend == Backend::Memory {
             report.add_flag("policy", self.cache.entries.policy_name());
         }
+
         let faults = &self.faults;
         report.add_optional_flag("db-latency", faults.db_latency.map(seconds));
+
         if let Some(lag) = faults.replica_lag {
-            report.add_flag("replica-lag", format!("{}:{}", percentage(lag.share), seconds(lag.delay)));
+            report.add_flag(
+                "replica-lag",
+                format!("{}:{}", percentage(lag.share), seconds(lag.delay)),
+            );
         }
+
         report.add_optional_flag("evict", faults.evict.map(|count| format!("{count}/s")));
         report.add_optional_flag("lose-invalidations", faults.lose_invalidations.map(percentage));
         report.add_switch("spawn-store", self.spawns());

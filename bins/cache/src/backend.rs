@@ -4,7 +4,8 @@ use clap::ValueEnum;
 
 const INSTEAD: &str = "run: cargo run --release --bin cache -- --backend memory --db memory";
 
-/// Where entries are stored. Backends that cannot store them are also parsed: users who try one get the reason instead of "invalid value".
+/// Where entries are stored. Backends that cannot store them are also parsed: users who try one get the
+/// reason instead of "invalid value".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Backend {
     Memory,
@@ -41,14 +42,14 @@ impl Backend {
     /// Checks that the backend can store entries; otherwise the error names a command that works.
     pub(crate) fn check(self) -> Result<(), String> {
         match self {
-            Self::Kafka => {
-                Err(format!("kafka cannot store entries, since a log has no look-up by key; {INSTEAD}"))
-            }
-            Self::Scylla => {
-                Err("scylla is a database here, not a store of entries; run: cargo run --release \
+            Self::Kafka => Err(format!(
+                "kafka cannot store entries, since a log has no look-up by key; {INSTEAD}"
+            )),
+            Self::Scylla => Err(
+                "scylla is a database here, not a store of entries; run: cargo run --release \
                                  --bin cache --features scylla -- --backend redis --db scylla"
-                    .to_owned())
-            }
+                    .to_owned(),
+            ),
             Self::Memory | Self::Redis | Self::RedisCluster | Self::Tiered => Ok(()),
         }
     }

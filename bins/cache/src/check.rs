@@ -49,10 +49,12 @@ impl FinalCheck {
                 grouped(self.unacknowledged)
             );
         }
+
         if !self.examples.is_empty() {
             let named = self.examples.len().min(SHOWN_EXAMPLES);
             more = format!("{more}; among them {}", self.examples[..named].join(", "));
         }
+
         format!(
             "{} of {} entries, under {} keys, of which {} were written{more}",
             grouped(self.stale),
@@ -74,20 +76,29 @@ impl FinalCheck {
     /// Lists the stale keys.
     pub(crate) fn list_stale(&self) -> String {
         let more = self.stale.saturating_sub(self.examples.len() as u64);
-        let more = if more > 0 { format!(", and {} more", grouped(more)) } else { String::new() };
+        let more = if more > 0 {
+            format!(", and {} more", grouped(more))
+        } else {
+            String::new()
+        };
+
         format!("{}{more}", self.examples.join(", "))
     }
 
     pub(crate) fn complete(&self) -> Invariant {
         let held = self.failed.is_none();
-        let detail = self.failed.clone().unwrap_or_else(|| format!("{} keys", grouped(self.keys)));
+        let detail = self
+            .failed
+            .clone()
+            .unwrap_or_else(|| format!("{} keys", grouped(self.keys)));
         Invariant::new("store and database were read after the run", held, detail)
     }
 }
 
-/// Waits until no operation is in progress, and then reads all keys of `written` and a sample of all `rows`: from the
-/// store alone, from the store `behind` it if it has copies of its own, and from the database. Entries may not be older
-/// than the version in `min_version`, even if other stale entries are excused; [`u64::MAX`] excuses none.
+/// Waits until no operation is in progress, and then reads all keys of `written` and a sample of all `rows`:
+/// from the store alone, from the store `behind` it if it has copies of its own, and from the database.
+/// Entries may not be older than the version in `min_version`, even if other stale entries are excused;
+/// [`u64::MAX`] excuses none.
 pub(crate) async fn check<T: Store<u64, Value>>(
     cache: &Cache<u64, Value, Database, TimedStore<T>>,
     behind: Option<&Arc<dyn DynStore<u64, Value>>>,
@@ -96,32 +107,48 @@ pub(crate) async fn check<T: Store<u64, Value>>(
     min_version: impl Fn(u64) -> u64,
 ) -> FinalCheck {
     let mut keys: Vec<u64> = written.collect();
-    let mut checked = FinalCheck { written: keys.len() as u64, ..FinalCheck::default() };
+    let mut checked = FinalCheck {
+        written: keys.len() as u64,
+        ..FinalCheck::default()
+    };
     let step = rows.div_ceil(SAMPLE).max(1);
     keys.extend((0..rows).step_by(usize::try_from(step).unwrap_or(usize::MAX)));
     keys.sort_unstable();
     keys.dedup();
+
     if let Err(error) = settled(cache).await {
         checked.failed = Some(error);
         return checked;
     }
+
     let clock = PreciseClock::new();
     let began = clock.now();
     let mut chunks = keys.chunks(BATCH);
+
     let mut next = chunks.next();
     while let Some(keys) = next {
         let mut seen = checked.clone();
         let compared = async {
-            compare(&cache.store().inner, &cache.source().inner, keys, &min_version, &mut seen).await?;
+            compare(
+                &cache.store().inner,
+                &cache.source().inner,
+                keys,
+                &min_version,
+                &mut seen,
+            )
+            .await?;
+
             match behind {
                 Some(behind) => compare(behind, &cache.source().inner, keys, &min_version, &mut seen).await,
                 None => Ok(()),
             }
         };
+
         match compared.await {
             Ok(()) => {
                 seen.keys += keys.len() as u64;
-                (checked, next) = (seen, chunks.next());
+                checked = seen;
+                next = chunks.next();
             }
             // Some clients may not have noticed yet that a server has gone.
             Err(error) if error.retry() != Retry::Never && clock.now().since(began) < PATIENCE => {
@@ -133,6 +160,7 @@ pub(crate) async fn check<T: Store<u64, Value>>(
             }
         }
     }
+
     checked
 }
 
@@ -148,18 +176,24 @@ async fn compare<T: Store<u64, Value>>(
     for (key, entry) in keys.iter().zip(store.get_many(keys).await) {
         entries.extend(entry?.map(|entry| (*key, entry.value.map_or(0, |value| value.version))));
     }
+
     checked.entries += entries.len() as u64;
     let keys: Vec<u64> = entries.iter().map(|(key, _)| *key).collect();
+
     let rows = database.latest_of(&keys).await?;
     for ((key, cached), row) in entries.into_iter().zip(rows) {
         let version = row.value.map_or(0, |value| value.version);
         if cached < version {
             checked.stale += 1;
             checked.unacknowledged += u64::from(cached >= min_version(key));
+
             if checked.examples.len() < MAX_EXAMPLES {
-                checked.examples.push(format!("key {key} at version {cached} of {version}"));
+                checked
+                    .examples
+                    .push(format!("key {key} at version {cached} of {version}"));
             }
         }
     }
+
     Ok(())
 }

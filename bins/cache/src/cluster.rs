@@ -29,9 +29,16 @@ struct Shard {
 impl Cluster {
     /// Starts the nodes, and waits until they form a cluster and every replica follows its master.
     pub(crate) fn start(program: &Path, arguments: &[&str], with_replicas: bool) -> anyhow::Result<Self> {
-        let builder = RedisCluster::builder(program).masters(MASTERS).replicas(usize::from(with_replicas));
-        let nodes = arguments.iter().fold(builder, |builder, argument| builder.arg(*argument)).start()?;
+        let builder = RedisCluster::builder(program)
+            .masters(MASTERS)
+            .replicas(usize::from(with_replicas));
+        let nodes = arguments
+            .iter()
+            .fold(builder, |builder, argument| builder.arg(*argument))
+            .start()?;
+
         nodes.set_node_timeout(NODE_TIMEOUT)?;
+
         for master in &nodes.nodes()[..MASTERS] {
             poll(DEADLINE, || match master.online_replicas()? {
                 replicas if replicas == usize::from(with_replicas) => Ok(()),
@@ -39,42 +46,57 @@ impl Cluster {
             })
             .with_context(|| format!("the replica of {} did not join", master.addr()))?;
         }
+
         Ok(Self { nodes, next: 0 })
     }
 
     /// A URL with the addresses of all nodes.
     pub(crate) fn url(&self) -> String {
-        let nodes: Vec<_> = self.nodes.nodes().iter().map(|node| node.addr().to_string()).collect();
+        let nodes: Vec<_> = self
+            .nodes
+            .nodes()
+            .iter()
+            .map(|node| node.addr().to_string())
+            .collect();
         format!("redis-cluster://{}", nodes.join(","))
     }
 
-    /// Kills a master permanently, and waits until its replica has replaced it. The replica misses the writes of the time
-    /// `lag` before. Returns `false` if no shard has a replica left.
+    /// Kills a master permanently, and waits until its replica has replaced it. The replica misses the writes
+    /// of the time `lag` before. Returns `false` if no shard has a replica left.
     pub(crate) fn fail_over(&mut self, lag: Duration) -> anyhow::Result<bool> {
-        let Some(Shard { master, replica }) = self.next_shard()? else { return Ok(false) };
+        let Some(Shard { master, replica }) = self.next_shard()? else {
+            return Ok(false);
+        };
+
         if !lag.is_zero() {
             self.nodes.node(master).drop_replicas()?;
             std::thread::sleep(lag);
         }
+
         self.nodes.node_mut(master).kill()?;
         self.wait_for_promotion(replica)?;
         Ok(true)
     }
 
-    /// Freezes a master until its replica has replaced it, then lets it continue, and waits until it follows the new
-    /// master. Returns `false` if no shard has a replica left.
+    /// Freezes a master until its replica has replaced it, then lets it continue, and waits until it follows
+    /// the new master. Returns `false` if no shard has a replica left.
     pub(crate) fn cut_off(&mut self) -> anyhow::Result<bool> {
-        let Some(Shard { master, replica }) = self.next_shard()? else { return Ok(false) };
+        let Some(Shard { master, replica }) = self.next_shard()? else {
+            return Ok(false);
+        };
+
         let frozen = self.nodes.node(master);
         frozen.freeze()?;
         let promoted = self.wait_for_promotion(replica);
         frozen.thaw()?;
         promoted?;
+
         poll(DEADLINE, || match frozen.role()? {
             role if !role.is_master && role.is_linked => Ok(()),
             role => bail!("{role:?}"),
         })
         .with_context(|| format!("{} did not become a replica", frozen.addr()))?;
+
         Ok(true)
     }
 
@@ -84,20 +106,40 @@ impl Cluster {
             let first = self.next;
             self.next = (self.next + 1) % MASTERS;
             let second = self.nodes.replica_of(first);
-            let runs = |node: usize| self.nodes.nodes().get(node).is_some_and(|node| node.pid().is_some());
+
+            let runs = |node: usize| {
+                self.nodes
+                    .nodes()
+                    .get(node)
+                    .is_some_and(|node| node.pid().is_some())
+            };
+
             if runs(first) && runs(second) {
                 return Ok(Some(match self.nodes.node(first).role()?.is_master {
-                    true => Shard { master: first, replica: second },
-                    false => Shard { master: second, replica: first },
+                    true => Shard {
+                        master: first,
+                        replica: second,
+                    },
+                    false => Shard {
+                        master: second,
+                        replica: first,
+                    },
                 }));
             }
         }
+
         Ok(None)
     }
 
     fn wait_for_promotion(&self, replica: usize) -> anyhow::Result<()> {
         let node: &RedisServer = self.nodes.node(replica);
-        poll(DEADLINE, || if node.role()?.is_master { Ok(()) } else { bail!("it is still a replica") })
-            .with_context(|| format!("the replica at {} was not promoted", node.addr()))
+        poll(DEADLINE, || {
+            if node.role()?.is_master {
+                Ok(())
+            } else {
+                bail!("it is still a replica")
+            }
+        })
+        .with_context(|| format!("the replica at {} was not promoted", node.addr()))
     }
 }

@@ -63,6 +63,7 @@ impl Source<u64, Value> for Rows {
             #[cfg(feature = "postgres")]
             Self::Postgres(rows) => rows.store(*key, value).await?,
         };
+
         if let Some(value) = value {
             value.set_version(version);
         }

@@ -36,19 +36,24 @@ struct StoreSetup<T> {
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None).in_batches(args.rows.size.batch);
     let keys = binkit::keys(args.rows.rows, args.rows.distribution)?;
+
     // Connections and faults outlive the run.
     let runtime = Runtime::with_threads(1)?;
     #[cfg(feature = "postgres")]
     if args.db == Db::Postgres {
         let rows = Arc::new(runtime.block_on(crate::postgres::PostgresRows::open(args))?);
-        let driven = rows.ceiling(&config, &keys, args.rows.size.batch).and_then(|ceiling| {
-            let database = Database::new(Rows::Postgres(Arc::clone(&rows)), 1);
-            let database = database.map_err(anyhow::Error::from_boxed)?;
-            drive_with(args, &config, &keys, &runtime, database, vec![ceiling])
-        });
+        let driven = rows
+            .ceiling(&config, &keys, args.rows.size.batch)
+            .and_then(|ceiling| {
+                let database = Database::new(Rows::Postgres(Arc::clone(&rows)), 1);
+                let database = database.map_err(anyhow::Error::from_boxed)?;
+                drive_with(args, &config, &keys, &runtime, database, vec![ceiling])
+            });
+
         runtime.block_on(rows.remove())?;
         return driven;
     }
+
     let (database, ceilings) = runtime.block_on(database(args, &config))?;
     drive_with(args, &config, &keys, &runtime, database, ceilings)
 }
@@ -63,21 +68,51 @@ fn drive_with(
     mut ceilings: Vec<Ceiling>,
 ) -> anyhow::Result<ExitStatus> {
     if args.backend.is_memory() {
-        let (entries, rows) = (&args.cache.entries, args.rows.rows);
+        let entries = &args.cache.entries;
+        let rows = args.rows.rows;
         let store = entries.memory(rows)?;
-        ceilings.push(alone(config, "reads of a bare array of versions", Versions::of(keys))?);
-        let place =
-            StoreSetup { store: Arc::clone(&store), behind: None, own: PrivateServers::default(), ceilings };
-        return measure(args, config, keys, runtime, database, place, || vec![entries.fact(rows, &store)]);
+
+        ceilings.push(alone(
+            config,
+            "reads of a bare array of versions",
+            Versions::of(keys),
+        )?);
+
+        let place = StoreSetup {
+            store: Arc::clone(&store),
+            behind: None,
+            own: PrivateServers::default(),
+            ceilings,
+        };
+
+        return measure(args, config, keys, runtime, database, place, || {
+            vec![entries.fact(rows, &store)]
+        });
     }
+
     let own = servers::spawn(args)?;
     let remote = runtime.block_on(servers::connect(args, &own))?;
     ceilings.extend(remote.ceiling(args, config.concurrency));
+
     let value = |key| Value::new(key, 0, args.rows.size.payload, 1);
-    let reads = runtime.block_on(EntryReads::of(Arc::clone(&remote.store), args.rows.size.batch, value))?;
+    let reads = runtime.block_on(EntryReads::of(
+        Arc::clone(&remote.store),
+        args.rows.size.batch,
+        value,
+    ))?;
+
     ceilings.push(alone(config, "reads of one entry, by the same store", reads)?);
-    let place = StoreSetup { store: Arc::clone(&remote.store), behind: remote.behind.clone(), own, ceilings };
-    measure(args, config, keys, runtime, database, place, || runtime.block_on(remote.facts()))
+
+    let place = StoreSetup {
+        store: Arc::clone(&remote.store),
+        behind: remote.behind.clone(),
+        own,
+        ceilings,
+    };
+
+    measure(args, config, keys, runtime, database, place, || {
+        runtime.block_on(remote.facts())
+    })
 }
 
 /// Opens the database, and measures its limit.
@@ -86,12 +121,19 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
         #[cfg(feature = "scylla")]
         Db::Scylla | Db::ScyllaCluster => {
             let rows = crate::scylla::CqlRows::open(args).await?;
-            let ceiling = rows.table.ceiling(config.concurrency, args.rows.size.batch).await?;
+            let ceiling = rows
+                .table
+                .ceiling(config.concurrency, args.rows.size.batch)
+                .await?;
             (Rows::Cql(Box::new(rows)), 1, vec![ceiling])
         }
         _ => std::future::ready(table(args, config)).await,
     };
-    Ok((Database::new(rows, every).map_err(anyhow::Error::from_boxed)?, ceilings))
+
+    Ok((
+        Database::new(rows, every).map_err(anyhow::Error::from_boxed)?,
+        ceilings,
+    ))
 }
 
 fn table(args: &Args, _: &Config) -> (Rows, u64, Vec<Ceiling>) {
@@ -101,6 +143,7 @@ fn table(args: &Args, _: &Config) -> (Rows, u64, Vec<Ceiling>) {
         Some(lag) => table.with_lag(lag.share, lag.delay),
         None => table,
     };
+
     (Rows::Memory(table), timed_every(latency.is_zero()), Vec::new())
 }
 
@@ -113,11 +156,20 @@ fn measure<T: Store<u64, Value> + Clone>(
     place: StoreSetup<T>,
     extra_facts: impl FnOnce() -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
-    let StoreSetup { store, behind, own, ceilings } = place;
+    let StoreSetup {
+        store,
+        behind,
+        own,
+        ceilings,
+    } = place;
+
     let faults = Faults::start(args, runtime.handle(), &own, &store, keys);
     let store = TimedStore::new(store, timed_every(args.backend.is_memory()), record_hit);
     let lose = args.faults.lose_invalidations.unwrap_or_default();
-    let store = store.map_err(anyhow::Error::from_boxed)?.losing(lose, args.run.seed);
+    let store = store
+        .map_err(anyhow::Error::from_boxed)?
+        .losing(lose, args.run.seed);
+
     let cache = args
         .cache
         .entries
@@ -126,6 +178,7 @@ fn measure<T: Store<u64, Value> + Clone>(
         .stale_for(args.cache.stale_for)
         .ack(args.cache.ack.0)
         .build()?;
+
     let shared = Arc::new(RunState {
         cache,
         behind,
@@ -140,6 +193,7 @@ fn measure<T: Store<u64, Value> + Clone>(
         sequence: AtomicU64::new(1),
         checked: Mutex::default(),
     });
+
     let workload = CacheWorkload(Arc::clone(&shared));
     let complete = |report: &mut Report| {
         args.describe(report);
@@ -147,5 +201,6 @@ fn measure<T: Store<u64, Value> + Clone>(
         facts::add(args, &shared, report);
         report.facts.extend(extra_facts());
     };
+
     binkit::drive("cache", &args.run, config, workload, complete)
 }

@@ -9,19 +9,43 @@ use crate::{Args, database::Rows, optimum, row::Value, workload::RunState};
 pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, report: &mut Report) {
     let stats = shared.cache.stats();
     let reads = stats.hits + stats.misses;
-    let share = |part: u64| format!("{} ({:.2} %)", grouped(part), 100.0 * part as f64 / reads.max(1) as f64);
+
+    let share = |part: u64| {
+        format!(
+            "{} ({:.2} %)",
+            grouped(part),
+            100.0 * part as f64 / reads.max(1) as f64
+        )
+    };
+
     let best = if args.backend.is_memory() {
         let best = optimum::hit_rate(args.rows.rows, args.capacity(), args.rows.distribution);
-        format!("; {:.2} % if it held the hottest keys from the start, without writes", 100.0 * best)
+        format!(
+            "; {:.2} % if it held the hottest keys from the start, without writes",
+            100.0 * best
+        )
     } else {
         String::new()
     };
-    let hit_rate = format!("{:.2} % of {} reads{best}", 100.0 * stats.hit_rate(), grouped(reads));
+
+    let hit_rate = format!(
+        "{:.2} % of {} reads{best}",
+        100.0 * stats.hit_rate(),
+        grouped(reads)
+    );
+
     report.add_fact("hit rate", hit_rate);
     let calls = shared.cache.source().loads.calls();
     report.add_fact("database calls saved", share(reads.saturating_sub(calls)));
-    report.add_fact("loads", format!("{}, {} failed", share(stats.loads), grouped(stats.failed_loads)));
-    report.add_fact("coalesced", format!("{} misses waited for another's load", grouped(stats.coalesced)));
+    report.add_fact(
+        "loads",
+        format!("{}, {} failed", share(stats.loads), grouped(stats.failed_loads)),
+    );
+    report.add_fact(
+        "coalesced",
+        format!("{} misses waited for another's load", grouped(stats.coalesced)),
+    );
+
     report.add_fact(
         "fills refused",
         format!(
@@ -31,10 +55,18 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
             grouped(stats.refused_tie)
         ),
     );
+
     report.add_fact("stale hits", share(stats.stale_hits));
     report.add_fact("negative hits", share(stats.negative_hits));
-    let refreshes = format!("{}, {} skipped", grouped(stats.refreshes), grouped(stats.refreshes_skipped));
+
+    let refreshes = format!(
+        "{}, {} skipped",
+        grouped(stats.refreshes),
+        grouped(stats.refreshes_skipped)
+    );
+
     report.add_fact("refreshes", refreshes);
+
     report.add_fact(
         "invalidations",
         format!(
@@ -46,24 +78,30 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, shared: &RunState<T>, repor
             grouped(stats.invalidations_under)
         ),
     );
+
     report.add_fact("store errors", grouped(stats.store_errors));
     report.facts.extend(args.rows.size.keys_per_second(report));
+
     let lost = shared.cache.store().lost();
     if lost > 0 {
         report.add_fact("fault: invalidations lost", grouped(lost));
     }
+
     if let Rows::Memory(table) = &shared.cache.source().inner
         && table.lagging() > 0
     {
         report.add_fact("fault: loads from a replica", grouped(table.lagging()));
     }
+
     report.facts.extend(shared.faults.facts());
     report.facts.extend(shared.cache.store().facts());
     report.facts.extend(shared.cache.source().facts());
+
     let checked = shared.checked.lock();
     if shared.fails_over && checked.stale > 0 {
         report.add_fact("stale keys, each", checked.list_stale());
     }
+
     drop(checked);
     add_missing_guarantees(shared, report);
 }
@@ -74,11 +112,14 @@ fn add_missing_guarantees<T: Store<u64, Value>>(shared: &RunState<T>, report: &m
     if missing_guarantees.is_empty() {
         return;
     }
-    let (checked, stale_reads) = (shared.checked.lock().clone(), shared.versions.stale_reads());
+
+    let checked = shared.checked.lock().clone();
+    let stale_reads = shared.versions.stale_reads();
     let because = missing_guarantees.join("; ");
     report.add_fact("no guarantee, since", &because);
     report.add_fact("stale keys left", checked.summary());
     report.add_fact("reads that went back", grouped(stale_reads));
+
     if checked.stale > 0 || stale_reads > 0 {
         bench::complain(&format!(
             "cache: {} stale keys are left and {} reads returned an older row, which is expected: {because}",

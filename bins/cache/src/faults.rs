@@ -47,22 +47,34 @@ impl Faults {
         store: &T,
         keys: &Keys,
     ) -> Self {
-        let (end, counts) = (watch::Sender::new(false), Arc::default());
-        let faults = Self { seed: args.run.seed, end, tasks: Mutex::default(), counts };
+        let end = watch::Sender::new(false);
+        let counts = Arc::default();
+
+        let faults = Self {
+            seed: args.run.seed,
+            end,
+            tasks: Mutex::default(),
+            counts,
+        };
+
         let intervals = &args.faults;
         if let Some(per_second) = intervals.evict {
             faults.evict(on, store.clone(), keys.clone(), per_second);
         }
+
         if let (Some(server), Some(every)) = (&own.master, intervals.kill_store) {
             faults.kill(on, Arc::clone(server), every);
         }
+
         if let (Some(server), Some(every)) = (&own.master, intervals.freeze_store) {
             faults.freeze(on, Arc::clone(server), every);
         }
+
         if let (Some(cluster), Some(every)) = (&own.cluster, intervals.fail_over) {
             let lag = intervals.fail_over_lag.unwrap_or_default();
             faults.fail_over(on, Arc::clone(cluster), every, lag);
         }
+
         if let (Some(cluster), Some(every)) = (&own.cluster, intervals.cut_off) {
             faults.cut_off(on, Arc::clone(cluster), every);
         }
@@ -72,19 +84,28 @@ impl Faults {
     /// Removes `per_second` keys each second from `store`, drawn from the distribution of the requests.
     fn evict<T: Store<u64, Value>>(&self, on: &Handle, store: T, keys: Keys, per_second: f64) {
         const STEP: Duration = Duration::from_millis(10);
-        let (counts, seed, mut end) = (Arc::clone(&self.counts), self.seed, self.end.subscribe());
+
+        let counts = Arc::clone(&self.counts);
+        let seed = self.seed;
+
+        let mut end = self.end.subscribe();
         let task = on.spawn(async move {
-            let (mut ticks, mut due, mut index) = (interval(STEP), 0.0, 0);
+            let mut ticks = interval(STEP);
+            let mut due = 0.0;
+
+            let mut index = 0;
             loop {
                 tokio::select! {
                     _ = end.wait_for(|end| *end) => return Ok(()),
                     _ = ticks.tick() => {}
                 }
                 due += per_second * STEP.as_secs_f64();
+
                 while due >= 1.0 {
                     due -= 1.0;
                     index += 1;
                     let key = keys.choose(&mut Rng::new(seed ^ 0x6576_6963, index));
+
                     // A store that is down has nothing to lose.
                     if store.remove(&key).await.is_ok() {
                         counts.evicted.fetch_add(1, Ordering::Relaxed);
@@ -92,6 +113,7 @@ impl Faults {
                 }
             }
         });
+
         self.tasks.lock().push(task);
     }
 
@@ -108,6 +130,7 @@ impl Faults {
     /// Freezes `server` for a while at an interval.
     fn freeze(&self, on: &Handle, server: Arc<Mutex<RedisServer>>, every: Duration) {
         const LONGEST: Duration = Duration::from_secs(1);
+
         let counts = Arc::clone(&self.counts);
         let fault = move || {
             // Keep the lock, so that a kill waits until the server continues.
@@ -117,11 +140,12 @@ impl Faults {
             std::thread::sleep((every / 4).min(LONGEST));
             Ok(server.thaw()?)
         };
+
         self.repeat(on, every, Arc::new(fault));
     }
 
-    /// Kills a master of `cluster` permanently at an interval, as long as a replica can replace it. The replica misses
-    /// the writes of the time `lag` before.
+    /// Kills a master of `cluster` permanently at an interval, as long as a replica can replace it. The
+    /// replica misses the writes of the time `lag` before.
     fn fail_over(&self, on: &Handle, cluster: Arc<Mutex<Cluster>>, every: Duration, lag: Duration) {
         let counts = Arc::clone(&self.counts);
         let fault = move || {
@@ -129,6 +153,7 @@ impl Faults {
             counts.failed_over.fetch_add(u64::from(done), Ordering::Relaxed);
             Ok(())
         };
+
         self.repeat(on, every, Arc::new(fault));
     }
 
@@ -140,12 +165,15 @@ impl Faults {
             counts.cut_off.fetch_add(u64::from(done), Ordering::Relaxed);
             Ok(())
         };
+
         self.repeat(on, every, Arc::new(fault));
     }
 
     /// Whether a replica has replaced its master.
     pub(crate) fn failed_over(&self) -> bool {
-        let Counts { failed_over, cut_off, .. } = &*self.counts;
+        let Counts {
+            failed_over, cut_off, ..
+        } = &*self.counts;
         failed_over.load(Ordering::Relaxed) + cut_off.load(Ordering::Relaxed) > 0
     }
 
@@ -155,16 +183,21 @@ impl Faults {
         let task = on.spawn(async move {
             let mut ticks = interval_at(Instant::now() + every, every);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
             loop {
                 tokio::select! {
                     _ = end.wait_for(|end| *end) => return Ok(()),
                     _ = ticks.tick() => {}
                 }
+
                 let fault = Arc::clone(&fault);
-                let done = spawn_blocking(move || fault()).await.map_err(|error| error.to_string())?;
+                let done = spawn_blocking(move || fault())
+                    .await
+                    .map_err(|error| error.to_string())?;
                 done.map_err(|error| format!("{error:#}"))?;
             }
         });
+
         self.tasks.lock().push(task);
     }
 
@@ -190,6 +223,7 @@ impl Faults {
             ("fault: masters killed and replaced", &self.counts.failed_over),
             ("fault: masters frozen and replaced", &self.counts.cut_off),
         ];
+
         counts.into_iter().filter_map(|(name, count)| {
             let count = count.load(Ordering::Relaxed);
             (count > 0).then(|| Fact::new(name, grouped(count)))

@@ -16,7 +16,10 @@ pub(crate) struct Versions {
 
 impl Versions {
     pub(crate) fn of(keys: &Keys) -> Self {
-        Self { versions: (0..keys.count()).map(|_| AtomicU64::new(1)).collect(), keys: keys.clone() }
+        Self {
+            versions: (0..keys.count()).map(|_| AtomicU64::new(1)).collect(),
+            keys: keys.clone(),
+        }
     }
 }
 

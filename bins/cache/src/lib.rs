@@ -84,7 +84,8 @@ pub struct Args {
 ///
 /// # Errors
 ///
-/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot be written.
+/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
+/// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
     drive::drive(args)

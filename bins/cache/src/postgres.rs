@@ -41,25 +41,39 @@ impl PostgresRows {
         let config = servers::config("--db-url", url)?.request_timeout(PATIENCE);
         let postgres = Postgres::connect(&config).await?;
         let table = format!("\"{}\"", servers::run_name("cache"));
+
         // The table is still missing, but this creates the function that sets versions.
         let _ = PostgresSource::<u64, Columns>::open(postgres.clone(), &table, "key").await;
         let run = async |sql: &str, values: &[Argument<'_>]| postgres.query("fill", sql, values).await;
-        run(&format!("CREATE TABLE {table} (key bigint PRIMARY KEY, bytes bytea NOT NULL)"), &[]).await?;
+        run(
+            &format!("CREATE TABLE {table} (key bigint PRIMARY KEY, bytes bytea NOT NULL)"),
+            &[],
+        )
+        .await?;
+
         // The same bytes as `Value::new` has for the first write.
         let fill = format!(
             "INSERT INTO {table} SELECT key, int8send(key) || int8send(0)
                 || decode(repeat(lpad(to_hex(key * 31 & 255), 2, '0'), $2), 'hex')
              FROM generate_series(0, $1 - 1) key"
         );
+
         let rows = args.rows.rows.cast_signed();
         let filler = i32::try_from(args.rows.size.payload.saturating_sub(MIN_PAYLOAD)).unwrap_or(i32::MAX);
         run(&fill, &[(&rows, Type::INT8), (&filler, Type::INT4)]).await?;
+
         for statement in PostgresSource::<u64, Columns>::versions("patterns", &table).split_inclusive(";\n") {
             run(statement, &[]).await?;
         }
+
         run(&format!("ANALYZE {table}"), &[]).await?;
         let source = PostgresSource::open(postgres.clone(), &table, "key").await?;
-        Ok(Self { postgres, table, source })
+
+        Ok(Self {
+            postgres,
+            table,
+            source,
+        })
     }
 
     pub(crate) fn reads(&self) -> Reads {
@@ -69,7 +83,10 @@ impl PostgresRows {
     pub(crate) async fn load(&self, key: u64) -> Result<Row<Value>> {
         let Row { value, version } = self.source.load(&key).await?;
         let bytes = value.map(|columns| from_hex(&columns.bytes)).transpose()?;
-        Ok(Row { value: bytes.map(|bytes| Value::from_bytes(&bytes, version.get())), version })
+        Ok(Row {
+            value: bytes.map(|bytes| Value::from_bytes(&bytes, version.get())),
+            version,
+        })
     }
 
     /// Writes a row; also returns its new version.
@@ -78,7 +95,9 @@ impl PostgresRows {
         key: u64,
         value: Option<&Value>,
     ) -> std::result::Result<(u64, Floor), SourceError> {
-        let columns = value.map(|value| Columns { bytes: to_hex(&value.bytes) });
+        let columns = value.map(|value| Columns {
+            bytes: to_hex(&value.bytes),
+        });
         let floor = self.source.store(&key, columns.as_ref()).await?;
         // The floor is just below the version of the write.
         Ok((floor.version().get() + 1, floor))
@@ -90,29 +109,50 @@ impl PostgresRows {
              LEFT JOIN {} t ON t.key = u.key ORDER BY u.place",
             self.table
         );
+
         let keys: Vec<i64> = keys.iter().map(|key| key.cast_signed()).collect();
-        let rows = self.postgres.query("check", &sql, &[(&keys, Type::INT8_ARRAY)]).await?;
+        let rows = self
+            .postgres
+            .query("check", &sql, &[(&keys, Type::INT8_ARRAY)])
+            .await?;
+
         let row = |row| {
             let version: Option<i64> = column("check", row, 0)?;
             let Some(version) = version.and_then(|version| Version::new(version.unsigned_abs())) else {
                 return Ok(Row::ABSENT);
             };
-            Ok(Row::new(Value::from_bytes(column("check", row, 1)?, version.get()), version))
+
+            Ok(Row::new(
+                Value::from_bytes(column("check", row, 1)?, version.get()),
+                version,
+            ))
         };
+
         rows.iter().map(row).collect()
     }
 
     /// Measures bare selects, of which an operation on `batch` keys takes as many.
     pub(crate) fn ceiling(&self, config: &Config, keys: &Keys, batch: usize) -> anyhow::Result<Ceiling> {
         let select = format!("SELECT bytes FROM {} WHERE key = $1", self.table);
-        let selects = Selects { postgres: self.postgres.clone(), keys: keys.clone(), select };
+        let selects = Selects {
+            postgres: self.postgres.clone(),
+            keys: keys.clone(),
+            select,
+        };
+
         let Ceiling { name, ops_per_s } = binkit::alone(config, "bare SELECT on the same server", selects)?;
-        Ok(Ceiling { name, ops_per_s: ops_per_s / batch as f64 })
+        Ok(Ceiling {
+            name,
+            ops_per_s: ops_per_s / batch as f64,
+        })
     }
 
     /// Removes the table.
     pub(crate) async fn remove(&self) -> Result<()> {
-        self.postgres.query("remove", &format!("DROP TABLE {}", self.table), &[]).await.map(drop)
+        self.postgres
+            .query("remove", &format!("DROP TABLE {}", self.table), &[])
+            .await
+            .map(drop)
     }
 }
 
@@ -130,13 +170,17 @@ impl Part for Selects {
     }
 
     async fn op(&self, key: &i64) -> bool {
-        self.postgres.query("bare", &self.select, &[(key, Type::INT8)]).await.is_ok()
+        self.postgres
+            .query("bare", &self.select, &[(key, Type::INT8)])
+            .await
+            .is_ok()
     }
 }
 
 fn to_hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 + 2 * bytes.len());
     text.push_str("\\x");
+
     for byte in bytes {
         // Writing to a string cannot fail.
         let _ = write!(text, "{byte:02x}");

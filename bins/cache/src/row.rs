@@ -30,24 +30,37 @@ impl AssignedVersion {
 }
 
 impl Value {
-    /// The value of the row `key` as read from the database. `sequence` identifies the write that it came from.
+    /// The value of the row `key` as read from the database. `sequence` identifies the write that it came
+    /// from.
     pub(crate) fn new(key: u64, sequence: u64, payload: usize, version: u64) -> Self {
         let mut bytes = Vec::with_capacity(payload);
         bytes.extend_from_slice(&key.to_be_bytes());
         bytes.extend_from_slice(&sequence.to_be_bytes());
         bytes.resize(payload.max(MIN_PAYLOAD), filler(key, sequence));
-        Self { version, bytes: bytes.into(), receipt: None }
+
+        Self {
+            version,
+            bytes: bytes.into(),
+            receipt: None,
+        }
     }
 
     /// A value from bytes that a database or a store returned.
     pub(crate) fn from_bytes(bytes: &[u8], version: u64) -> Self {
-        Self { version, bytes: bytes.into(), receipt: None }
+        Self {
+            version,
+            bytes: bytes.into(),
+            receipt: None,
+        }
     }
 
     /// A value to write, and the receipt for its version.
     pub(crate) fn new_write(key: u64, sequence: u64, payload: usize) -> (Self, AssignedVersion) {
         let receipt = AssignedVersion::default();
-        let value = Self { receipt: Some(receipt.clone()), ..Self::new(key, sequence, payload, 0) };
+        let value = Self {
+            receipt: Some(receipt.clone()),
+            ..Self::new(key, sequence, payload, 0)
+        };
         (value, receipt)
     }
 
@@ -64,10 +77,16 @@ impl Value {
             let bytes = self.bytes.get(at..at + 8)?;
             Some(u64::from_be_bytes(bytes.try_into().ok()?))
         };
-        let (Some(owner), Some(sequence)) = (number(0), number(8)) else { return false };
+
+        let (Some(owner), Some(sequence)) = (number(0), number(8)) else {
+            return false;
+        };
+
         let filler = filler(key, sequence);
         // Without an early end, the compiler compares many bytes at a time.
-        let damaged = self.bytes[MIN_PAYLOAD..].iter().fold(0, |damaged, byte| damaged | (byte ^ filler));
+        let damaged = self.bytes[MIN_PAYLOAD..]
+            .iter()
+            .fold(0, |damaged, byte| damaged | (byte ^ filler));
         owner == key && damaged == 0
     }
 }
@@ -85,6 +104,7 @@ mod tests {
         let value = Value::new(7, 3, 100, 3);
         assert!(value.belongs_to(7) && !value.belongs_to(8));
         assert_eq!(value.bytes.len(), 100);
+
         let mut damaged = value.bytes.to_vec();
         damaged[99] ^= 1;
         assert!(!Value::from_bytes(&damaged, 3).belongs_to(7));

@@ -24,16 +24,21 @@ pub(crate) struct CqlRows {
 impl CqlRows {
     /// Connects to the server, creates the keyspace and the table if necessary, and writes missing rows.
     pub(crate) async fn open(args: &Args) -> anyhow::Result<Self> {
-        let (rows, payload) = (args.rows.rows, args.rows.size.payload);
+        let rows = args.rows.rows;
+        let payload = args.rows.size.payload;
         let table = CqlTable::open(args.db, args.db_url.as_deref(), "cache_bench", rows, payload).await?;
+
         let level = match args.consistency {
             Some(Level::One) => Consistency::One,
             _ => Consistency::Quorum,
         };
+
         let all = table.source(Consistency::All, Consistency::Quorum).await?;
         let rows = table.source(level, level).await?;
         let value = move |key| Bytes::from_owner(Value::new(key, 0, payload, 0).bytes);
-        table.fill(&all, value, (!args.run.quiet).then_some("cache")).await?;
+        table
+            .fill(&all, value, (!args.run.quiet).then_some("cache"))
+            .await?;
         Ok(Self { rows, all, table })
     }
 
@@ -61,12 +66,14 @@ impl CqlRows {
     pub(crate) async fn latest_of(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
         let mut rows = vec![Row::ABSENT; keys.len()];
         let mut loads = JoinSet::new();
+
         let mut keys = keys.iter().copied().enumerate();
         loop {
             for (place, key) in keys.by_ref().take(IN_FLIGHT - loads.len()) {
                 let all = Arc::clone(&self.all);
                 loads.spawn(async move { (place, all.load(&key).await) });
             }
+
             match loads.join_next().await {
                 None => return Ok(rows),
                 Some(Ok((place, row))) => rows[place] = with_version(row?),
@@ -83,5 +90,8 @@ impl CqlRows {
 /// Adds the version to the value.
 fn with_version(row: Row<Bytes>) -> Row<Value> {
     let version = row.version;
-    Row { value: row.value.map(|bytes| Value::from_bytes(&bytes, version.get())), version }
+    Row {
+        value: row.value.map(|bytes| Value::from_bytes(&bytes, version.get())),
+        version,
+    }
 }

@@ -75,11 +75,13 @@ pub(crate) fn spawn(args: &Args) -> anyhow::Result<PrivateServers> {
     if !args.spawns() {
         return Ok(PrivateServers::default());
     }
+
     let program = program(args.faults.redis_server.as_deref()).map_err(Usage)?;
     let persistence: &[&str] = match args.cache.ack.0 {
         Ack::Fsync { .. } => &["--appendonly", "yes", "--appendfsync", "always"],
         _ => &["--appendonly", "no"],
     };
+
     if args.backend == Backend::RedisCluster {
         let with_replicas = args.faults.spawn_replica || args.fails_over();
         let cluster = Cluster::start(&program, persistence, with_replicas)?;
@@ -88,21 +90,44 @@ pub(crate) fn spawn(args: &Args) -> anyhow::Result<PrivateServers> {
             ..PrivateServers::default()
         });
     }
-    let server = || persistence.iter().fold(RedisServer::builder(&program), |server, arg| server.arg(*arg));
+
+    let server = || {
+        persistence
+            .iter()
+            .fold(RedisServer::builder(&program), |server, arg| server.arg(*arg))
+    };
+
     let master = server().start()?;
-    let replica = args.faults.spawn_replica.then(|| start_replica(server(), &master)).transpose()?;
-    Ok(PrivateServers { master: Some(Arc::new(Mutex::new(master))), _replica: replica, cluster: None })
+    let replica = args
+        .faults
+        .spawn_replica
+        .then(|| start_replica(server(), &master))
+        .transpose()?;
+
+    Ok(PrivateServers {
+        master: Some(Arc::new(Mutex::new(master))),
+        _replica: replica,
+        cluster: None,
+    })
 }
 
 /// Starts a replica of `master`, and waits until it has all data.
 fn start_replica(server: RedisBuilder, master: &RedisServer) -> anyhow::Result<RedisServer> {
     let replica = server.replica_of(master.addr()).start()?;
-    poll(SYNC_TIMEOUT, || if master.online_replicas()? == 1 { Ok(()) } else { bail!("it is not in sync") })
-        .with_context(|| format!("the replica at {} did not join", replica.addr()))?;
+    poll(SYNC_TIMEOUT, || {
+        if master.online_replicas()? == 1 {
+            Ok(())
+        } else {
+            bail!("it is not in sync")
+        }
+    })
+    .with_context(|| format!("the replica at {} did not join", replica.addr()))?;
+
     Ok(replica)
 }
 
-/// The path of the server program: `given`, or one that is installed, or the one that `scripts/backends` downloaded.
+/// The path of the server program: `given`, or one that is installed, or the one that `scripts/backends`
+/// downloaded.
 fn program(given: Option<&Path>) -> Result<PathBuf, String> {
     let Some(given) = given else {
         return launcher::find("redis-server").or_else(|| launcher::find("valkey-server")).ok_or_else(|| {
@@ -111,6 +136,7 @@ fn program(given: Option<&Path>) -> Result<PathBuf, String> {
                 .to_owned()
         });
     };
+
     match launcher::is_recent(given) {
         Some(true) => Ok(given.to_owned()),
         Some(false) => Err(format!("{} is older than 7.2", given.display())),
@@ -126,16 +152,26 @@ pub(crate) async fn connect(args: &Args, own: &PrivateServers) -> anyhow::Result
         (.., Some(url)) => url.clone(),
         _ => args.backend.url().to_owned(),
     };
+
     let mut config = servers::config("--url", &url)?;
     if args.faults.kill_store.is_some() || args.faults.freeze_store.is_some() || args.fails_over() {
         config = config.request_timeout(FAULT_TIMEOUT);
     }
+
     let prefix = servers::run_name("cache-bench");
     let store = async || -> anyhow::Result<_> {
         let redis = Redis::connect(&config).await?;
-        let patience = if args.fails_over() { FAULT_TIMEOUT } else { ACK_TIMEOUT };
-        let builder =
-            RedisStore::<u64, Value>::builder().prefix(&prefix).codec(ValueCodec).ack_timeout(patience);
+        let patience = if args.fails_over() {
+            FAULT_TIMEOUT
+        } else {
+            ACK_TIMEOUT
+        };
+
+        let builder = RedisStore::<u64, Value>::builder()
+            .prefix(&prefix)
+            .codec(ValueCodec)
+            .ack_timeout(patience);
+
         Ok(match args.cache.ack.0 {
             Ack::Fsync { .. } if !args.cache.trust_fsync => {
                 let built = builder.build_with_fsync(redis).await;
@@ -145,13 +181,21 @@ pub(crate) async fn connect(args: &Args, own: &PrivateServers) -> anyhow::Result
             _ => builder.build(redis),
         })
     };
+
     let shared = store().await?;
     if args.backend != Backend::Tiered {
-        return Ok(ServerStore { store: Arc::new(shared), behind: None, copies: None, config });
+        return Ok(ServerStore {
+            store: Arc::new(shared),
+            behind: None,
+            copies: None,
+            config,
+        });
     }
+
     let capacity = usize::try_from(args.capacity())?;
     let tiered = Arc::new(Tiered::new(shared, capacity, args.cache.entries.ttl)?);
     let behind: SharedStore = Arc::new(store().await?);
+
     Ok(ServerStore {
         store: Arc::new(Arc::clone(&tiered)),
         behind: Some(behind),
@@ -177,8 +221,10 @@ impl ServerStore {
                 stats.evicted,
                 copies.links_lost()
             );
+
             Fact::new("copies in memory", value)
         });
+
         copies.chain(servers::memory(&self.config).await).collect()
     }
 }
@@ -188,7 +234,10 @@ fn unverified(args: &Args, url: &str, error: cache::Error) -> anyhow::Error {
     if error.kind() != cache::ErrorKind::Unsupported {
         return error.into();
     }
+
     let ack = args.cache.ack;
-    Usage(format!("--ack {ack}: {url}: {error}; here: --ack replicas:N, --spawn-store, or --trust-fsync"))
-        .into()
+    Usage(format!(
+        "--ack {ack}: {url}: {error}; here: --ack replicas:N, --spawn-store, or --trust-fsync"
+    ))
+    .into()
 }

@@ -47,25 +47,52 @@ impl Table {
     /// Creates a table. A load or a write takes between 0.5 and 1.5 times `latency`.
     pub(crate) fn new(rows: u64, payload: usize, latency: Duration, seed: u64) -> Self {
         let versions = (0..rows).map(|_| AtomicU64::new(FIRST)).collect();
-        Self { versions, payload, latency, seed, trips: AtomicU64::new(0), lag: None }
+        Self {
+            versions,
+            payload,
+            latency,
+            seed,
+            trips: AtomicU64::new(0),
+            lag: None,
+        }
     }
 
     /// Lets a replica that lags by `delay` answer `share` of the loads.
     pub(crate) fn with_lag(self, share: f64, delay: Duration) -> Self {
         let seed = self.seed;
-        let (loads, lagging) = (AtomicU64::new(0), AtomicU64::new(0));
+        let loads = AtomicU64::new(0);
+        let lagging = AtomicU64::new(0);
         let written = (0..SHARDS).map(|_| Mutex::default()).collect();
-        let lag = LaggingReplica { share, delay, seed, loads, lagging, clock: PreciseClock::new(), written };
-        Self { lag: Some(lag), ..self }
+
+        let lag = LaggingReplica {
+            share,
+            delay,
+            seed,
+            loads,
+            lagging,
+            clock: PreciseClock::new(),
+            written,
+        };
+
+        Self {
+            lag: Some(lag),
+            ..self
+        }
     }
 
     pub(crate) const fn reads(&self) -> Reads {
-        if self.lag.is_some() { Reads::MayLag } else { Reads::Latest }
+        if self.lag.is_some() {
+            Reads::MayLag
+        } else {
+            Reads::Latest
+        }
     }
 
     /// The number of loads that the replica answered.
     pub(crate) fn lagging(&self) -> u64 {
-        self.lag.as_ref().map_or(0, |lag| lag.lagging.load(Ordering::Relaxed))
+        self.lag
+            .as_ref()
+            .map_or(0, |lag| lag.lagging.load(Ordering::Relaxed))
     }
 
     pub(crate) async fn load(&self, key: u64) -> Row<Value> {
@@ -74,6 +101,7 @@ impl Table {
             Some(lag) if lag.answers_next() => self.row(key, |row| lag.version(key, row)),
             _ => self.latest(key),
         };
+
         self.travel().await;
         row
     }
@@ -86,16 +114,27 @@ impl Table {
     /// Increments the version of the row, and returns the new one.
     pub(crate) async fn store(&self, key: u64) -> Result<(u64, Floor)> {
         self.travel().await;
+
         let Some(row) = self.place(key) else {
-            return Err(Error::new(ErrorKind::Invalid, "table", "store", format!("there is no row {key}")));
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "table",
+                "store",
+                format!("there is no row {key}"),
+            ));
         };
+
         let version = 1 + match &self.lag {
             Some(lag) => lag.write(key, row),
             None => row.fetch_add(1, Ordering::AcqRel),
         };
         self.travel().await;
+
         // The version is unique to this write.
-        Ok((version, Floor::below(Version::new(version).unwrap_or(Version::MAX))))
+        Ok((
+            version,
+            Floor::below(Version::new(version).unwrap_or(Version::MAX)),
+        ))
     }
 
     fn place(&self, key: u64) -> Option<&AtomicU64> {
@@ -103,7 +142,10 @@ impl Table {
     }
 
     fn row(&self, key: u64, version: impl FnOnce(&AtomicU64) -> u64) -> Row<Value> {
-        let Some(row) = self.place(key) else { return Row::ABSENT };
+        let Some(row) = self.place(key) else {
+            return Row::ABSENT;
+        };
+
         let number = version(row);
         match Version::new(number) {
             Some(version) => Row::new(Value::new(key, number, self.payload, number), version),
@@ -111,7 +153,8 @@ impl Table {
         }
     }
 
-    /// Simulates the network delay of a request or of a response. The times vary, so that responses can overtake each other.
+    /// Simulates the network delay of a request or of a response. The times vary, so that responses can
+    /// overtake each other.
     async fn travel(&self) {
         if !self.latency.is_zero() {
             let trip = self.trips.fetch_add(1, Ordering::Relaxed);
@@ -143,12 +186,16 @@ impl LaggingReplica {
     /// The version that the replica has.
     fn version(&self, key: u64, row: &AtomicU64) -> u64 {
         let mut written = self.shard(key).lock();
-        let Some(times) = written.get_mut(&key) else { return row.load(Ordering::Acquire) };
+        let Some(times) = written.get_mut(&key) else {
+            return row.load(Ordering::Acquire);
+        };
+
         forget(times, self.horizon(self.clock.now().as_nanos()));
         let behind = times.len() as u64;
         if behind == 0 {
             written.remove(&key);
         }
+
         row.load(Ordering::Acquire).saturating_sub(behind).max(FIRST)
     }
 
@@ -175,7 +222,10 @@ mod tests {
     use super::*;
 
     fn now<T>(future: impl Future<Output = T>) -> T {
-        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+        tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap()
+            .block_on(future)
     }
 
     fn version(row: Row<Value>) -> u64 {
@@ -186,6 +236,7 @@ mod tests {
     fn each_write_has_a_version_of_its_own() {
         let table = Table::new(10, 100, Duration::ZERO, 1);
         assert_eq!(version(now(table.load(3))), 1);
+
         let (version_of_write, floor) = now(table.store(3)).unwrap();
         assert_eq!((version_of_write, floor.version().get()), (2, 1));
         assert_eq!(version(now(table.load(3))), 2);
@@ -199,8 +250,10 @@ mod tests {
         for _ in 0..3 {
             now(hour.store(3)).unwrap();
         }
+
         assert_eq!((version(now(hour.load(3))), version(hour.latest(3))), (1, 4));
         assert_eq!((hour.reads(), hour.lagging()), (Reads::MayLag, 1));
+
         let none = Table::new(10, 100, Duration::ZERO, 1).with_lag(1.0, Duration::ZERO);
         now(none.store(3)).unwrap();
         assert_eq!(version(now(none.load(3))), 2, "nothing is on its way");

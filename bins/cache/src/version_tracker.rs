@@ -36,7 +36,8 @@ impl VersionTracker {
     /// The lowest version that a read that begins now may return; zero for an absent row.
     #[inline]
     pub(crate) fn min_version(&self, key: u64) -> u64 {
-        self.place(key).map_or(0, |confirmed| confirmed.load(Ordering::Acquire))
+        self.place(key)
+            .map_or(0, |confirmed| confirmed.load(Ordering::Acquire))
     }
 
     /// Records the start of a write.
@@ -108,11 +109,18 @@ mod tests {
         let versions = VersionTracker::new(100);
         let version = |version| Value::new(70, version, 16, version);
         versions.begin_write(70);
+
         let before = versions.min_version(70);
         versions.confirm(70, 2);
         versions.check(70, before, Some(&version(1)));
         versions.check(70, versions.min_version(70), Some(&version(2)));
-        assert_eq!(held(&versions), (true, true), "one began before, the other is the latest");
+
+        assert_eq!(
+            held(&versions),
+            (true, true),
+            "one began before, the other is the latest"
+        );
+
         versions.check(70, versions.min_version(70), Some(&version(1)));
         assert_eq!(held(&versions), (false, true));
         assert_eq!(versions.written_keys().collect::<Vec<_>>(), [70]);
@@ -125,6 +133,7 @@ mod tests {
             versions.check(key, versions.min_version(key), value);
             held(&versions)
         };
+
         let row = Value::new(3, 1, 16, 1);
         assert_eq!(read(3, Some(&row)), (true, true));
         assert_eq!(read(3, None), (false, true));

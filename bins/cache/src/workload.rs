@@ -68,22 +68,57 @@ pub(crate) enum Input {
 }
 
 pub(crate) enum Output {
-    Read { hit: bool, min_version: u64, value: Result<Option<Value>> },
+    Read {
+        hit: bool,
+        min_version: u64,
+        value: Result<Option<Value>>,
+    },
     Write(Result<Acks, WriteError>),
-    Batch { min_version: Vec<u64>, values: Vec<Result<Option<Value>>>, writes: Vec<Result<Acks, WriteError>> },
+    Batch {
+        min_version: Vec<u64>,
+        values: Vec<Result<Option<Value>>>,
+        writes: Vec<Result<Acks, WriteError>>,
+    },
 }
 
 /// The outcomes of an operation: in memory, with a server, and in batches.
 const CLASSES: [Class; 9] = [
-    Class { name: "hit", kind: ClassKind::Success },
-    Class { name: "miss", kind: ClassKind::Success },
-    Class { name: "write", kind: ClassKind::Success },
-    Class { name: "read failed", kind: ClassKind::Error },
-    Class { name: "write failed", kind: ClassKind::Error },
-    Class { name: "written, queued", kind: ClassKind::Rejected },
-    Class { name: "written, under", kind: ClassKind::Rejected },
-    Class { name: "written, lost", kind: ClassKind::Error },
-    Class { name: "batch", kind: ClassKind::Success },
+    Class {
+        name: "hit",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "miss",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "write",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "read failed",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "write failed",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "written, queued",
+        kind: ClassKind::Rejected,
+    },
+    Class {
+        name: "written, under",
+        kind: ClassKind::Rejected,
+    },
+    Class {
+        name: "written, lost",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "batch",
+        kind: ClassKind::Success,
+    },
 ];
 /// The number of classes in memory, and for single operations.
 const IN_MEMORY: usize = 5;
@@ -104,7 +139,11 @@ impl<T: Store<u64, Value>> RunState<T> {
         let min_version = self.versions.min_version(key);
         HIT.scope(Cell::new(false), async {
             let value = self.cache.get(&key).await;
-            Output::Read { hit: HIT.with(Cell::get), min_version, value }
+            Output::Read {
+                hit: HIT.with(Cell::get),
+                min_version,
+                value,
+            }
         })
         .await
     }
@@ -113,6 +152,7 @@ impl<T: Store<u64, Value>> RunState<T> {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let (value, receipt) = Value::new_write(key, sequence, self.rows.size.payload);
         self.versions.begin_write(key);
+
         let written = self.cache.write(&key, value).await;
         let known = match &written {
             Ok(_) => true,
@@ -122,6 +162,7 @@ impl<T: Store<u64, Value>> RunState<T> {
             Err(WriteError::NotInvalidated { queued, .. }) => *queued && !self.fails_over,
             Err(_) => false,
         };
+
         if known {
             self.versions.confirm(key, receipt.version());
         }
@@ -142,29 +183,55 @@ impl<T: Store<u64, Value>> RunState<T> {
     /// Everything that permits stale entries in this run, in words.
     pub(crate) fn missing_guarantees(&self) -> Vec<String> {
         let stats = self.cache.stats();
-        // A server that did not fail did not fail over either. A private server is empty after a restart, and its
-        // failovers are known.
-        let failed = if self.is_own { self.faults.failed_over() } else { stats.store_errors > 0 };
+        // A server that did not fail did not fail over either. A private server is empty after a restart, and
+        // its failovers are known.
+        let failed = if self.is_own {
+            self.faults.failed_over()
+        } else {
+            stats.store_errors > 0
+        };
+
         let gaps = self.cache.gaps().into_iter();
-        let gaps = gaps.filter(|gap| failed || *gap != cache::Gap::Failover).map(|gap| gap.to_string());
+        let gaps = gaps
+            .filter(|gap| failed || *gap != cache::Gap::Failover)
+            .map(|gap| gap.to_string());
         let lost = self.cache.store().lost();
         let lost = (lost > 0).then(|| format!("{lost} invalidations were lost on purpose"));
         let dropped = stats.invalidations_dropped;
         let dropped = (dropped > 0).then(|| format!("{dropped} invalidations found no room in the queue"));
+
         gaps.chain(lost).chain(dropped).collect()
     }
 
     fn check(&self) -> FinalCheck {
         self.faults.end();
         self.cache.store().recover();
+
         wait_on(&self.handle, async {
             if let Err(error) = self.faults.ended().await {
-                return FinalCheck { failed: Some(error), ..FinalCheck::default() };
+                return FinalCheck {
+                    failed: Some(error),
+                    ..FinalCheck::default()
+                };
             }
+
             let rows = self.keys.count();
-            let min_version = |key| if self.fails_over { self.versions.min_version(key) } else { u64::MAX };
-            check::check(&self.cache, self.behind.as_ref(), self.versions.written_keys(), rows, min_version)
-                .await
+            let min_version = |key| {
+                if self.fails_over {
+                    self.versions.min_version(key)
+                } else {
+                    u64::MAX
+                }
+            };
+
+            check::check(
+                &self.cache,
+                self.behind.as_ref(),
+                self.versions.written_keys(),
+                rows,
+                min_version,
+            )
+            .await
         })
     }
 }
@@ -187,27 +254,39 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Input {
-        let RunState { keys, rows, versions, .. } = &*self.0;
+        let RunState {
+            keys, rows, versions, ..
+        } = &*self.0;
+
         let mut one = || {
             let writes = rng.unit() < rows.writes;
             let key = keys.choose(rng);
+
             // Several inputs are made at once. The checks of their operations need not wait for memory then.
             black_box(versions.min_version(key));
             // The absent rows follow the existing ones, with the same distribution.
             let absent = !writes && rows.absent > 0.0 && rng.unit() < rows.absent;
             (writes, if absent { keys.count() + key } else { key })
         };
+
         if rows.size.batch == 1 {
             return match one() {
                 (true, key) => Input::Write(key),
                 (false, key) => Input::Read(key),
             };
         }
-        let (mut reads, mut writes) = (Vec::with_capacity(rows.size.batch), Vec::new());
+
+        let mut reads = Vec::with_capacity(rows.size.batch);
+        let mut writes = Vec::new();
         for _ in 0..rows.size.batch {
             let (is_write, key) = one();
-            if is_write { writes.push(key) } else { reads.push(key) }
+            if is_write {
+                writes.push(key);
+            } else {
+                reads.push(key);
+            }
         }
+
         Input::Batch { reads, writes }
     }
 
@@ -217,13 +296,22 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
             Input::Read(key) => shared.read(*key).await,
             Input::Write(key) => Output::Write(shared.write(*key).await),
             Input::Batch { reads, writes } => {
-                let min_version = reads.iter().map(|key| shared.versions.min_version(*key)).collect();
+                let min_version = reads
+                    .iter()
+                    .map(|key| shared.versions.min_version(*key))
+                    .collect();
                 let values = shared.cache.get_many(reads).await;
+
                 let mut written = Vec::with_capacity(writes.len());
                 for key in writes {
                     written.push(shared.write(*key).await);
                 }
-                Output::Batch { min_version, values, writes: written }
+
+                Output::Batch {
+                    min_version,
+                    values,
+                    writes: written,
+                }
             }
         }
     }
@@ -231,20 +319,34 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
     fn settle(&self, (): &mut (), input: Input, output: Output) -> Outcome {
         let shared = &*self.0;
         match (input, output) {
-            (Input::Read(key), Output::Read { hit, min_version, value }) => {
-                match shared.check_read(key, min_version, value) {
-                    Some(message) => Outcome::Error(READ_FAILED, message),
-                    None => Outcome::Class(if hit { HIT_CLASS } else { MISS }),
-                }
-            }
-            (Input::Batch { reads, .. }, Output::Batch { min_version, values, writes }) => {
+            (
+                Input::Read(key),
+                Output::Read {
+                    hit,
+                    min_version,
+                    value,
+                },
+            ) => match shared.check_read(key, min_version, value) {
+                Some(message) => Outcome::Error(READ_FAILED, message),
+                None => Outcome::Class(if hit { HIT_CLASS } else { MISS }),
+            },
+            (
+                Input::Batch { reads, .. },
+                Output::Batch {
+                    min_version,
+                    values,
+                    writes,
+                },
+            ) => {
                 let mut failed = None;
                 for ((key, min_version), value) in reads.into_iter().zip(min_version).zip(values) {
                     failed = shared.check_read(key, min_version, value).or(failed);
                 }
+
                 if let Some(message) = failed {
                     return Outcome::Error(READ_FAILED, message);
                 }
+
                 let written = writes.into_iter().map(write_outcome);
                 written
                     .into_iter()
@@ -260,16 +362,19 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
         let shared = &*self.0;
         let checked = shared.check();
         let is_covered = shared.missing_guarantees().is_empty();
+
         let mut invariants = vec![shared.versions.no_wrong_values()];
         if is_covered {
             invariants.push(shared.versions.no_stale_reads());
             // Put this first, since the report begins with it.
             invariants.insert(0, checked.none_stale());
         }
+
         // After an interruption, writes and their invalidations may still be in progress.
         if !run.interrupted || checked.failed.is_none() {
             invariants.push(checked.complete());
         }
+
         *shared.checked.lock() = checked;
         invariants
     }

@@ -23,8 +23,14 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--ack all", "use none, replicas:N"),
         ("--ack replicas:0", "use none, replicas:N"),
         ("--ack replicas:1", "use --backend redis"),
-        ("--backend redis --protocol delete-after --ack replicas:1", "use --protocol lease"),
-        ("--backend redis --ack replicas:1 --trust-fsync", "needs --ack fsync:local"),
+        (
+            "--backend redis --protocol delete-after --ack replicas:1",
+            "use --protocol lease",
+        ),
+        (
+            "--backend redis --ack replicas:1 --trust-fsync",
+            "needs --ack fsync:local",
+        ),
         ("--writes 101%", "not a share"),
         ("--distribution zipf:-1", "use uniform, zipf"),
         ("--batch 0", "from 1 to 10,000"),
@@ -34,21 +40,42 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--replica-lag 50%", "50%:20ms"),
         ("--evict 100", "100/s"),
         ("--virtual-time", "leave it out"),
-        ("--url redis://127.0.0.1", "--url does not go with --backend memory"),
+        (
+            "--url redis://127.0.0.1",
+            "--url does not go with --backend memory",
+        ),
         ("--kill-store 1s", "use --backend redis or tiered"),
         ("--backend redis --fail-over 1s", "use --backend redis-cluster"),
         ("--backend redis-cluster --fail-over-lag 1s", "--fail-over <TIME>"),
-        ("--backend redis-cluster --cut-off 1s --url redis-cluster://127.0.0.1", "starts itself"),
-        ("--backend redis-cluster --freeze-store 1s", "use --backend redis or tiered"),
-        ("--backend redis --kill-store 1s --url redis://127.0.0.1", "starts itself"),
-        ("--backend redis --redis-server /bin/true", "is not a redis-server"),
+        (
+            "--backend redis-cluster --cut-off 1s --url redis-cluster://127.0.0.1",
+            "starts itself",
+        ),
+        (
+            "--backend redis-cluster --freeze-store 1s",
+            "use --backend redis or tiered",
+        ),
+        (
+            "--backend redis --kill-store 1s --url redis://127.0.0.1",
+            "starts itself",
+        ),
+        (
+            "--backend redis --redis-server /bin/true",
+            "is not a redis-server",
+        ),
         ("--backend redis --capacity 10%", "the server decides"),
         ("--backend tiered --policy lru", "use --backend memory"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
-        ("--db-url scylla://127.0.0.1/k", "--db-url does not go with --db memory"),
+        (
+            "--db-url scylla://127.0.0.1/k",
+            "--db-url does not go with --db memory",
+        ),
         ("--consistency one", "use --db scylla"),
         ("--backend mysql", "possible values"),
-        ("--backend kafka", "cargo run --release --bin cache -- --backend memory"),
+        (
+            "--backend kafka",
+            "cargo run --release --bin cache -- --backend memory",
+        ),
         ("--backend scylla", "--db scylla"),
         ("--db redis", "--bin cache -- --backend redis"),
     ] {
@@ -79,16 +106,36 @@ fn a_server_that_is_not_there_is_said_in_a_line() {
 
 #[test]
 fn a_run_reports_and_finds_nothing_stale() {
-    for more in ["", "--batch 16", "--absent 20%", "--stale-for 1s --ttl 1ms", "--policy lru --capacity 1%"] {
+    for more in [
+        "",
+        "--batch 16",
+        "--absent 20%",
+        "--stale-for 1s --ttl 1ms",
+        "--policy lru --capacity 1%",
+    ] {
         let (code, report, said) = BINARY.report(&format!("--requests 100k --rows 10k {more}"));
         assert_eq!(code, 0, "{more}: {report:#}");
         assert_eq!(said, "", "{more}");
+
         let held = |name| report.held(name) == Some(true);
         assert!(held("no stale key is left") && held("no read returned a row older than a completed write"));
-        let classes: u64 =
-            report["classes"].as_array().unwrap().iter().map(|class| class["count"].as_u64().unwrap()).sum();
+
+        let classes: u64 = report["classes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|class| class["count"].as_u64().unwrap())
+            .sum();
+
         assert_eq!(report["summary"]["operations"], classes);
-        assert!(report.fact("hit rate").unwrap().contains("if it held the hottest keys"), "{more}");
+
+        assert!(
+            report
+                .fact("hit rate")
+                .unwrap()
+                .contains("if it held the hottest keys"),
+            "{more}"
+        );
     }
 }
 
@@ -100,8 +147,8 @@ fn rows_that_are_not_there_are_remembered() {
     assert!((5_000..20_000).contains(&negative), "{negative}");
 }
 
-/// Many concurrent loads and writes of each key, and no evictions. Without protection, about a hundred keys are stale
-/// at the end.
+/// Many concurrent loads and writes of each key, and no evictions. Without protection, about a hundred keys
+/// are stale at the end.
 const RACE: &str = "--db-latency 8ms --concurrency 2000 --requests 80k --rows 4k --distribution uniform \
                     --capacity 40k --writes 30%";
 
@@ -109,11 +156,26 @@ const RACE: &str = "--db-latency 8ms --concurrency 2000 --requests 80k --rows 4k
 fn deleting_after_the_write_leaves_stale_keys_and_says_so() {
     let (code, report, said) = BINARY.report(&format!("{RACE} --protocol delete-after"));
     assert_eq!(code, 0, "{report:#}");
+
     let stale = first_number(report.fact("stale keys left").unwrap());
     assert!(stale > 0, "{report:#}");
-    assert!(said.contains("stale keys are left") && said.contains("delete-after"), "{said}");
-    assert!(report.fact("no guarantee, since").unwrap().contains("delete-after"));
-    assert_eq!(report.held("no stale key is left"), None, "what does not hold is not claimed");
+    assert!(
+        said.contains("stale keys are left") && said.contains("delete-after"),
+        "{said}"
+    );
+
+    assert!(
+        report
+            .fact("no guarantee, since")
+            .unwrap()
+            .contains("delete-after")
+    );
+
+    assert_eq!(
+        report.held("no stale key is left"),
+        None,
+        "what does not hold is not claimed"
+    );
 }
 
 #[test]
@@ -130,17 +192,24 @@ fn invalidations_that_are_lost_are_found() {
     let (code, report, said) =
         BINARY.report("--requests 50k --rows 1k --capacity 100% --lose-invalidations 10% --evict 1000/s");
     assert_eq!(code, 0, "{report:#}");
-    assert!(first_number(report.fact("stale keys left").unwrap()) > 0, "{report:#}");
+    assert!(
+        first_number(report.fact("stale keys left").unwrap()) > 0,
+        "{report:#}"
+    );
     assert!(said.contains("lost on purpose"), "{said}");
 }
 
 #[test]
 fn a_replica_that_lags_is_named_as_the_gap() {
     let lag = "--replica-lag 50%:20ms --db-latency 2ms --evict 10k/s";
-    let (code, report, _) = BINARY
-        .report(&format!("{lag} --requests 20k --rows 1k --capacity 100% --concurrency 64 --writes 20%"));
+    let (code, report, _) = BINARY.report(&format!(
+        "{lag} --requests 20k --rows 1k --capacity 100% --concurrency 64 --writes 20%"
+    ));
     assert_eq!(code, 0, "{report:#}");
-    assert!(report.fact("no guarantee, since").unwrap().contains("replica"), "{report:#}");
+    assert!(
+        report.fact("no guarantee, since").unwrap().contains("replica"),
+        "{report:#}"
+    );
     assert!(first_number(report.fact("fault: loads from a replica").unwrap()) > 0);
     assert!(first_number(report.fact("fault: keys evicted").unwrap()) > 0);
 }
@@ -150,5 +219,8 @@ fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY.start("--duration 1h --rows 10k").under_way().interrupt();
     let text = &ended.stdout;
     assert_eq!(ended.code, Some(130), "{ended:?}");
-    assert!(text.contains("verdict: interrupted") && text.contains("no stale key is left"), "{text}");
+    assert!(
+        text.contains("verdict: interrupted") && text.contains("no stale key is left"),
+        "{text}"
+    );
 }

@@ -26,8 +26,16 @@ const OWN: [Case; 8] = [
         "--backend redis --freeze-store 1200ms",
         Some("fault: servers frozen"),
     ),
-    ("a_replica_acknowledges_invalidations", "--backend redis --spawn-replica --ack replicas:1", None),
-    ("invalidations_are_on_disk", "--backend redis --spawn-store --ack fsync:local", None),
+    (
+        "a_replica_acknowledges_invalidations",
+        "--backend redis --spawn-replica --ack replicas:1",
+        None,
+    ),
+    (
+        "invalidations_are_on_disk",
+        "--backend redis --spawn-store --ack fsync:local",
+        None,
+    ),
     (
         "invalidations_are_on_the_disks_of_server_and_replica",
         "--backend redis --spawn-replica --ack fsync:local+1",
@@ -47,14 +55,26 @@ const OWN: [Case; 8] = [
 
 /// Cases on private servers with another result.
 const OTHER_ENDS: [Case; 2] = [
-    ("a_failover_without_acknowledgements_names_the_guarantee_that_is_off", "", None),
-    ("a_server_that_answers_before_its_disk_is_refused_before_the_run", "", None),
+    (
+        "a_failover_without_acknowledgements_names_the_guarantee_that_is_off",
+        "",
+        None,
+    ),
+    (
+        "a_server_that_answers_before_its_disk_is_refused_before_the_run",
+        "",
+        None,
+    ),
 ];
 
 /// Cases with rows in a CQL database.
 const CQL: [Case; 2] = [
     ("rows_in_cql", "--backend memory", None),
-    ("rows_in_cql_under_waiting_readers", "--negative-ttl 1ms --ttl 100ms", None),
+    (
+        "rows_in_cql_under_waiting_readers",
+        "--negative-ttl 1ms --ttl 100ms",
+        None,
+    ),
 ];
 
 /// A case with rows in PostgreSQL.
@@ -65,7 +85,11 @@ const SHARED: [Case; 4] = [
     ("entries_on_a_server", "--requests 5k", None),
     ("entries_in_batches", "--requests 20k --batch 32", None),
     ("rows_that_are_not_there", "--requests 5k --absent 20%", None),
-    ("evicted_entries", "--requests 5k --evict 1000/s", Some("fault: keys evicted")),
+    (
+        "evicted_entries",
+        "--requests 5k --evict 1000/s",
+        Some("fault: keys evicted"),
+    ),
 ];
 
 fn main() -> ExitCode {
@@ -76,21 +100,35 @@ fn main() -> ExitCode {
             Ok(())
         })
     };
-    let own = Suite::new(OWN.to_vec(), |case| case.0).on_own_redis(own).deadline(Duration::from_secs(120));
+
+    let own = Suite::new(OWN.to_vec(), |case| case.0)
+        .on_own_redis(own)
+        .deadline(Duration::from_secs(120));
     let ends = Suite::new(OTHER_ENDS.to_vec(), |case| case.0)
         .on_own_redis(|| Setup::compiled(|case: &Case, program: &str| end(case.0, program)))
         .deadline(Duration::from_secs(120));
-    let cql =
-        Suite::new(CQL.to_vec(), |case| case.0).on(Backend::Scylla, cql()).deadline(Duration::from_secs(120));
+    let cql = Suite::new(CQL.to_vec(), |case| case.0)
+        .on(Backend::Scylla, cql())
+        .deadline(Duration::from_secs(120));
+
     let shared = Suite::new(SHARED.to_vec(), |case| case.0)
         .on_servers(Backend::Redis, true, shared)
         .deadline(Duration::from_secs(120));
+
     let postgres = Suite::new(vec![POSTGRES], |case| case.0)
-        .on_servers(Backend::Postgres, cfg!(feature = "postgres"), |_, (_, flags, fault), url| {
-            held(&format!("{flags} --db postgres --db-url {url} --requests 2k --rows 1k"), *fault);
-            Ok(())
-        })
+        .on_servers(
+            Backend::Postgres,
+            cfg!(feature = "postgres"),
+            |_, (_, flags, fault), url| {
+                held(
+                    &format!("{flags} --db postgres --db-url {url} --requests 2k --rows 1k"),
+                    *fault,
+                );
+                Ok(())
+            },
+        )
         .deadline(Duration::from_secs(120));
+
     own.and(ends).and(cql).and(postgres).and(shared).main()
 }
 
@@ -104,8 +142,12 @@ fn cql() -> Setup<Case> {
     Setup::compiled(|case: &Case, url: &str| {
         let (name, flags, fault) = case;
         let size = "--requests 2k --rows 1k --writes 20%";
+
         // A separate keyspace, since the cases run concurrently.
-        held(&format!("{flags} --db scylla --db-url {url}/test_{name} {size}"), *fault);
+        held(
+            &format!("{flags} --db scylla --db-url {url}/test_{name} {size}"),
+            *fault,
+        );
         Ok(())
     })
 }
@@ -130,13 +172,18 @@ fn end(case: &str, program: &str) -> Result<(), Failed> {
             assert_eq!((code, claim(&report)), (0, None), "{said}: {report:#}");
         }
         "a_server_that_answers_before_its_disk_is_refused_before_the_run" => {
-            let server = RedisServer::builder(program).arg("--appendonly").arg("yes").start()?;
+            let server = RedisServer::builder(program)
+                .arg("--appendonly")
+                .arg("yes")
+                .start()?;
             let version = server.ask(&["INFO", "server"])?.text();
             let flags = format!("--backend redis --url {} --ack fsync:local", server.url());
+
             if !version.contains("valkey_version:9.") {
                 held(&format!("{flags} --requests 20 --rows 1k"), None);
                 return Ok(());
             }
+
             for why in ["Valkey 9.", "--trust-fsync", "--ack replicas:N"] {
                 BINARY.refuses(&flags, 2, why);
             }
@@ -144,18 +191,30 @@ fn end(case: &str, program: &str) -> Result<(), Failed> {
         }
         unknown => return Err(format!("no case {unknown}").into()),
     }
+
     Ok(())
 }
 
 /// Whether the report claims that no entry is stale: after any write, or after acknowledged writes.
 fn claim(report: &Report) -> Option<bool> {
-    let claims = ["no stale key is left", "no stale key is left by a write that was acknowledged"];
+    let claims = [
+        "no stale key is left",
+        "no stale key is left by a write that was acknowledged",
+    ];
     claims.iter().find_map(|claim| report.held(claim))
 }
 
 /// Runs the binary, which must find nothing stale, claim so, and have injected the `fault`.
 fn held(flags: &str, fault: Option<&str>) {
     let (code, report, said) = BINARY.report(flags);
-    assert_eq!((code, claim(&report)), (0, Some(true)), "{flags}: {said}{report:#}");
-    assert!(fault.is_none_or(|fault| report.fact(fault).is_some()), "{flags}: no {fault:?}");
+    assert_eq!(
+        (code, claim(&report)),
+        (0, Some(true)),
+        "{flags}: {said}{report:#}"
+    );
+
+    assert!(
+        fault.is_none_or(|fault| report.fact(fault).is_some()),
+        "{flags}: no {fault:?}"
+    );
 }

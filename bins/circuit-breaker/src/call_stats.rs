@@ -112,8 +112,14 @@ impl CallStats {
     ///
     /// If there is not enough memory.
     pub(crate) fn new(callers: usize, rules: &RuleArgs) -> Result<Self, BoxError> {
-        let shard =
-            || Mutex::new(Shard { parts: vec![Interval::default(); PARTS], without: waits(), reported: 0 });
+        let shard = || {
+            Mutex::new(Shard {
+                parts: vec![Interval::default(); PARTS],
+                without: waits(),
+                reported: 0,
+            })
+        };
+
         Ok(Self {
             circuit: Stage::new(EVERY)?,
             shards: (0..callers.clamp(1, 4)).map(|_| shard()).collect(),
@@ -137,14 +143,22 @@ impl CallStats {
         if let Some(without) = &mut shard.without {
             without.saturating_record(fate.takes);
         }
+
         let place = usize::try_from(now * PARTS as u64 / LENGTH).unwrap_or(PARTS);
         let part = &mut shard.parts[place.min(PARTS - 1)];
         part.counts[seen as usize] += 1;
+
         // The time for a rejection is negligible.
-        let waited = if matches!(seen, CallOutcome::Saved | CallOutcome::InVain) { 1 } else { fate.takes };
+        let waited = if matches!(seen, CallOutcome::Saved | CallOutcome::InVain) {
+            1
+        } else {
+            fate.takes
+        };
+
         if part.waits.is_none() {
             part.waits = waits();
         }
+
         if let Some(waits) = &mut part.waits {
             waits.saturating_record(waited);
         }
@@ -172,45 +186,59 @@ impl CallStats {
         let mut sum = vec![Interval::default(); PARTS];
         for shard in &self.shards {
             for (sum, part) in sum.iter_mut().zip(&shard.lock().parts) {
-                sum.counts.iter_mut().zip(part.counts).for_each(|(sum, count)| *sum += count);
+                sum.counts
+                    .iter_mut()
+                    .zip(part.counts)
+                    .for_each(|(sum, count)| *sum += count);
                 add(&mut sum.waits, part.waits.as_ref());
             }
         }
+
         sum
     }
 
     /// How long callers would have waited without a circuit, in microseconds.
     pub(crate) fn without(&self) -> Option<Histogram<u64>> {
         let mut sum = None;
-        self.shards.iter().for_each(|shard| add(&mut sum, shard.lock().without.as_ref()));
+        self.shards
+            .iter()
+            .for_each(|shard| add(&mut sum, shard.lock().without.as_ref()));
         sum
     }
 
     pub(crate) fn check(&self, breaker: &CircuitBreaker<Timeline>, run: &RunFacts) -> Vec<Invariant> {
         self.collect(breaker);
         let events = self.events();
+
         let mut invariants = Vec::new();
         let mut must = |name: &str, held: bool, detail: String| {
             invariants.push(Invariant::new(name, held, detail));
         };
+
         let epochs = self.epochs.lock().clone();
         let is_open = |event: &&Event| event.to == State::Open && epochs.contains(&event.epoch);
         let wrong = events.iter().filter(is_open).count();
         let opened = events.iter().filter(|event| event.to == State::Open).count();
+
         must(
             "no call went through while the circuit was open",
             wrong == 0,
             format!("{wrong} of {opened} times that it was open"),
         );
-        let (most, may) = (self.probes.most(), self.rules.probes);
+
+        let most = self.probes.most();
+        let may = self.rules.probes;
+
         must(
             "no more probes ran at a time than allowed",
             most <= may,
             format!("at most {most}, of {may} allowed"),
         );
+
         if run.interrupted {
             return invariants;
         }
+
         let stats = breaker.stats();
         let parts = self.parts();
         let counted = |seen: CallOutcome| parts.iter().map(|part| part.counts[seen as usize]).sum::<u64>();
@@ -218,6 +246,7 @@ impl CallStats {
         let ended = stats.successes + stats.failures + stats.late;
         let reported: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
         let is_counting = breaker.mode() != circuit_breaker::Mode::Disabled;
+
         must(
             "the circuit counted every call once",
             (stats.rejected, ended) == (rejected, if is_counting { reported } else { 0 }),
@@ -229,26 +258,45 @@ impl CallStats {
                 grouped(rejected)
             ),
         );
-        let shortest = PHASES.iter().map(|phase| phase.to - phase.from).min().unwrap_or(0);
+
+        let shortest = PHASES
+            .iter()
+            .map(|phase| phase.to - phase.from)
+            .min()
+            .unwrap_or(0);
+
         // Without the calls of the warm-up, which are all in the first part.
-        let later: u64 = parts[1..].iter().map(|part| part.counts.iter().sum::<u64>()).sum();
+        let later: u64 = parts[1..]
+            .iter()
+            .map(|part| part.counts.iter().sum::<u64>())
+            .sum();
         let calls = later * shortest / LENGTH;
-        if self.rules.must_react_within(Duration::from_micros(shortest), calls) {
-            let outages =
-                PHASES.iter().filter(|phase| matches!(phase.health, Health::Slow | Health::Failing));
+
+        if self
+            .rules
+            .must_react_within(Duration::from_micros(shortest), calls)
+        {
+            let outages = PHASES
+                .iter()
+                .filter(|phase| matches!(phase.health, Health::Slow | Health::Failing));
+
             let opened: Vec<bool> = outages
                 .map(|phase| {
-                    let mut times =
-                        events.iter().filter(|event| event.to == State::Open).map(|event| event.at);
+                    let mut times = events
+                        .iter()
+                        .filter(|event| event.to == State::Open)
+                        .map(|event| event.at);
                     times.any(|at| (phase.from..phase.to).contains(&at.as_micros()))
                 })
                 .collect();
+
             let count = opened.iter().filter(|opened| **opened).count();
             must(
                 "the circuit opened in each outage",
                 count == opened.len(),
                 format!("{count} of {}", opened.len()),
             );
+
             let state = breaker.state();
             must(
                 "the circuit was closed after the last recovery",
@@ -256,6 +304,7 @@ impl CallStats {
                 format!("it is {state}"),
             );
         }
+
         invariants
     }
 }

@@ -1,4 +1,5 @@
-//! Processes that share a circuit: measures how soon all of them know of an outage, and how many calls probe for its end.
+//! Processes that share a circuit: measures how soon all of them know of an outage, and how many calls probe
+//! for its end.
 
 use std::{
     sync::{
@@ -62,22 +63,33 @@ struct Process {
 
 impl FleetArgs {
     fn check(&self, processes: u32) -> Result<(), String> {
-        self.backend.check(self.url.as_deref(), "circuit-breaker", |feature| feature == "redis")?;
+        self.backend
+            .check(self.url.as_deref(), "circuit-breaker", |feature| {
+                feature == "redis"
+            })?;
+
         if self.agree >= processes {
             return Err(
-                "--agree must be less than --fleet, so that other processes can be notified".to_owned()
+                "--agree must be less than --fleet, so that other processes can be notified".to_owned(),
             );
         }
+
         Ok(())
     }
 }
 
 impl Dependency {
     async fn call(&self, process: u32) -> Result<(), ()> {
-        self.most.fetch_max(self.flying.fetch_add(1, Relaxed) + 1, Relaxed);
+        self.most
+            .fetch_max(self.flying.fetch_add(1, Relaxed) + 1, Relaxed);
         sleep(CALL).await;
         self.flying.fetch_sub(1, Relaxed);
-        if process < self.cut_off.load(Relaxed) { Err(()) } else { Ok(()) }
+
+        if process < self.cut_off.load(Relaxed) {
+            Err(())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -90,9 +102,12 @@ pub(crate) fn drive(args: &FleetArgs, processes: u32) -> anyhow::Result<ExitStat
 
 async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
     let dependency = Arc::<Dependency>::default();
-    let (mut processes, mut callers) = (Vec::new(), JoinSet::new());
+    let mut processes = Vec::new();
+    let mut callers = JoinSet::new();
     let rules = FleetRules::new(args.agree, OPEN).probes(1, PATIENCE);
-    let (memory, name) = (Memory::new(), servers::run_name("fleet").replace(':', "-"));
+    let memory = Memory::new();
+    let name = servers::run_name("fleet").replace(':', "-");
+
     for number in 0..count {
         let store: Arc<dyn DynStore> = if args.backend == Backend::Memory {
             Arc::new(memory.clone())
@@ -100,53 +115,86 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
             let config = args.backend.config(args.url.as_deref())?;
             Arc::new(RedisStore::new(Redis::connect(&config).await?, &name)?)
         };
+
         let breaker = CircuitBreaker::new(5, OPEN);
         let member = FleetMember::join(&breaker, store, "dependency", rules);
-        let (calling, dependency) = (breaker.clone(), Arc::clone(&dependency));
+        let calling = breaker.clone();
+        let dependency = Arc::clone(&dependency);
+
         callers.spawn(async move {
             loop {
                 let _ = calling.call_async(|| dependency.call(number)).await;
                 sleep(CALL).await;
             }
         });
-        processes.push(Process { breaker, _member: member, seen: 0 });
+
+        processes.push(Process {
+            breaker,
+            _member: member,
+            seen: 0,
+        });
     }
 
     // One process too few to open the circuit for the others.
     dependency.cut_off.store(args.agree - 1, Relaxed);
     sleep(2 * OPEN).await;
     let others = &processes[args.agree as usize - 1..];
-    let stopped_others = others.iter().filter(|process| process.breaker.stats().opened > 0).count();
+    let stopped_others = others
+        .iter()
+        .filter(|process| process.breaker.stats().opened > 0)
+        .count();
+
     dependency.cut_off.store(0, Relaxed);
     until(&processes, State::Closed).await?;
 
-    let (mut stop_delays, mut back, mut probes) = (Vec::new(), Vec::new(), 0);
+    let mut stop_delays = Vec::new();
+    let mut back = Vec::new();
+
+    let mut probes = 0;
     for _ in 0..args.outages {
         processes.iter_mut().for_each(|process| _ = process.news());
         dependency.cut_off.store(args.agree, Relaxed);
         until(&processes, State::Open).await?;
         stop_delays.extend(delays(&mut processes, args.agree as usize));
+
         // Now no process can reach it, and only probes are sent.
         dependency.cut_off.store(count, Relaxed);
         while dependency.flying.load(Relaxed) > 0 {
             sleep(CALL).await;
         }
+
         dependency.most.store(0, Relaxed);
         sleep(3 * OPEN).await;
         probes = probes.max(dependency.most.load(Relaxed));
-        let (clock, began) = (PreciseClock::new(), PreciseClock::new().now());
+
+        let clock = PreciseClock::new();
+        let began = PreciseClock::new().now();
         dependency.cut_off.store(0, Relaxed);
         until(&processes, State::Closed).await?;
         back.push(clock.now().since(began));
     }
-    let mut text = format!("{count} processes, {} of which have to agree, {}\n", args.agree, args.backend);
-    text +=
-        &format!("  an outage that {} detect stops all others after {}\n", args.agree, spread(stop_delays));
+
+    let mut text = format!(
+        "{count} processes, {} of which have to agree, {}\n",
+        args.agree, args.backend
+    );
+
+    text += &format!(
+        "  an outage that {} detect stops all others after {}\n",
+        args.agree,
+        spread(stop_delays)
+    );
+
     text += &format!("  calls at a time while it lasts: {probes}, of 1 allowed\n");
     text += &format!("  when it is over, all call again after {}\n", spread(back));
     text += &format!("  processes that were stopped by too few: {stopped_others}\n");
     bench::print(&text)?;
-    Ok(if probes > 1 || stopped_others > 0 { ExitStatus::Invariant } else { ExitStatus::Ok })
+
+    Ok(if probes > 1 || stopped_others > 0 {
+        ExitStatus::Invariant
+    } else {
+        ExitStatus::Ok
+    })
 }
 
 /// Waits until all circuits are in `state`.
@@ -156,6 +204,7 @@ async fn until(processes: &[Process], state: State) -> anyhow::Result<()> {
             sleep(Duration::from_millis(1)).await;
         }
     };
+
     let waited = tokio::time::timeout(PATIENCE, wait).await;
     waited.map_err(|_| anyhow::anyhow!("the circuits were not all {state} within {PATIENCE:?}"))
 }
@@ -168,21 +217,36 @@ impl Process {
     }
 }
 
-/// The time until each other process was informed, after the last of the first `agree` processes had detected the outage.
+/// The time until each other process was informed, after the last of the first `agree` processes had detected
+/// the outage.
 fn delays(processes: &mut [Process], agree: usize) -> Vec<Duration> {
     let opened = |process: &mut Process| {
         let events = process.news();
         let opened = events.iter().find(|event| event.to == State::Open);
         opened.map(|event| (event.at, event.cause == Cause::Fleet))
     };
+
     let (first, others) = processes.split_at_mut(agree);
-    let known = first.iter_mut().filter_map(opened).filter(|(_, is_from_fleet)| !is_from_fleet);
+    let known = first
+        .iter_mut()
+        .filter_map(opened)
+        .filter(|(_, is_from_fleet)| !is_from_fleet);
     let known = known.map(|(at, _)| at).max().unwrap_or(Time::ZERO);
-    others.iter_mut().filter_map(opened).map(|(at, _)| at.since(known)).collect()
+
+    others
+        .iter_mut()
+        .filter_map(opened)
+        .map(|(at, _)| at.since(known))
+        .collect()
 }
 
 fn spread(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let millis = |time: Option<&Duration>| time.map_or(0, Duration::as_millis);
-    format!("{} ms (maximum {})", millis(times.get(times.len() / 2)), millis(times.last()))
+
+    format!(
+        "{} ms (maximum {})",
+        millis(times.get(times.len() / 2)),
+        millis(times.last())
+    )
 }

@@ -20,5 +20,9 @@ impl Part for ClosedCircuit {
 }
 
 pub(crate) fn measure(config: &Config, rules: &RuleArgs) -> anyhow::Result<Ceiling> {
-    binkit::alone(config, "calls through a closed circuit", ClosedCircuit(rules.build(ManualClock::new())?))
+    binkit::alone(
+        config,
+        "calls through a closed circuit",
+        ClosedCircuit(rules.build(ManualClock::new())?),
+    )
 }

@@ -1,4 +1,5 @@
-//! Drives a circuit breaker at 10-million-call scale through the outages of a scripted dependency, and checks what callers saw.
+//! Drives a circuit breaker at 10-million-call scale through the outages of a scripted dependency, and checks
+//! what callers saw.
 
 use std::sync::Arc;
 
@@ -59,6 +60,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     if let Some(processes) = args.fleet.fleet {
         return fleet::drive(&args.fleet, processes);
     }
+
     let config = args.run.config(args.run.virtual_clock());
     let timeline = Timeline::new(&config);
     let breaker = args.rules.build(timeline.clone())?;
@@ -66,10 +68,12 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let account = CallStats::new(config.concurrency, &args.rules).map_err(anyhow::Error::from_boxed)?;
     let account = Arc::new(account);
     let workload = CallWorkload::new(breaker, timeline, Arc::clone(&account));
+
     let complete = |report: &mut Report| {
         args.rules.describe(report);
         report.ceilings.push(ceiling);
         facts::add(&account, breaker, report);
     };
+
     binkit::drive("circuit-breaker", &args.run, &config, workload, complete)
 }

@@ -68,7 +68,10 @@ binkit::shown_as_flags!(ModeFlag);
 
 fn window(text: &str) -> Result<Window, String> {
     let wrong = |_| format!("{text:?} is neither a time, like 2s, nor a number of calls, like 100");
-    parse_duration(text).map(Window::Time).or_else(|_| parse_count(text).map(Window::Calls)).map_err(wrong)
+    parse_duration(text)
+        .map(Window::Time)
+        .or_else(|_| parse_count(text).map(Window::Calls))
+        .map_err(wrong)
 }
 
 impl RuleArgs {
@@ -83,30 +86,39 @@ impl RuleArgs {
             .probes(self.probes)
             .probe_lease(self.probe_lease)
             .ramp_up(self.ramp_up);
+
         match self.window {
             Window::Time(window) => builder.over_time(window),
             Window::Calls(calls) => builder.over_calls(calls),
         }
     }
 
-    /// Builds the circuit. It lives until the process ends, because the permits of calls in progress refer to it.
+    /// Builds the circuit. It lives until the process ends, because the permits of calls in progress refer to
+    /// it.
     pub(crate) fn build<C: clock::Clock>(&self, clock: C) -> Result<&'static CircuitBreaker<C>, Usage> {
-        let breaker = self.builder().build_with(clock).map_err(|error| Usage(error.to_string()))?;
+        let breaker = self
+            .builder()
+            .build_with(clock)
+            .map_err(|error| Usage(error.to_string()))?;
+
         breaker.set_mode(match self.mode {
             ModeFlag::Automatic => Mode::Automatic,
             ModeFlag::MetricsOnly => Mode::MetricsOnly,
             ModeFlag::Disabled => Mode::Disabled,
         });
+
         Ok(Box::leak(Box::new(breaker)))
     }
 
-    /// Whether the circuit has to open in an outage of this length with this many calls, and to close after it.
+    /// Whether the circuit has to open in an outage of this length with this many calls, and to close after
+    /// it.
     pub(crate) fn must_react_within(&self, length: Duration, calls: u64) -> bool {
         let window = match self.window {
             Window::Time(window) => window,
             Window::Calls(most) if most <= calls / 10 => Duration::ZERO,
             Window::Calls(_) => return false,
         };
+
         let takes = window + self.open_at_most.max(self.open_for) + self.probe_lease + self.ramp_up;
         self.mode == ModeFlag::Automatic
             && takes + Duration::from_secs(2) < length
@@ -121,12 +133,20 @@ impl RuleArgs {
         report.add_flag("consecutive", self.consecutive);
         report.add_flag("failures", format!("{} %", self.failures));
         report.add_flag("slow", format!("{} % above {:?}", self.slow, self.slow_after));
+
         let window = match self.window {
             Window::Time(window) => format!("{window:?}, at least {} calls", self.min_calls),
             Window::Calls(calls) => format!("{calls} calls, at least {}", self.min_calls),
         };
+
         report.add_flag("window", window);
-        let open_for = format!("{:?} to {:?}", self.open_for, self.open_at_most.max(self.open_for));
+
+        let open_for = format!(
+            "{:?} to {:?}",
+            self.open_for,
+            self.open_at_most.max(self.open_for)
+        );
+
         report.add_flag("open-for", open_for);
         report.add_flag("probes", format!("{}, for {:?}", self.probes, self.probe_lease));
         report.add_flag("ramp-up", format!("{:?}", self.ramp_up));

@@ -24,7 +24,11 @@ pub(crate) struct Phase {
 }
 
 const fn phase(health: Health, from: u64, to: u64) -> Phase {
-    Phase { health, from: from * 1_000_000, to: to * 1_000_000 }
+    Phase {
+        health,
+        from: from * 1_000_000,
+        to: to * 1_000_000,
+    }
 }
 
 pub(crate) const PHASES: [Phase; 8] = [
@@ -59,23 +63,44 @@ pub(crate) struct Response {
 
 /// The phase at this time. The last one continues after the end of the script.
 pub(crate) fn phase_at(at: u64) -> Phase {
-    *PHASES.iter().find(|phase| at < phase.to).unwrap_or(&PHASES[PHASES.len() - 1])
+    *PHASES
+        .iter()
+        .find(|phase| at < phase.to)
+        .unwrap_or(&PHASES[PHASES.len() - 1])
 }
 
 /// The result of a call at this time.
 pub(crate) fn fate(at: u64, luck: u64) -> Response {
     let Phase { health, from, to } = phase_at(at);
-    let (chance, spread) = (luck % 1_000, (luck >> 32) % 1_000);
-    let fine = Response { takes: 1_000 + 4 * spread, fails: chance == 0 };
+    let chance = luck % 1_000;
+    let spread = (luck >> 32) % 1_000;
+    let fine = Response {
+        takes: 1_000 + 4 * spread,
+        fails: chance == 0,
+    };
+
     let down = match chance {
         // Long enough to end after any recovery.
-        0 => Response { takes: 20_000_000, fails: true },
-        1..=499 => Response { takes: 1_000_000, fails: true },
-        _ => Response { takes: 500 + spread, fails: true },
+        0 => Response {
+            takes: 20_000_000,
+            fails: true,
+        },
+        1..=499 => Response {
+            takes: 1_000_000,
+            fails: true,
+        },
+        _ => Response {
+            takes: 500 + spread,
+            fails: true,
+        },
     };
+
     match health {
         Health::Healthy => fine,
-        Health::Slow => Response { takes: 300_000 + 500 * spread, fails: false },
+        Health::Slow => Response {
+            takes: 300_000 + 500 * spread,
+            fails: false,
+        },
         Health::Failing => down,
         Health::Flapping if at % 1_000_000 < 500_000 => down,
         Health::Flapping => fine,
@@ -99,14 +124,28 @@ mod tests {
     fn the_dependency_is_as_its_phases_say() {
         let share = |second: u64, is: fn(Response) -> bool| {
             let mut rng = bench::Rng::new(1, second);
-            let count = (0..1_000).filter(|_| is(fate(second * 1_000_000, rng.next_u64()))).count();
+            let count = (0..1_000)
+                .filter(|_| is(fate(second * 1_000_000, rng.next_u64())))
+                .count();
             count / 10
         };
-        for (second, failures, slow) in
-            [(5, 0, 0), (20, 0, 100), (40, 100, 50), (80, 66, 33), (95, 0, 0), (200, 0, 0)]
-        {
-            assert!(share(second, |fate| fate.fails).abs_diff(failures) <= 6, "{second} s");
-            assert!(share(second, |fate| fate.takes > 200_000).abs_diff(slow) <= 6, "{second} s");
+
+        for (second, failures, slow) in [
+            (5, 0, 0),
+            (20, 0, 100),
+            (40, 100, 50),
+            (80, 66, 33),
+            (95, 0, 0),
+            (200, 0, 0),
+        ] {
+            assert!(
+                share(second, |fate| fate.fails).abs_diff(failures) <= 6,
+                "{second} s"
+            );
+            assert!(
+                share(second, |fate| fate.takes > 200_000).abs_diff(slow) <= 6,
+                "{second} s"
+            );
         }
     }
 }

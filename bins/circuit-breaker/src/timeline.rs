@@ -10,8 +10,8 @@ use clock::{Clock, PreciseClock, Time};
 
 use crate::script::LENGTH;
 
-/// Advances with each call, so that every machine runs the whole script, however fast it is. If a duration was specified, it follows real
-/// time.
+/// Advances with each call, so that every machine runs the whole script, however fast it is. If a duration
+/// was specified, it follows real time.
 #[derive(Clone, Debug)]
 pub(crate) struct Timeline(Arc<Inner>);
 
@@ -26,7 +26,11 @@ enum Pace {
     /// Nanoseconds per call.
     Calls(f64),
     /// Real time since the first call, accelerated by `speed`.
-    Real { speed: f64, clock: PreciseClock, first: OnceLock<Time> },
+    Real {
+        speed: f64,
+        clock: PreciseClock,
+        first: OnceLock<Time>,
+    },
 }
 
 /// The resolution, as that of a coarse clock: most calls do not have to write the time.
@@ -41,10 +45,18 @@ impl Timeline {
             Amount::Requests(requests) => Pace::Calls(length / requests.max(1) as f64),
             Amount::Duration(duration) => {
                 let speed = length / duration.as_nanos().max(1) as f64;
-                Pace::Real { speed, clock: config.clock.clone(), first: OnceLock::new() }
+                Pace::Real {
+                    speed,
+                    clock: config.clock.clone(),
+                    first: OnceLock::new(),
+                }
             }
         };
-        Self(Arc::new(Inner { nanos: AtomicU64::new(0), pace }))
+
+        Self(Arc::new(Inner {
+            nanos: AtomicU64::new(0),
+            pace,
+        }))
     }
 
     /// Advances the time to that of call number `index`. The time does not advance during a warm-up.
@@ -52,6 +64,7 @@ impl Timeline {
         if index >= WARMUP {
             return;
         }
+
         let nanos = match &self.0.pace {
             Pace::Calls(each) => (index + 1) as f64 * each,
             Pace::Real { speed, clock, first } => {
@@ -59,6 +72,7 @@ impl Timeline {
                 now.since(*first.get_or_init(|| now)).as_nanos() as f64 * speed
             }
         };
+
         let nanos = nanos as u64 / STEP * STEP;
         if nanos > self.0.nanos.load(Ordering::Relaxed) {
             self.0.nanos.fetch_max(nanos, Ordering::AcqRel);

@@ -21,11 +21,26 @@ pub(crate) struct CallWorkload {
 
 /// The outcomes in the report, in the order of [`CallOutcome`].
 const CLASSES: [Class; 5] = [
-    Class { name: "answered", kind: ClassKind::Success },
-    Class { name: "late", kind: ClassKind::Success },
-    Class { name: "failed", kind: ClassKind::Error },
-    Class { name: "saved", kind: ClassKind::Rejected },
-    Class { name: "in vain", kind: ClassKind::Rejected },
+    Class {
+        name: "answered",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "late",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "failed",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "saved",
+        kind: ClassKind::Rejected,
+    },
+    Class {
+        name: "in vain",
+        kind: ClassKind::Rejected,
+    },
 ];
 
 /// A caller.
@@ -68,7 +83,11 @@ impl CallWorkload {
         timeline: Timeline,
         account: Arc<CallStats>,
     ) -> Self {
-        Self { breaker, timeline, account }
+        Self {
+            breaker,
+            timeline,
+            account,
+        }
     }
 }
 
@@ -82,12 +101,25 @@ impl Workload for CallWorkload {
     }
 
     async fn worker(&self, id: usize) -> Result<Caller, BoxError> {
-        let (in_flight, ended, account) = (BinaryHeap::new(), Vec::new(), Arc::clone(&self.account));
-        Ok(Caller { id, in_flight, ended, reported: 0, epoch: None, account })
+        let in_flight = BinaryHeap::new();
+        let ended = Vec::new();
+        let account = Arc::clone(&self.account);
+
+        Ok(Caller {
+            id,
+            in_flight,
+            ended,
+            reported: 0,
+            epoch: None,
+            account,
+        })
     }
 
     fn input(&self, index: u64, rng: &mut Rng) -> Call {
-        Call { index, luck: rng.next_u64() }
+        Call {
+            index,
+            luck: rng.next_u64(),
+        }
     }
 
     async fn op(&self, caller: &mut Caller, call: &Call) -> CallRecord {
@@ -96,35 +128,61 @@ impl Workload for CallWorkload {
         while caller.in_flight.peek().is_some_and(|call| call.ends <= at) {
             caller.ended.extend(caller.in_flight.pop());
         }
+
         caller.reported += caller.ended.len();
         // The rest of the time is that of the circuit.
         let began = self.account.circuit.begin();
+
         for RunningCall { outcome, permit, .. } in caller.ended.drain(..) {
             if permit.is_probe() {
                 self.account.probes.leave(permit.epoch());
             }
             permit.record(outcome);
         }
+
         let answer = self.breaker.try_acquire();
         self.account.circuit.end(began);
-        let Ok(permit) = answer else { return CallRecord { at, went_through: false } };
+
+        let Ok(permit) = answer else {
+            return CallRecord {
+                at,
+                went_through: false,
+            };
+        };
+
         if permit.is_probe() {
             self.account.probes.enter(permit.epoch());
         }
+
         if caller.epoch.replace(permit.epoch()) != Some(permit.epoch()) {
             self.account.went_through(permit.epoch(), self.breaker);
         }
+
         let fate = script::fate(at, call.luck);
-        let outcome = if fate.fails { Outcome::Failure } else { Outcome::Success };
-        caller.in_flight.push(RunningCall { ends: at + fate.takes, outcome, permit });
-        CallRecord { at, went_through: true }
+        let outcome = if fate.fails {
+            Outcome::Failure
+        } else {
+            Outcome::Success
+        };
+
+        caller.in_flight.push(RunningCall {
+            ends: at + fate.takes,
+            outcome,
+            permit,
+        });
+
+        CallRecord {
+            at,
+            went_through: true,
+        }
     }
 
     fn settle(&self, caller: &mut Caller, call: Call, made: CallRecord) -> bench::Outcome {
         let fate = script::fate(made.at, call.luck);
         let seen = CallOutcome::new(fate, made.went_through);
         self.account.count(caller.id, made.at, seen, fate);
-        self.account.note_reported(caller.id, mem::take(&mut caller.reported));
+        self.account
+            .note_reported(caller.id, mem::take(&mut caller.reported));
         bench::Outcome::Class(seen as u8)
     }
 
@@ -136,7 +194,8 @@ impl Workload for CallWorkload {
 /// Calls in progress are dropped, which the circuit counts.
 impl Drop for Caller {
     fn drop(&mut self) {
-        self.account.note_reported(self.id, self.reported + self.in_flight.len());
+        self.account
+            .note_reported(self.id, self.reported + self.in_flight.len());
     }
 }
 

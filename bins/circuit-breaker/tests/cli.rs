@@ -24,19 +24,34 @@ fn a_run_saves_calls_and_keeps_its_word() {
     for invariant in INVARIANTS {
         assert_eq!(report.held(invariant), Some(true), "{invariant}");
     }
+
     let classes = ["answered", "late", "failed", "saved", "in vain"];
     let counts = classes.map(|class| report.count(class));
     assert_eq!(counts.iter().sum::<u64>(), 300_000);
+
     let [answered, late, failed, saved, in_vain] = counts;
     assert!(saved > 2 * (late + failed), "{counts:?}");
     assert!(in_vain < answered / 2, "{counts:?}");
-    for fact in ["time to open, slow", "time to open, failing", "time to recover, failing"] {
-        let seconds: f64 = report.fact(fact).unwrap().strip_suffix(" s").unwrap().parse().unwrap();
+
+    for fact in [
+        "time to open, slow",
+        "time to open, failing",
+        "time to recover, failing",
+    ] {
+        let seconds: f64 = report
+            .fact(fact)
+            .unwrap()
+            .strip_suffix(" s")
+            .unwrap()
+            .parse()
+            .unwrap();
         assert!(seconds < 8.0, "{fact}: {seconds}");
     }
+
     // The timeline covers the whole script, and most calls are rejected while the dependency fails.
     assert_eq!(report["script"]["phases"].as_array().unwrap().len(), 8);
     assert_eq!(report["timeline"].as_array().unwrap().len(), 200);
+
     let circuit = report.fact("each second, circuit").unwrap();
     assert_eq!(circuit.len(), 100);
     assert!(circuit[38..50].matches('O').count() >= 8, "{circuit}");
@@ -74,6 +89,7 @@ fn virtual_time_gives_the_same_outcome() {
         let counts = ["answered", "late", "failed", "saved"].map(|class| report.count(class));
         (counts, report.fact("each second, circuit").map(str::to_owned))
     };
+
     assert_eq!(of("--concurrency 1"), of("--concurrency 1"));
     assert_ne!(of("--concurrency 1"), of("--concurrency 1 --seed 2"));
 }
@@ -96,9 +112,11 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 fn a_fleet_stops_together_and_probes_once() {
     let ended = BINARY.run("--fleet 4 --outages 1");
     assert_eq!(ended.code, Some(0), "{ended:?}");
+
     for line in ["calls at a time while it lasts: 1,", "stopped by too few: 0"] {
         assert!(ended.stdout.contains(line), "{}", ended.stdout);
     }
+
     BINARY.refuses("--fleet 2", 2, "less than --fleet");
     BINARY.refuses("--fleet 4 --backend kafka", 2, "redis-cluster");
 }
@@ -109,8 +127,14 @@ fn the_page_shows_the_timeline() {
     let path = scratch.path().join("report.html");
     let output = BINARY.run(&format!("--requests 50k --quiet --report {}", path.display()));
     assert_eq!(output.code, Some(0), "{}", output.stderr);
+
     let page = std::fs::read_to_string(path).unwrap();
-    for text in ["flapping</text>", "recovering</text>", "waiting time of callers", "in vain"] {
+    for text in [
+        "flapping</text>",
+        "recovering</text>",
+        "waiting time of callers",
+        "in vain",
+    ] {
         assert!(page.contains(text), "{text}");
     }
 }
@@ -119,5 +143,12 @@ fn the_page_shows_the_timeline() {
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY.start("--duration 1h").under_way().interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
-    assert!(ended.stdout.contains("no call went through while the circuit was open"), "{}", ended.stdout);
+
+    assert!(
+        ended
+            .stdout
+            .contains("no call went through while the circuit was open"),
+        "{}",
+        ended.stdout
+    );
 }

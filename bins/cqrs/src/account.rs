@@ -81,7 +81,13 @@ fn a_withdrawal_above_the_balance_is_refused() {
     use cqrs::Scenario;
 
     let given = || Scenario::<Account>::given([AccountEvent::Deposited(100), AccountEvent::Withdrawn(30)]);
-    given().when(AccountCommand::Withdraw(70)).then([AccountEvent::Withdrawn(70)]);
-    given().when(AccountCommand::Withdraw(71)).then_refused(InsufficientFunds);
-    given().when(AccountCommand::Deposit(1)).then([AccountEvent::Deposited(1)]);
+    given()
+        .when(AccountCommand::Withdraw(70))
+        .then([AccountEvent::Withdrawn(70)]);
+    given()
+        .when(AccountCommand::Withdraw(71))
+        .then_refused(InsufficientFunds);
+    given()
+        .when(AccountCommand::Deposit(1))
+        .then([AccountEvent::Deposited(1)]);
 }

@@ -10,7 +10,14 @@ use binkit::{Backend, count_in, positive};
 use clap::Args;
 use cqrs::{Memory, Token};
 
-const BACKENDS: [&str; 6] = ["memory", "redis", "redis-cluster", "scylla", "scylla-cluster", "postgres"];
+const BACKENDS: [&str; 6] = [
+    "memory",
+    "redis",
+    "redis-cluster",
+    "scylla",
+    "scylla-cluster",
+    "postgres",
+];
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Shop")]
@@ -61,13 +68,28 @@ impl crate::Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.run.check()?;
-        let Self { shop: ShopArgs { backend, folder, url, .. }, .. } = self;
+
+        let Self {
+            shop: ShopArgs {
+                backend, folder, url, ..
+            },
+            ..
+        } = self;
+
         if *backend != Backend::Memory && folder.is_some() {
             return Err(format!("--folder does not go with --backend {backend}"));
         }
-        let features =
-            [("redis", true), ("scylla", cfg!(feature = "scylla")), ("postgres", cfg!(feature = "postgres"))];
-        backend.check(url.as_deref(), "cqrs", |feature| features.contains(&(feature, true)))?;
+
+        let features = [
+            ("redis", true),
+            ("scylla", cfg!(feature = "scylla")),
+            ("postgres", cfg!(feature = "postgres")),
+        ];
+
+        backend.check(url.as_deref(), "cqrs", |feature| {
+            features.contains(&(feature, true))
+        })?;
+
         if self.shop.feed.is_some() && !cfg!(feature = "kafka") {
             let command = "cargo run --release --bin cqrs --features kafka -- --feed URL";
             return Err(format!("--feed: kafka is not built in; run: {command}"));
@@ -78,14 +100,21 @@ impl crate::Args {
     /// The flags that decide what is measured.
     pub(crate) fn describe(&self, report: &mut Report) {
         let shop = &self.shop;
-        let store = if shop.folder.is_some() { "disk".to_owned() } else { shop.backend.to_string() };
+        let store = if shop.folder.is_some() {
+            "disk".to_owned()
+        } else {
+            shop.backend.to_string()
+        };
+
         report.add_flag("store", store);
         if shop.folder.is_none() {
             report.add_flag("shards", shop.shards);
         }
+
         if shop.feed.is_some() {
             report.add_flag("feed", "kafka");
         }
+
         report.add_flag("accounts", shop.accounts);
         report.add_flag("distribution", shop.distribution);
         report.add_flag("read-back", shop.read_back);

@@ -14,13 +14,15 @@ pub(crate) fn write(text: &mut String, mut number: u64) {
             break;
         }
     }
+
     text.clear();
     text.extend(digits[at..].iter().map(|digit| char::from(*digit)));
 }
 
 /// Parses a number.
 pub(crate) fn read(text: &str) -> Result<u64, EventError> {
-    text.parse().map_err(|_| EventError::new(format_args!("{text:?} is not a number")))
+    text.parse()
+        .map_err(|_| EventError::new(format_args!("{text:?} is not a number")))
 }
 
 #[test]
@@ -28,6 +30,9 @@ fn numbers_come_back() {
     let mut text = "x".to_owned();
     for number in [0, 7, 10, 1_234_567, u64::MAX] {
         write(&mut text, number);
-        assert_eq!((text.as_str(), read(&text)), (number.to_string().as_str(), Ok(number)));
+        assert_eq!(
+            (text.as_str(), read(&text)),
+            (number.to_string().as_str(), Ok(number))
+        );
     }
 }

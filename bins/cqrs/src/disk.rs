@@ -17,7 +17,9 @@ impl Part for Rows {
 
     async fn op(&self, (): &()) -> bool {
         let insert = |connection: &Connection| {
-            connection.prepare_cached("INSERT INTO rows (row) VALUES (?1)")?.execute([[0_u8; 32]])
+            connection
+                .prepare_cached("INSERT INTO rows (row) VALUES (?1)")?
+                .execute([[0_u8; 32]])
         };
         self.0.write("insert", insert).await.is_ok()
     }
@@ -28,10 +30,15 @@ pub(crate) fn ceiling(runtime: &Runtime, folder: &Path, config: &Config) -> anyh
     let folder = folder.join("ceiling");
     let disk = runtime.block_on(async {
         let disk = Disk::open(&folder).await?;
-        disk.migrate("ceiling", &["CREATE TABLE rows (id INTEGER PRIMARY KEY, row BLOB NOT NULL) STRICT"])
-            .await?;
+        disk.migrate(
+            "ceiling",
+            &["CREATE TABLE rows (id INTEGER PRIMARY KEY, row BLOB NOT NULL) STRICT"],
+        )
+        .await?;
+
         Ok::<_, backends::Error>(disk)
     })?;
+
     let ceiling = binkit::alone(config, "bare rows in the same folder", Rows(disk.clone()));
     runtime.block_on(disk.close());
     fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;

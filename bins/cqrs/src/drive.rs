@@ -24,11 +24,22 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let keys = binkit::keys(args.shop.accounts, args.shop.distribution)?;
     let is_immediate = args.shop.folder.is_none() && args.shop.backend == Backend::Memory;
     let in_flight = (!is_immediate).then_some(IN_FLIGHT);
-    let run = RunArgs { concurrency: args.run.concurrency.or(in_flight), ..args.run.clone() };
+    let run = RunArgs {
+        concurrency: args.run.concurrency.or(in_flight),
+        ..args.run.clone()
+    };
     let config = run.config(None);
+
     // Read models have separate threads, as in a busy service.
     let runtime = Runtime::with_threads(2)?;
-    let setting = RunSettings { args, run, config, keys, runtime };
+    let setting = RunSettings {
+        args,
+        run,
+        config,
+        keys,
+        runtime,
+    };
+
     match args.shop.backend {
         Backend::Memory => {}
         #[cfg(feature = "scylla")]
@@ -37,6 +48,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Backend::Postgres => return crate::postgres::drive(&setting),
         _ => return crate::redis::drive(&setting),
     }
+
     let Some(folder) = &args.shop.folder else {
         let ceiling = binkit::alone(
             &setting.config,
@@ -45,11 +57,13 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         )?;
         return setting.measure(&Memory::with_shards(args.shop.shards), ceiling, &Vec::new);
     };
+
     let _taken = binkit::folder::take(folder)?;
     let disk = setting.runtime.block_on(Disk::open(folder))?;
     let ceiling = disk::ceiling(&setting.runtime, folder, &setting.config)?;
     let store = setting.runtime.block_on(DiskStore::open(&disk, "shop"))?;
     let status = setting.measure_stored(store, ceiling, &Vec::new);
+
     setting.runtime.block_on(disk.close());
     status
 }
@@ -87,6 +101,7 @@ impl RunSettings<'_> {
             self.runtime.block_on(relayed.end())?;
             return status;
         }
+
         self.measure_by(store, store, ceiling, memory)
     }
 
@@ -100,9 +115,12 @@ impl RunSettings<'_> {
     ) -> anyhow::Result<ExitStatus> {
         let shop = Arc::new(self.runtime.block_on(self.open(store, feed))?);
         let rebuilds = Arc::new(Rebuilds::default());
+
         let rebuilding = self.args.shop.rebuild_every.map(|every| {
-            let (shop, rebuilds, skips) =
-                (Arc::clone(&shop), Arc::clone(&rebuilds), self.args.shop.skip_event);
+            let shop = Arc::clone(&shop);
+            let rebuilds = Arc::clone(&rebuilds);
+            let skips = self.args.shop.skip_event;
+
             self.runtime.spawn(async move {
                 loop {
                     Rebuilds::pause(every).await;
@@ -111,14 +129,17 @@ impl RunSettings<'_> {
                 }
             })
         });
+
         let complete = |report: &mut Report| {
             self.args.describe(report);
             report.ceilings.push(ceiling);
             facts::add(&shop, &rebuilds, report);
             report.facts.extend(memory());
         };
+
         let workload = ShopWorkload(Arc::clone(&shop));
         let status = binkit::drive("cqrs", &self.run, &self.config, workload, complete);
+
         if let Some(rebuilding) = rebuilding {
             rebuilding.abort();
         }
@@ -133,6 +154,7 @@ impl RunSettings<'_> {
         let shop = &self.args.shop;
         // The run continues from the events of earlier runs.
         let before = Logs::read(store).await?;
+
         Ok(RunState {
             store: store.clone(),
             accounts: Aggregates::new(store),

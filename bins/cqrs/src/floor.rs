@@ -1,4 +1,5 @@
-//! Measures the minimum cost of the same changes: balances in locked tables, without events, rules or read models.
+//! Measures the minimum cost of the same changes: balances in locked tables, without events, rules or read
+//! models.
 
 use bench::{Keys, Rng};
 use binkit::Part;
@@ -17,7 +18,10 @@ pub(crate) struct Counters {
 
 impl Counters {
     pub(crate) fn of(keys: &Keys) -> Self {
-        Self { shards: (0..SHARDS).map(|_| Mutex::default()).collect(), keys: keys.clone() }
+        Self {
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            keys: keys.clone(),
+        }
     }
 }
 
@@ -31,7 +35,10 @@ impl Part for Counters {
     async fn op(&self, account: &u64) -> bool {
         let mut key = String::new();
         digits::write(&mut key, *account);
-        *self.shards[(account % SHARDS) as usize].lock().entry(key).or_default() += 1;
+        *self.shards[(account % SHARDS) as usize]
+            .lock()
+            .entry(key)
+            .or_default() += 1;
         true
     }
 }

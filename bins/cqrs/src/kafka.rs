@@ -21,10 +21,17 @@ impl Relayed {
     /// Copies all events of `store` to the topic, including later ones.
     pub(crate) async fn begin(url: &str, store: &(impl Feed + Clone + 'static)) -> anyhow::Result<Self> {
         let config = servers::config("--feed", url)?.request_timeout(PATIENCE);
-        let (kafka, topic) = (Kafka::connect(&config).await?, servers::run_name("cqrs").replace(':', "-"));
+        let kafka = Kafka::connect(&config).await?;
+        let topic = servers::run_name("cqrs").replace(':', "-");
         let relay = KafkaRelay::open(kafka.clone(), &topic, store).await?;
         let feed = KafkaFeed::open(kafka.clone(), &topic).await?;
-        Ok(Self { feed, kafka, topic, relaying: binkit::spawn(async move { relay.run().await }) })
+
+        Ok(Self {
+            feed,
+            kafka,
+            topic,
+            relaying: binkit::spawn(async move { relay.run().await }),
+        })
     }
 
     /// Removes the topic.

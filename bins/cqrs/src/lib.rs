@@ -1,4 +1,5 @@
-//! Drives commands, events and read models at 10-million-command scale, and checks every read model against an oracle.
+//! Drives commands, events and read models at 10-million-command scale, and checks every read model against
+//! an oracle.
 
 use bench::{ExitStatus, RunArgs, Usage};
 use clap::Parser;
@@ -53,7 +54,8 @@ pub struct Args {
 ///
 /// # Errors
 ///
-/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot be written.
+/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
+/// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
     drive::drive(args)

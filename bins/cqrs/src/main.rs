@@ -1,4 +1,5 @@
-//! Drives commands, events and read models at 10-million-command scale, and checks every read model against an oracle.
+//! Drives commands, events and read models at 10-million-command scale, and checks every read model against
+//! an oracle.
 
 use std::process::ExitCode;
 

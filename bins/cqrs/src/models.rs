@@ -28,7 +28,10 @@ pub(crate) struct Balance {
 
 impl Balances {
     pub(crate) fn skipping(skips: Option<u64>) -> Self {
-        Self { skips, ..Self::default() }
+        Self {
+            skips,
+            ..Self::default()
+        }
     }
 }
 
@@ -37,20 +40,27 @@ impl Projection for Balances {
         if event.category() != "account" {
             return Ok(());
         }
-        let (account, change) = (digits::read(event.key())?, event.decode::<AccountEvent>()?.change());
+
+        let account = digits::read(event.key())?;
+        let change = event.decode::<AccountEvent>()?.change();
+
         if account >= MOST_ACCOUNTS {
             return Err(EventError::new("there is no such account"));
         }
+
         let account = account as usize;
         if self.accounts.len() <= account {
             self.accounts.resize(account + 1, Balance::default());
         }
+
         self.events += 1;
+
         if self.skips != Some(self.events) {
             let balance = &mut self.accounts[account];
             balance.cents += change;
             balance.version = event.version();
         }
+
         Ok(())
     }
 }
@@ -71,7 +81,10 @@ pub(crate) struct Product {
 
 impl Default for Sales {
     fn default() -> Self {
-        Self { products: vec![Product::default(); PRODUCTS], open: HashMap::new() }
+        Self {
+            products: vec![Product::default(); PRODUCTS],
+            open: HashMap::new(),
+        }
     }
 }
 
@@ -86,14 +99,18 @@ impl Projection for Sales {
         if event.category() != "order" {
             return Ok(());
         }
-        let (order, OrderEvent { step, item }) = (digits::read(event.key())?, event.decode()?);
+
+        let order = digits::read(event.key())?;
+        let OrderEvent { step, item } = event.decode()?;
         let product = self.products.get_mut(usize::from(item.product));
         let product = product.ok_or_else(|| EventError::new("there is no such product"))?;
         product.steps[step as usize] += 1;
+
         match step {
             Step::Ship | Step::Cancel => _ = self.open.remove(&order),
             Step::Place | Step::Pay | Step::Pack => _ = self.open.insert(order, step),
         }
+
         if step == Step::Ship {
             product.cents += u64::from(item.cents);
         }

@@ -45,7 +45,10 @@ pub(crate) struct Item {
 impl Item {
     pub(crate) fn of(order: u64) -> Self {
         let mut rng = Rng::new(order, 0);
-        Self { product: rng.below(PRODUCTS as u64) as u16, cents: rng.below(100_000) as u32 + 1 }
+        Self {
+            product: rng.below(PRODUCTS as u64) as u16,
+            cents: rng.below(100_000) as u32 + 1,
+        }
     }
 }
 
@@ -72,11 +75,18 @@ impl Event for OrderEvent {
     }
 
     fn decode(name: &str, version: u32, payload: &[u8]) -> Result<Self, EventError> {
-        let step = Step::ALL.into_iter().find(|step| step.name() == name && version == 1);
+        let step = Step::ALL
+            .into_iter()
+            .find(|step| step.name() == name && version == 1);
+
         let (Some(step), &[a, b, c, d, e, f]) = (step, payload) else {
             return Err(EventError::unknown(name, version));
         };
-        let item = Item { product: u16::from_le_bytes([a, b]), cents: u32::from_le_bytes([c, d, e, f]) };
+
+        let item = Item {
+            product: u16::from_le_bytes([a, b]),
+            cents: u32::from_le_bytes([c, d, e, f]),
+        };
         Ok(Self { step, item })
     }
 }
@@ -106,10 +116,20 @@ impl Aggregate for Order {
 fn an_order_goes_its_way() {
     use cqrs::Scenario;
 
-    let event = |step| OrderEvent { step, item: Item::of(7) };
+    let event = |step| OrderEvent {
+        step,
+        item: Item::of(7),
+    };
+
     let given = |steps: &[Step]| Scenario::<Order>::given(steps.iter().copied().map(event));
     given(&[]).when(event(Step::Place)).then([event(Step::Place)]);
-    given(&[Step::Place, Step::Pay]).when(event(Step::Ship)).then_refused(OutOfSequence);
-    given(&[Step::Place, Step::Pay, Step::Pack]).when(event(Step::Cancel)).then([event(Step::Cancel)]);
-    given(&[Step::Place, Step::Cancel]).when(event(Step::Pay)).then_refused(OutOfSequence);
+    given(&[Step::Place, Step::Pay])
+        .when(event(Step::Ship))
+        .then_refused(OutOfSequence);
+    given(&[Step::Place, Step::Pay, Step::Pack])
+        .when(event(Step::Cancel))
+        .then([event(Step::Cancel)]);
+    given(&[Step::Place, Step::Cancel])
+        .when(event(Step::Pay))
+        .then_refused(OutOfSequence);
 }

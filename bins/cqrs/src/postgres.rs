@@ -16,11 +16,16 @@ use crate::drive::RunSettings;
 const PATIENCE: Duration = Duration::from_secs(300);
 
 pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let (shop, runtime) = (&setting.args.shop, &setting.runtime);
-    let config = shop.backend.config(shop.url.as_deref())?.request_timeout(PATIENCE);
+    let shop = &setting.args.shop;
+    let runtime = &setting.runtime;
+    let config = shop
+        .backend
+        .config(shop.url.as_deref())?
+        .request_timeout(PATIENCE);
     let postgres = runtime.block_on(Postgres::connect(&config))?;
     let name = servers::run_name("cqrs");
     let store = runtime.block_on(PostgresStore::sized(postgres.clone(), &name, shop.shards))?;
+
     let status = ceiling(setting, &postgres, &name)
         .and_then(|ceiling| setting.measure_stored(store.clone(), ceiling, &Vec::new));
     runtime.block_on(store.remove())?;
@@ -42,7 +47,10 @@ impl Part for Rows {
 
     async fn op(&self, key: &i64) -> bool {
         let values: [Value<'_>; 2] = [(key, Type::INT8), (&&[b'x'; 32][..], Type::BYTEA)];
-        self.postgres.query("bare", &self.statement, &values).await.is_ok()
+        self.postgres
+            .query("bare", &self.statement, &values)
+            .await
+            .is_ok()
     }
 }
 
@@ -50,10 +58,16 @@ fn ceiling(setting: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow
     let table = format!("patterns.\"{name}\"");
     let run = |sql: String| setting.runtime.block_on(postgres.query("bare", &sql, &[]));
 
-    match run(format!("CREATE TABLE {table} (key bigint PRIMARY KEY, row bytea)")) {
+    match run(format!(
+        "CREATE TABLE {table} (key bigint PRIMARY KEY, row bytea)"
+    )) {
         // The rights of a service do not include `CREATE`.
         Err(error) if error.kind() == ErrorKind::Config => {
-            let rows = Rows { postgres: postgres.clone(), statement: "SELECT $1, $2".into() };
+            let rows = Rows {
+                postgres: postgres.clone(),
+                statement: "SELECT $1, $2".into(),
+            };
+
             return binkit::alone(
                 &setting.config,
                 "bare SELECT on the same server, as the user may not create a table",
@@ -63,8 +77,12 @@ fn ceiling(setting: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow
         created => created?,
     };
 
-    let rows = Rows { postgres: postgres.clone(), statement: format!("INSERT INTO {table} VALUES ($1, $2)") };
+    let rows = Rows {
+        postgres: postgres.clone(),
+        statement: format!("INSERT INTO {table} VALUES ($1, $2)"),
+    };
     let ceiling = binkit::alone(&setting.config, "bare INSERT on the same server", rows);
+
     run(format!("DROP TABLE {table}"))?;
     ceiling
 }

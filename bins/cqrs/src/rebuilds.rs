@@ -27,8 +27,12 @@ impl Rebuilds {
     pub(crate) async fn one<P: Projection>(&self, view: &View<P>, fresh: P) {
         let clock = PreciseClock::new();
         let start = clock.now();
+
         match view.rebuild(fresh).await {
-            Ok(events) => self.done.lock().push(Rebuild { events, took: clock.now().since(start) }),
+            Ok(events) => self.done.lock().push(Rebuild {
+                events,
+                took: clock.now().since(start),
+            }),
             Err(error) => *self.failed.lock() = Some(error.to_string()),
         }
     }

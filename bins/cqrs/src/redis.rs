@@ -13,7 +13,8 @@ use cqrs::RedisStore;
 use crate::drive::RunSettings;
 
 pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let (shop, runtime) = (&setting.args.shop, &setting.runtime);
+    let shop = &setting.args.shop;
+    let runtime = &setting.runtime;
     let config = shop.backend.config(shop.url.as_deref())?;
     let redis = Arc::new(runtime.block_on(Redis::connect(&config))?);
     let name = servers::run_name("cqrs");
@@ -21,6 +22,7 @@ pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
     let store = runtime.block_on(RedisStore::sized(redis, &name, shop.shards))?;
     let memory = || runtime.block_on(servers::memory(&config));
     let status = setting.measure_stored(store.clone(), ceiling, &memory);
+
     runtime.block_on(store.remove())?;
     status
 }
@@ -47,15 +49,22 @@ impl Part for Entries {
 }
 
 fn ceiling(setting: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Result<Ceiling> {
-    let keys: Vec<_> =
-        (0..setting.args.shop.shards).map(|shard| format!("{{{name}:{shard}}}:bare")).collect();
+    let keys: Vec<_> = (0..setting.args.shop.shards)
+        .map(|shard| format!("{{{name}:{shard}}}:bare"))
+        .collect();
     let connection = redis.connection()?;
+
     let mut unlink = Batch::with_capacity(keys.len());
     for key in &keys {
         unlink.push_filled(&[b"UNLINK"], key.len(), |out| out.extend(key.as_bytes()));
     }
-    let entries = Entries { connection: connection.clone(), keys };
+
+    let entries = Entries {
+        connection: connection.clone(),
+        keys,
+    };
     let ceiling = binkit::alone(&setting.config, "bare XADD on the same server", entries);
+
     for unlinked in setting.runtime.block_on(connection.send("bare", &unlink)) {
         unlinked?;
     }

@@ -14,15 +14,21 @@ use crate::drive::RunSettings;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) fn drive(setting: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let (shop, runtime) = (&setting.args.shop, &setting.runtime);
+    let shop = &setting.args.shop;
+    let runtime = &setting.runtime;
     let url = shop.url.as_deref().unwrap_or_else(|| shop.backend.url());
     let keyspace = runtime.block_on(OwnKeyspace::make(url, "cqrs"))?;
     let config = servers::config("--url", keyspace.url())?.request_timeout(PATIENCE);
-    let status = runtime.block_on(Cql::connect(&config)).map_err(Into::into).and_then(|cql| {
-        let ceiling = ceiling(setting, &cql)?;
-        let store = runtime.block_on(CqlStore::sized(cql, "shop", shop.shards))?;
-        setting.measure_stored(store, ceiling, &Vec::new)
-    });
+
+    let status = runtime
+        .block_on(Cql::connect(&config))
+        .map_err(Into::into)
+        .and_then(|cql| {
+            let ceiling = ceiling(setting, &cql)?;
+            let store = runtime.block_on(CqlStore::sized(cql, "shop", shop.shards))?;
+            setting.measure_stored(store, ceiling, &Vec::new)
+        });
+
     runtime.block_on(keyspace.remove())?;
     status
 }
@@ -38,16 +44,25 @@ impl Part for Rows {
     }
 
     async fn op(&self, key: &i64) -> bool {
-        self.0.execute_unpaged(&self.1, (key, &[0_u8; 32][..])).await.is_ok()
+        self.0
+            .execute_unpaged(&self.1, (key, &[0_u8; 32][..]))
+            .await
+            .is_ok()
     }
 }
 
 fn ceiling(setting: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
     let rows = setting.runtime.block_on(async {
-        let table = cql.table("ceiling", "bare", "(key bigint PRIMARY KEY, row blob)").await?;
+        let table = cql
+            .table("ceiling", "bare", "(key bigint PRIMARY KEY, row blob)")
+            .await?;
         let session = cql.session()?;
-        let insert = session.prepare(format!("INSERT INTO {table} (key, row) VALUES (?, ?)")).await?;
+        let insert = session
+            .prepare(format!("INSERT INTO {table} (key, row) VALUES (?, ?)"))
+            .await?;
+
         anyhow::Ok(Rows(session, insert))
     })?;
+
     binkit::alone(&setting.config, "bare INSERT on the same server", rows)
 }

@@ -63,8 +63,15 @@ pub(crate) struct Client {
 
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Input {
-    Account { account: u64, cents: u32, is_deposit: bool },
-    Order { order: u64, step: Step },
+    Account {
+        account: u64,
+        cents: u32,
+        is_deposit: bool,
+    },
+    Order {
+        order: u64,
+        step: Step,
+    },
 }
 
 pub(crate) enum Output {
@@ -80,9 +87,18 @@ const FAILED: u8 = 2;
 
 impl<S: EventStore + Clone + 'static> RunState<S> {
     async fn read_back(&self, account: u64, done: &Done<AccountEvent>) -> Result<(), Error> {
-        let version =
-            |balances: &Balances| balances.accounts.get(account as usize).map(|balance| balance.version);
-        let read = self.reads.time(self.balances.read_after(done.position, LATEST, version)).await?;
+        let version = |balances: &Balances| {
+            balances
+                .accounts
+                .get(account as usize)
+                .map(|balance| balance.version)
+        };
+
+        let read = self
+            .reads
+            .time(self.balances.read_after(done.position, LATEST, version))
+            .await?;
+
         if read.is_none_or(|read| read < done.version) {
             self.stale.fetch_add(1, Ordering::Relaxed);
         }
@@ -95,24 +111,55 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         let start = clock.now();
         self.balances.wait(logs.end.clone(), LATEST).await?;
         self.sales.wait(logs.end.clone(), LATEST).await?;
+
         let caught_up = clock.now().since(start);
         let told = self.oracle.tally();
         let stored = &logs.tally;
+
         // An interrupted command may have been executed without an answer.
         let is_cut = run.interrupted && stored.events != told.events;
-        let is_stored = if is_cut { stored.events > told.events } else { *stored == told };
+        let is_stored = if is_cut {
+            stored.events > told.events
+        } else {
+            *stored == told
+        };
+
         let expected = if is_cut { stored } else { &told };
-        let balances =
-            self.balances.read(|balances| balances.accounts.iter().map(|balance| balance.cents).collect());
+        let balances = self
+            .balances
+            .read(|balances| balances.accounts.iter().map(|balance| balance.cents).collect());
         let (products, open) = self.sales.read(|sales| (sales.products.clone(), sales.open()));
         let found = Tally::new(balances, products, expected.events);
         let parked = self.balances.parked().len() + self.sales.parked().len();
         let stale = self.stale.load(Ordering::Relaxed);
-        *self.end.lock() = FinalState { streams: logs.streams, events: stored.events, caught_up };
-        let (acknowledged, of) = (grouped(told.events), grouped(stored.events));
-        let order = logs.fault.as_deref().unwrap_or("each stream in order, each log without a gap");
-        let wrong = expected.accounts.iter().zip(&found.accounts).filter(|(a, b)| a != b).count();
-        let differs = expected.products.iter().zip(&found.products).filter(|(a, b)| a != b).count();
+
+        *self.end.lock() = FinalState {
+            streams: logs.streams,
+            events: stored.events,
+            caught_up,
+        };
+
+        let acknowledged = grouped(told.events);
+        let of = grouped(stored.events);
+        let order = logs
+            .fault
+            .as_deref()
+            .unwrap_or("each stream in order, each log without a gap");
+
+        let wrong = expected
+            .accounts
+            .iter()
+            .zip(&found.accounts)
+            .filter(|(a, b)| a != b)
+            .count();
+
+        let differs = expected
+            .products
+            .iter()
+            .zip(&found.products)
+            .filter(|(a, b)| a != b)
+            .count();
+
         Ok(vec![
             Invariant::new(
                 "what was acknowledged is stored, and nothing else",
@@ -152,14 +199,26 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "done", kind: ClassKind::Success },
-            Class { name: "refused", kind: ClassKind::Rejected },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "done",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "refused",
+                kind: ClassKind::Rejected,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
     async fn worker(&self, _id: usize) -> Result<Client, BoxError> {
-        Ok(Client { key: String::new(), count: 0 })
+        Ok(Client {
+            key: String::new(),
+            count: 0,
+        })
     }
 
     /// Of ten commands, six change accounts, and four take one order through all its steps.
@@ -167,37 +226,68 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         if let Some(step) = (index % 10).checked_sub(6) {
             let order = self.0.first_order + index / 10;
             let is_cancelled = Item::of(order).cents.is_multiple_of(8);
-            let step = if step == 3 && is_cancelled { Step::Cancel } else { Step::ALL[step as usize] };
+            let step = if step == 3 && is_cancelled {
+                Step::Cancel
+            } else {
+                Step::ALL[step as usize]
+            };
+
             return Input::Order { order, step };
         }
+
         let account = self.0.keys.choose(rng);
         let amount = rng.next_u64();
-        Input::Account { account, cents: (amount as u32) % 10_000 + 1, is_deposit: amount >> 60 < 9 }
+
+        Input::Account {
+            account,
+            cents: (amount as u32) % 10_000 + 1,
+            is_deposit: amount >> 60 < 9,
+        }
     }
 
     async fn op(&self, client: &mut Client, input: &Input) -> Output {
         let shop = &*self.0;
         match *input {
-            Input::Account { account, cents, is_deposit } => {
+            Input::Account {
+                account,
+                cents,
+                is_deposit,
+            } => {
                 digits::write(&mut client.key, account);
-                let command =
-                    if is_deposit { AccountCommand::Deposit(cents) } else { AccountCommand::Withdraw(cents) };
+
+                let command = if is_deposit {
+                    AccountCommand::Deposit(cents)
+                } else {
+                    AccountCommand::Withdraw(cents)
+                };
+
                 let done = match shop.accounts.execute(&client.key, command).await {
                     Ok(done) => done,
                     Err(error) => return Output::of(error),
                 };
+
                 client.count += 1;
+
                 if client.count.is_multiple_of(shop.read_back)
                     && let Err(error) = shop.read_back(account, &done).await
                 {
                     shop.stale.fetch_add(1, Ordering::Relaxed);
                     return Output::Failed(error);
                 }
-                if done.events.is_empty() { Output::Nothing } else { Output::Done }
+
+                if done.events.is_empty() {
+                    Output::Nothing
+                } else {
+                    Output::Done
+                }
             }
             Input::Order { order, step } => {
                 digits::write(&mut client.key, order);
-                let command = OrderEvent { step, item: Item::of(order) };
+                let command = OrderEvent {
+                    step,
+                    item: Item::of(order),
+                };
+
                 match shop.orders.execute(&client.key, command).await {
                     Ok(_) => Output::Done,
                     Err(error) => Output::of(error),
@@ -210,14 +300,23 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         match output {
             Output::Done => {
                 match input {
-                    Input::Account { account, cents, is_deposit: true } => {
+                    Input::Account {
+                        account,
+                        cents,
+                        is_deposit: true,
+                    } => {
                         self.0.oracle.account(account, AccountEvent::Deposited(cents));
                     }
-                    Input::Account { account, cents, is_deposit: false } => {
+                    Input::Account {
+                        account,
+                        cents,
+                        is_deposit: false,
+                    } => {
                         self.0.oracle.account(account, AccountEvent::Withdrawn(cents));
                     }
                     Input::Order { order, step } => self.0.oracle.order(order, step),
                 }
+
                 Outcome::Class(DONE)
             }
             Output::Nothing => Outcome::Class(DONE),

@@ -29,7 +29,14 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--backend redis --folder x", "does not go with --backend redis"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
         ("--backend kafka", "redis-cluster"),
-        ("--feed mysql://127.0.0.1", if cfg!(feature = "kafka") { "--feed" } else { "--features kafka" }),
+        (
+            "--feed mysql://127.0.0.1",
+            if cfg!(feature = "kafka") {
+                "--feed"
+            } else {
+                "--features kafka"
+            },
+        ),
         ("--folder /dev/null/x --requests 10", "cannot be created"),
     ] {
         let code = if args.starts_with("--folder") { 1 } else { 2 };
@@ -41,6 +48,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 fn runs_that_begin_together_in_a_new_folder_both_hold() {
     let scratch = Scratch::new().unwrap();
     let flags = format!("--folder {} --requests 30", scratch.path().join("new").display());
+
     thread::scope(|scope| {
         for run in [(); 2].map(|()| scope.spawn(|| BINARY.report(&flags))) {
             let (code, report, said) = run.join().unwrap();
@@ -59,18 +67,29 @@ fn every_read_model_equals_the_oracle() {
     ] {
         let (code, report, _) = BINARY.report(args);
         assert_eq!(code, 0, "{args}: {report:#}");
+
         assert!(
-            INVARIANTS.iter().all(|invariant| report.held(invariant) == Some(true)),
+            INVARIANTS
+                .iter()
+                .all(|invariant| report.held(invariant) == Some(true)),
             "{args}: {report:#}"
         );
-        assert!(report.count("done") > report.count("refused") && report.count("failed") == 0, "{args}");
+
+        assert!(
+            report.count("done") > report.count("refused") && report.count("failed") == 0,
+            "{args}"
+        );
     }
 }
 
 #[test]
 fn a_run_goes_on_with_what_the_last_one_left_in_the_folder() {
     let scratch = Scratch::new().unwrap();
-    let args = format!("--folder {} --requests 3k --accounts 100", scratch.path().display());
+    let args = format!(
+        "--folder {} --requests 3k --accounts 100",
+        scratch.path().display()
+    );
+
     let mut events = Vec::new();
     for _ in 0..2 {
         let (code, report, _) = BINARY.report(&args);
@@ -79,6 +98,7 @@ fn a_run_goes_on_with_what_the_last_one_left_in_the_folder() {
         events.push(stored.split(' ').next().unwrap().parse::<u64>().unwrap());
         assert_eq!(report.held(STORED), Some(true));
     }
+
     assert!(events[0] > 1_500 && events[1] > 2 * events[0] - 500, "{events:?}");
 }
 
@@ -86,8 +106,11 @@ fn a_run_goes_on_with_what_the_last_one_left_in_the_folder() {
 fn an_event_that_a_read_model_passes_over_is_an_invariant_that_broke() {
     let ended = BINARY.run("--requests 1k --quiet --skip-event 100");
     assert_eq!(ended.code, Some(6), "{}", ended.stdout);
+
     assert!(
-        ended.stdout.contains("BROKEN  the read model of accounts equals the oracle"),
+        ended
+            .stdout
+            .contains("BROKEN  the read model of accounts equals the oracle"),
         "{}",
         ended.stdout
     );
@@ -97,8 +120,16 @@ fn an_event_that_a_read_model_passes_over_is_an_invariant_that_broke() {
 fn an_interrupted_run_gives_the_partial_report() {
     let scratch = Scratch::new().unwrap();
     for more in [String::new(), format!("--folder {}", scratch.path().display())] {
-        let ended = BINARY.start(&format!("--duration 1h {more}")).under_way().interrupt();
+        let ended = BINARY
+            .start(&format!("--duration 1h {more}"))
+            .under_way()
+            .interrupt();
         assert_eq!(ended.code, Some(130), "{ended:?}");
-        assert!(ended.stdout.contains(&format!("held    {STORED}")), "{}", ended.stdout);
+
+        assert!(
+            ended.stdout.contains(&format!("held    {STORED}")),
+            "{}",
+            ended.stdout
+        );
     }
 }

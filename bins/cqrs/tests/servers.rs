@@ -22,14 +22,21 @@ fn feed(_: &str, _: &&str, url: &str) -> Result<(), Failed> {
 }
 
 fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
-    pass(&format!("--backend {backend} --url {url} --accounts 1 --shards 1"))?;
-    pass(&format!("--backend {backend} --url {url} --read-back 10 --rebuild-every 50ms"))
+    pass(&format!(
+        "--backend {backend} --url {url} --accounts 1 --shards 1"
+    ))?;
+    pass(&format!(
+        "--backend {backend} --url {url} --read-back 10 --rebuild-every 50ms"
+    ))
 }
 
 /// Runs the binary, which exits with an error code if an invariant is violated.
 fn pass(flags: &str) -> Result<(), Failed> {
     let (code, report, said) = BINARY.report(&format!("{flags} --requests 1k --concurrency 64"));
     assert_eq!(code, 0, "{flags}: {said}{report:#}");
-    assert!(report.count("done") > report.count("refused") && report.count("failed") == 0, "{flags}");
+    assert!(
+        report.count("done") > report.count("refused") && report.count("failed") == 0,
+        "{flags}"
+    );
     Ok(())
 }

@@ -23,7 +23,14 @@ Examples:
   hinted-handoff --backend kafka             hints in Apache Kafka; needs cargo's --features kafka
   hinted-handoff --backend postgres          hints in PostgreSQL; needs cargo's --features postgres";
 
-const BACKENDS: [&str; 6] = ["memory", "redis", "redis-cluster", "kafka", "kafka-cluster", "postgres"];
+const BACKENDS: [&str; 6] = [
+    "memory",
+    "redis",
+    "redis-cluster",
+    "kafka",
+    "kafka-cluster",
+    "postgres",
+];
 
 /// Hinted handoff: stores requests while a service is down
 #[derive(Clone, Debug, Parser)]
@@ -81,27 +88,37 @@ pub struct Args {
 impl Args {
     /// Checks for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let features =
-            [("redis", true), ("kafka", cfg!(feature = "kafka")), ("postgres", cfg!(feature = "postgres"))];
+        let features = [
+            ("redis", true),
+            ("kafka", cfg!(feature = "kafka")),
+            ("postgres", cfg!(feature = "postgres")),
+        ];
+
         let has = |feature: &str| features.contains(&(feature, true));
         self.backend.check(self.url.as_deref(), "hinted-handoff", has)?;
         self.run.check()?;
         self.plan()?;
         self.run.require_real_time("outages need a real clock")?;
+
         if self.targets > 1_000 || self.targets > self.keys || self.outages > 1_000 {
             return Err(
-                "--targets takes up to 1,000 and no more than --keys, --outages up to 1,000".to_owned()
+                "--targets takes up to 1,000 and no more than --keys, --outages up to 1,000".to_owned(),
             );
         }
+
         if self.concurrency() > self.keys {
             return Err(
-                "--keys must be at least --concurrency, since each key has one request in flight".to_owned()
+                "--keys must be at least --concurrency, since each key has one request in flight".to_owned(),
             );
         }
+
         if !(messages::LEAST as u64..=1 << 20).contains(&self.payload) {
             let least = messages::LEAST;
-            return Err(format!("--payload takes from {least} bytes, which the check needs, to 1 MiB"));
+            return Err(format!(
+                "--payload takes from {least} bytes, which the check needs, to 1 MiB"
+            ));
         }
+
         Ok(())
     }
 
@@ -111,7 +128,12 @@ impl Args {
 
     /// The plan of the Bloom filter.
     pub(crate) fn plan(&self) -> Result<Plan, String> {
-        let items = if self.run.duration.is_some() { 10_000_000 } else { self.run.requests };
+        let items = if self.run.duration.is_some() {
+            10_000_000
+        } else {
+            self.run.requests
+        };
+
         let plan = Plan::for_bits(items, self.bits).and_then(|plan| match self.positions {
             Some(positions) => plan.with_positions(positions),
             None => Ok(plan),

@@ -37,30 +37,47 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     if args.kill && args.resume.is_none() {
         return kill::drive(args);
     }
+
     let plan = args.plan().map_err(Usage)?;
     // The targets outlive the run, so they need a runtime of their own.
     let runtime = Runtime::with_threads(1)?;
     let folder = Folder::new(args.resume.as_deref().or(args.state.as_deref()))?;
     let hints = runtime.block_on(Hints::open(args, &folder))?;
     let shared = Arc::new(runtime.block_on(open(args, plan, &hints))?);
-    let before = (shared.schedule.done(), shared.targets.iter().map(Handoff::waiting).sum::<u64>());
+    let before = (
+        shared.schedule.done(),
+        shared.targets.iter().map(Handoff::waiting).sum::<u64>(),
+    );
+
     let run = RunArgs {
-        requests: if args.run.duration.is_some() { args.run.requests } else { shared.schedule.open().max(1) },
+        requests: if args.run.duration.is_some() {
+            args.run.requests
+        } else {
+            shared.schedule.open().max(1)
+        },
         concurrency: Some(args.concurrency()),
         ..args.run.clone()
     };
+
     let config = run.config(None);
     let ceiling = alone(&config, args, plan)?;
+
     let workload = RequestWorkload(Arc::clone(&shared));
     let status = binkit::drive("hinted-handoff", &run, &config, workload, |report| {
         args.describe(report);
         report.ceilings.push(ceiling);
+
         if args.resume.is_some() {
-            let value = format!("{} requests were handled, and {} hints were left", before.0, before.1);
+            let value = format!(
+                "{} requests were handled, and {} hints were left",
+                before.0, before.1
+            );
             report.add_fact("when the process was killed", value);
         }
+
         facts::add(args, &plan, &shared, report);
     });
+
     drop(shared);
     runtime.block_on(hints.remove())?;
     status
@@ -74,18 +91,37 @@ async fn open(args: &Args, plan: Plan, hints: &Hints) -> anyhow::Result<RunState
         }
         _ => HandledRequests::Memory(Sequences::default()),
     };
+
     let register = Arc::new(Register::open(plan, known, args.keys).await?);
     let done = (0..args.keys).map(|key| register.handled(key)).collect();
-    let total = if args.run.duration.is_some() { u64::MAX / 2 } else { args.run.requests };
+
+    let total = if args.run.duration.is_some() {
+        u64::MAX / 2
+    } else {
+        args.run.requests
+    };
+
     let schedule = Schedule::new(total, done);
-    let (mut targets, mut away) = (Vec::new(), Vec::new());
+    let mut targets = Vec::new();
+
+    let mut away = Vec::new();
     for stream in &hints.streams {
-        let receiver =
-            Receiver { register: Arc::clone(&register), is_away: Arc::new(AtomicBool::new(false)) };
+        let receiver = Receiver {
+            register: Arc::clone(&register),
+            is_away: Arc::new(AtomicBool::new(false)),
+        };
         away.push(Arc::clone(&receiver.is_away));
         targets.push(Handoff::builder().build(receiver, Arc::clone(stream)).await?);
     }
-    let outages = Outages::new(away, args.outages, args.outage, schedule.open(), args.run.duration);
+
+    let outages = Outages::new(
+        away,
+        args.outages,
+        args.outage,
+        schedule.open(),
+        args.run.duration,
+    );
+
     let stage = |every| Stage::new(every).map_err(anyhow::Error::from_boxed);
     Ok(RunState {
         targets,
@@ -120,11 +156,23 @@ enum RemoteStream {
 impl Hints {
     async fn open(args: &Args, folder: &Folder) -> anyhow::Result<Self> {
         let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
-        let name = args.name.clone().unwrap_or_else(|| servers::run_name("hinted-handoff"));
-        let names: Vec<String> = (0..args.targets).map(|target| format!("{name}:{target}")).collect();
+        let name = args
+            .name
+            .clone()
+            .unwrap_or_else(|| servers::run_name("hinted-handoff"));
+        let names: Vec<String> = (0..args.targets)
+            .map(|target| format!("{name}:{target}"))
+            .collect();
+
         let needs_disk = args.backend == Backend::Memory || args.resume.is_some();
-        let disk = if needs_disk { Some(Disk::open(folder.path()).await?) } else { None };
-        let (mut streams, mut hosted) = (Vec::<Arc<dyn DynStream>>::new(), Vec::new());
+        let disk = if needs_disk {
+            Some(Disk::open(folder.path()).await?)
+        } else {
+            None
+        };
+
+        let mut streams = Vec::<Arc<dyn DynStream>>::new();
+        let mut hosted = Vec::new();
         match (args.backend, &disk) {
             (Backend::Redis | Backend::RedisCluster, _) => {
                 let redis = Arc::new(Redis::connect(&servers::config("--url", url)?).await?);
@@ -158,7 +206,12 @@ impl Hints {
             }
             (_, None) => unreachable!("checked before"),
         }
-        Ok(Self { disk, streams, hosted })
+
+        Ok(Self {
+            disk,
+            streams,
+            hosted,
+        })
     }
 
     /// Removes all streams from the server.
@@ -172,6 +225,7 @@ impl Hints {
                 RemoteStream::Postgres(stream) => stream.remove().await?,
             }
         }
+
         if let Some(disk) = &self.disk {
             disk.close().await;
         }
@@ -196,15 +250,34 @@ fn alone(config: &Config, args: &Args, plan: Plan) -> anyhow::Result<Ceiling> {
 
         async fn op(&self, key: &u64) -> bool {
             let number = self.next[*key as usize].fetch_add(1, Ordering::Relaxed) + 1;
-            self.receiver.deliver(&self.messages.write(*key as usize, number)).await.is_ok()
+            self.receiver
+                .deliver(&self.messages.write(*key as usize, number))
+                .await
+                .is_ok()
         }
     }
 
     let runtime = Runtime::with_threads(1)?;
-    let register =
-        runtime.block_on(Register::open(plan, HandledRequests::Memory(Sequences::default()), args.keys))?;
-    let receiver = Receiver { register: Arc::new(register), is_away: Arc::default() };
+    let register = runtime.block_on(Register::open(
+        plan,
+        HandledRequests::Memory(Sequences::default()),
+        args.keys,
+    ))?;
+
+    let receiver = Receiver {
+        register: Arc::new(register),
+        is_away: Arc::default(),
+    };
     let messages = Messages::new(args.keys, args.payload as usize);
     let next = (0..args.keys).map(|_| 0.into()).collect();
-    binkit::alone(config, "the target alone, in memory", DirectDelivery { receiver, messages, next })
+
+    binkit::alone(
+        config,
+        "the target alone, in memory",
+        DirectDelivery {
+            receiver,
+            messages,
+            next,
+        },
+    )
 }

@@ -12,11 +12,22 @@ use crate::{Args, workload::RunState};
 pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Report) {
     let stats: Vec<_> = shared.targets.iter().map(streams::Handoff::stats).collect();
     let sum = |figure: fn(&streams::handoff::Stats) -> u64| grouped(stats.iter().map(figure).sum());
-    report.add_fact("outages", format!("{} of {} s", shared.outages.number(), args.outage.as_secs_f64()));
-    let (hinted, replayed, expired) = (sum(|it| it.hinted), sum(|it| it.replayed), sum(|it| it.expired));
-    report.add_fact("hints", format!("{hinted} written, {replayed} replayed, {expired} expired"));
+    report.add_fact(
+        "outages",
+        format!("{} of {} s", shared.outages.number(), args.outage.as_secs_f64()),
+    );
+
+    let hinted = sum(|it| it.hinted);
+    let replayed = sum(|it| it.replayed);
+    let expired = sum(|it| it.expired);
+    report.add_fact(
+        "hints",
+        format!("{hinted} written, {replayed} replayed, {expired} expired"),
+    );
+
     let seen = shared.register.inbox.seen();
     let (low, high) = seen.filter.interval();
+
     let observed = format!(
         "{:.4}% ({:.4}% to {:.4}%) of {} new requests, expected {:.4}%",
         seen.filter.rate() * 100.0,
@@ -25,18 +36,30 @@ pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Repo
         grouped(seen.fresh),
         expected(plan, shared.register.handled_before(), seen.fresh) * 100.0,
     );
+
     report.add_fact("mistakes of the filter", observed);
     let at_last = shared.register.inbox.expected_rate();
+
     report.add_fact(
         "filter",
-        format!("{}, now at {:.4}% by theory", bytes(plan.total_bits().div_ceil(8)), at_last * 100.0),
+        format!(
+            "{}, now at {:.4}% by theory",
+            bytes(plan.total_bits().div_ceil(8)),
+            at_last * 100.0
+        ),
     );
+
     let p99 = |stage: &Stage| stage.report("").and_then(|stage| stage.latency.at(0.99));
     if let (Some(calm), Some(busy)) = (p99(&shared.calm), p99(&shared.busy)) {
         let ratio = busy as f64 / calm.max(1) as f64;
         report.add_fact("live p99 during a replay, to that without", format!("{ratio:.2}"));
     }
-    let stages = [(&shared.calm, "live, without a replay"), (&shared.busy, "live, beside a replay")];
+
+    let stages = [
+        (&shared.calm, "live, without a replay"),
+        (&shared.busy, "live, beside a replay"),
+    ];
+
     for (stage, name) in stages {
         report.stages.extend(stage.report(name));
     }
@@ -45,7 +68,15 @@ pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Repo
 /// The mean false-positive rate that theory predicts while the filter fills.
 fn expected(plan: &Plan, before: u64, count: u64) -> f64 {
     const STEPS: u64 = 1_000;
+
     let bits = plan.total_bits().div_ceil(64) * 64;
-    let at = |step: u64| rate::bloom(bits, before + count * (2 * step + 1) / (2 * STEPS), plan.positions());
+    let at = |step: u64| {
+        rate::bloom(
+            bits,
+            before + count * (2 * step + 1) / (2 * STEPS),
+            plan.positions(),
+        )
+    };
+
     (0..STEPS).map(at).sum::<f64>() / STEPS as f64
 }

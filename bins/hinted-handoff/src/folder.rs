@@ -16,12 +16,17 @@ impl Folder {
     pub(crate) fn new(named: Option<&Path>) -> io::Result<Self> {
         let (path, is_ours) = match named {
             Some(path) => (path.to_owned(), false),
-            None => (env::temp_dir().join(format!("hinted-handoff-{}", std::process::id())), true),
+            None => (
+                env::temp_dir().join(format!("hinted-handoff-{}", std::process::id())),
+                true,
+            ),
         };
+
         if is_ours && path.exists() {
             // It was left by a killed process with the same process id.
             fs::remove_dir_all(&path)?;
         }
+
         fs::create_dir_all(&path)?;
         Ok(Self { path, is_ours })
     }

@@ -13,10 +13,17 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub(crate) async fn open(url: &str, names: &[String]) -> anyhow::Result<Vec<KafkaStream>> {
     let config = servers::config("--url", url)?.request_timeout(PATIENCE);
     let kafka = Arc::new(Kafka::connect(&config).await?);
+
     let mut streams = Vec::new();
     for name in names {
         let name = name.replace(':', "-");
-        streams.push(KafkaStream::builder().partitions(1).open(Arc::clone(&kafka), &name).await?);
+        streams.push(
+            KafkaStream::builder()
+                .partitions(1)
+                .open(Arc::clone(&kafka), &name)
+                .await?,
+        );
     }
+
     Ok(streams)
 }

@@ -19,15 +19,24 @@ use crate::{Args, folder::Folder};
 pub(crate) const INBOX: &str = "targets";
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Starts a process for the work, kills it when half of the requests are handled, and starts another one that continues.
+/// Starts a process for the work, kills it when half of the requests are handled, and starts another one that
+/// continues.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let folder = Folder::new(args.state.as_deref())?;
     let name = servers::run_name("hinted-handoff");
+
     let start = || -> anyhow::Result<Child> {
         let mut command = Command::new(env::current_exe()?);
-        command.args(env::args_os().skip(1)).arg("--resume").arg(folder.path()).arg("--name").arg(&name);
+        command
+            .args(env::args_os().skip(1))
+            .arg("--resume")
+            .arg(folder.path())
+            .arg("--name")
+            .arg(&name);
+
         command.spawn().context("the worker process cannot be started")
     };
+
     let mut first = start()?;
     let runtime = Runtime::with_threads(1)?;
     let ended = runtime.block_on(async {
@@ -39,13 +48,16 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             }
             sleep(LOOK).await;
         }
+
         disk.close().await;
         anyhow::Ok(None)
     })?;
+
     if let Some(ended) = ended {
         // The process has printed the reason.
         return Ok(status(ended.code()));
     }
+
     first.kill()?;
     first.wait()?;
     Ok(status(start()?.wait()?.code()))
@@ -62,5 +74,8 @@ fn status(code: Option<i32>) -> ExitStatus {
         ExitStatus::Invariant,
         ExitStatus::Interrupted,
     ];
-    ALL.into_iter().find(|status| code == Some(status.code().into())).unwrap_or(ExitStatus::Failed)
+
+    ALL.into_iter()
+        .find(|status| code == Some(status.code().into()))
+        .unwrap_or(ExitStatus::Failed)
 }

@@ -16,7 +16,10 @@ pub(crate) struct Messages {
 impl Messages {
     pub(crate) fn new(keys: usize, length: usize) -> Self {
         let name = |key: usize| Bytes::copy_from_slice(&(key as u64).to_be_bytes());
-        Self { keys: (0..keys).map(name).collect(), length }
+        Self {
+            keys: (0..keys).map(name).collect(),
+            length,
+        }
     }
 
     /// The request with this number of a key, counted from 1.
@@ -31,5 +34,8 @@ impl Messages {
 /// The id of a request, made of its key and number.
 pub(crate) fn read(payload: &[u8]) -> Option<Id> {
     let (publisher, rest) = payload.split_first_chunk()?;
-    Some(Id { publisher: u64::from_be_bytes(*publisher), sequence: u64::from_be_bytes(*rest.first_chunk()?) })
+    Some(Id {
+        publisher: u64::from_be_bytes(*publisher),
+        sequence: u64::from_be_bytes(*rest.first_chunk()?),
+    })
 }

@@ -15,7 +15,8 @@ use tokio::{task::JoinSet, time::sleep};
 pub(crate) struct Outages {
     targets: Vec<Arc<AtomicBool>>,
     length: Duration,
-    /// An outage begins each time this many requests were sent. `None` for a run that ends by time, whose outages follow the clock.
+    /// An outage begins each time this many requests were sent. `None` for a run that ends by time, whose
+    /// outages follow the clock.
     every: Option<u64>,
     count: u64,
     begun: AtomicU64,
@@ -46,7 +47,10 @@ impl Outages {
 
     /// Starts outages by the clock, if the run ends by time.
     pub(crate) fn start(self: &Arc<Self>, duration: Option<Duration>) {
-        let (Some(duration), parts) = (duration, self.count as u32 + 1) else { return };
+        let (Some(duration), parts) = (duration, self.count as u32 + 1) else {
+            return;
+        };
+
         let outages = Arc::clone(self);
         self.in_progress.lock().spawn(async move {
             for _ in 1..parts {
@@ -69,8 +73,9 @@ impl Outages {
         if number >= self.count {
             return;
         }
-        let (is_away, length) =
-            (Arc::clone(&self.targets[number as usize % self.targets.len()]), self.length);
+
+        let is_away = Arc::clone(&self.targets[number as usize % self.targets.len()]);
+        let length = self.length;
         is_away.store(true, Ordering::Release);
         self.in_progress.lock().spawn(async move {
             sleep(length).await;
@@ -82,7 +87,9 @@ impl Outages {
     pub(crate) async fn over(&self) {
         let mut in_progress = std::mem::take(&mut *self.in_progress.lock());
         while in_progress.join_next().await.is_some() {}
-        self.targets.iter().for_each(|is_away| is_away.store(false, Ordering::Release));
+        self.targets
+            .iter()
+            .for_each(|is_away| is_away.store(false, Ordering::Release));
     }
 
     /// Number of outages so far.

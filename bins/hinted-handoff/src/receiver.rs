@@ -42,15 +42,26 @@ impl Register {
     /// Opens the register with the requests that are in `known`.
     pub(crate) async fn open(plan: Plan, known: HandledRequests, keys: usize) -> Result<Self> {
         let last: Box<[AtomicU64]> = (0..keys).map(|_| AtomicU64::new(0)).collect();
-        let (mut last_of, mut misplaced) = (vec![0_u64; keys], 0);
+        let mut last_of = vec![0_u64; keys];
+
+        let mut misplaced = 0;
         let mut note = |Id { publisher, sequence }| match last_of.get_mut(publisher as usize) {
             Some(last) if sequence == *last + 1 => *last = sequence,
             _ => misplaced += 1,
         };
+
         known.each(&mut note).await?;
         let before = last_of.iter().sum();
-        last.iter().zip(last_of).for_each(|(last, number)| last.store(number, Ordering::Release));
-        Ok(Self { inbox: Inbox::open(plan, known).await?, last, misplaced: misplaced.into(), before })
+        last.iter()
+            .zip(last_of)
+            .for_each(|(last, number)| last.store(number, Ordering::Release));
+
+        Ok(Self {
+            inbox: Inbox::open(plan, known).await?,
+            last,
+            misplaced: misplaced.into(),
+            before,
+        })
     }
 
     /// Number of requests that earlier processes have handled.
@@ -74,9 +85,12 @@ impl Register {
     }
 
     fn note(&self, id: Id) {
-        let Some(last) = self.last.get(id.publisher as usize) else { return };
+        let Some(last) = self.last.get(id.publisher as usize) else {
+            return;
+        };
         let before = last.swap(id.sequence, Ordering::AcqRel);
-        self.misplaced.fetch_add(u64::from(before + 1 != id.sequence), Ordering::Relaxed);
+        self.misplaced
+            .fetch_add(u64::from(before + 1 != id.sequence), Ordering::Relaxed);
     }
 }
 
@@ -86,9 +100,11 @@ impl Target for Receiver {
         if self.is_away.load(Ordering::Acquire) {
             return refusal(ErrorKind::Unavailable, "the target is unavailable");
         }
+
         let Some(id) = messages::read(request.payload()) else {
             return refusal(ErrorKind::Invalid, "the request is incomplete");
         };
+
         let handle = async {
             self.register.note(id);
             Ok(())

@@ -31,8 +31,12 @@ const PAUSE: Duration = Duration::from_micros(200);
 impl Schedule {
     /// A schedule for `total` requests, of which some are done.
     pub(crate) fn new(total: u64, done: Vec<u64>) -> Self {
-        let schedule =
-            Self { free: Mutex::default(), accepted: done.into_iter().map(AtomicU64::new).collect(), total };
+        let schedule = Self {
+            free: Mutex::default(),
+            accepted: done.into_iter().map(AtomicU64::new).collect(),
+            total,
+        };
+
         let keys = 0..schedule.accepted.len();
         *schedule.free.lock() = keys.filter(|key| schedule.left(*key) > 0).collect();
         schedule
@@ -40,7 +44,9 @@ impl Schedule {
 
     /// Number of remaining requests.
     pub(crate) fn open(&self) -> u64 {
-        (0..self.accepted.len()).map(|key| self.left(key)).fold(0, u64::saturating_add)
+        (0..self.accepted.len())
+            .map(|key| self.left(key))
+            .fold(0, u64::saturating_add)
     }
 
     /// Number of accepted requests.

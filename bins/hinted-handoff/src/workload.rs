@@ -41,10 +41,16 @@ impl RunState {
         let turn = self.schedule.next().await;
         self.outages.count();
         let target = &self.targets[turn.key % self.targets.len()];
+
         let mut tries = 0;
         loop {
             let request = self.messages.write(turn.key, turn.number());
-            let live = if target.is_replaying() { &self.busy } else { &self.calm };
+            let live = if target.is_replaying() {
+                &self.busy
+            } else {
+                &self.calm
+            };
+
             let began = live.begin();
             match target.send(request).await {
                 Ok(sent) => {
@@ -78,9 +84,18 @@ impl Workload for RequestWorkload {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "delivered at once", kind: ClassKind::Success },
-            Class { name: "kept as a hint", kind: ClassKind::Success },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "delivered at once",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "kept as a hint",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
@@ -108,21 +123,32 @@ impl Workload for RequestWorkload {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let shared = &*self.0;
         binkit::wait(shared.end());
-        let (mut accepted, mut handled, mut missing) = (0, 0, 0);
+        let mut accepted = 0;
+        let mut handled = 0;
+
+        let mut missing = 0;
         for key in 0..shared.register.keys() {
-            let (wanted, found) = (shared.schedule.accepted(key), shared.register.handled(key));
+            let wanted = shared.schedule.accepted(key);
+            let found = shared.register.handled(key);
             accepted += wanted;
             handled += found;
             missing += wanted.saturating_sub(found);
         }
+
         // After an interruption, a request may have been handled although its sender no longer waited for it.
         let is_exact = missing == 0 && (handled == accepted || run.interrupted);
         let misplaced = shared.register.misplaced();
+
         vec![
             Invariant::new(
                 "each accepted request is handled, and none that was not accepted",
                 is_exact,
-                format!("{} of {}, {} lost", grouped(handled), grouped(accepted), grouped(missing)),
+                format!(
+                    "{} of {}, {} lost",
+                    grouped(handled),
+                    grouped(accepted),
+                    grouped(missing)
+                ),
             ),
             Invariant::new(
                 "each is handled once, and those of a key in their order",

@@ -14,12 +14,16 @@ fn main() -> ExitCode {
         every_request_is_handled_once_and_in_order_through_outages,
         a_process_that_is_killed_goes_on_where_it_was,
     ];
+
     #[cfg(not(feature = "kafka"))]
     let suite = suite.and(tests![a_backend_that_is_not_built_in_is_named_with_the_command]);
 
     let on_postgres = tests![|test, url| test(url); hints_can_be_in_postgres];
     suite
-        .and(on_postgres.on(Backend::Postgres, Test::setup_if(cfg!(feature = "postgres"), "postgres")))
+        .and(on_postgres.on(
+            Backend::Postgres,
+            Test::setup_if(cfg!(feature = "postgres"), "postgres"),
+        ))
         .main()
 }
 
@@ -50,20 +54,30 @@ fn a_backend_that_is_not_built_in_is_named_with_the_command() {
 fn check(args: &str) -> Report {
     let (code, report, said) = BINARY.report(args);
     assert_eq!(code, 0, "{args}: {said}{report:#}");
+
     let invariants = report["invariants"].as_array().unwrap();
-    assert!(invariants.len() == 2 && invariants.iter().all(|it| it["held"] == true), "{args}: {report:#}");
+    assert!(
+        invariants.len() == 2 && invariants.iter().all(|it| it["held"] == true),
+        "{args}: {report:#}"
+    );
     report
 }
 
 fn every_request_is_handled_once_and_in_order_through_outages() {
-    for args in ["", "--bits 2 --positions 1 --keys 100 --targets 1", "--concurrency 1 --outages 1"] {
+    for args in [
+        "",
+        "--bits 2 --positions 1 --keys 100 --targets 1",
+        "--concurrency 1 --outages 1",
+    ] {
         let report = check(&format!("--requests 5k --outage 50ms {args}"));
         assert!(report.count("kept as a hint") > 0, "{args}: {report:#}");
     }
 }
 
 fn hints_can_be_in_postgres(url: &str) {
-    let report = check(&format!("--requests 2k --outage 100ms --backend postgres --url {url}"));
+    let report = check(&format!(
+        "--requests 2k --outage 100ms --backend postgres --url {url}"
+    ));
     assert!(report.count("kept as a hint") > 0, "{report:#}");
 }
 

@@ -21,7 +21,14 @@ Examples:
   leaky-bucket --backend postgres              entries in PostgreSQL; needs cargo's --features postgres
   leaky-bucket --backend redis --compare       the same without a rate, next to a plain loop";
 
-const BACKENDS: [&str; 6] = ["memory", "redis", "redis-cluster", "kafka", "kafka-cluster", "postgres"];
+const BACKENDS: [&str; 6] = [
+    "memory",
+    "redis",
+    "redis-cluster",
+    "kafka",
+    "kafka-cluster",
+    "postgres",
+];
 
 /// Traffic shaping: bursts go in, a constant rate comes out
 #[derive(Clone, Debug, Parser)]
@@ -45,7 +52,8 @@ pub struct Args {
     /// Number of consumers, which share the rate
     #[arg(long, default_value = "2", value_name = "N", value_parser = positive)]
     pub(crate) consumers: u64,
-    /// Entries that the first publisher sends before its burst [default: as many as there are publishers, up to 10k]
+    /// Entries that the first publisher sends before its burst [default: as many as there are publishers, up
+    /// to 10k]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub(crate) flood: Option<u64>,
     /// Kill a consumer when half of the entries have departed
@@ -74,41 +82,56 @@ impl Args {
     /// Checks for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         const MOST: u64 = 100_000_000;
+
         let features = [
             ("redis", cfg!(feature = "redis")),
             ("kafka", cfg!(feature = "kafka")),
             ("postgres", cfg!(feature = "postgres")),
         ];
+
         let has = |feature: &str| features.contains(&(feature, true));
         self.backend.check(self.url.as_deref(), "leaky-bucket", has)?;
+
         if self.compare && self.backend == Backend::Postgres {
             return Err(
-                "--compare takes memory, redis or kafka; for postgres, run scripts/peers postgres".to_owned()
+                "--compare takes memory, redis or kafka; for postgres, run scripts/peers postgres".to_owned(),
             );
         }
+
         if self.publishers > MOST || self.burst > 1_000_000 || self.flood() > MOST {
-            return Err(format!("--publishers and --flood take up to {MOST}, --burst up to 1,000,000"));
+            return Err(format!(
+                "--publishers and --flood take up to {MOST}, --burst up to 1,000,000"
+            ));
         }
+
         if self.rate() > 10_000_000 {
             return Err("--rate takes up to 10M".to_owned());
         }
+
         if !(1..=64).contains(&self.consumers) || self.concurrency.is_some_and(|workers| workers > 10_000) {
             return Err("--consumers takes 1 to 64, --concurrency up to 10,000".to_owned());
         }
+
         if self.kill_consumer && self.consumers < 2 {
             return Err("--kill-consumer needs a second consumer: --consumers 2".to_owned());
         }
+
         if !(payload::LEAST as u64..=1 << 20).contains(&self.payload) {
             return Err(format!(
                 "--payload takes from {} bytes, which the check needs, to 1 MiB",
                 payload::LEAST
             ));
         }
+
         Ok(())
     }
 
     pub(crate) fn rate(&self) -> u64 {
-        self.rate.unwrap_or(if self.backend == Backend::Memory { 100_000 } else { 20_000 })
+        self.rate.unwrap_or(if self.backend == Backend::Memory {
+            100_000
+        } else {
+            20_000
+        })
     }
 
     /// Time between two departures, rounded up so that the rate is never exceeded.
@@ -124,6 +147,7 @@ impl Args {
     pub(crate) fn run(&self) -> RunArgs {
         let default = if self.backend == Backend::Memory { 1 } else { 64 };
         let concurrency = self.concurrency.unwrap_or(default).min(self.publishers);
+
         RunArgs {
             requests: self.publishers,
             duration: None,

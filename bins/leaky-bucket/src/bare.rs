@@ -45,19 +45,32 @@ impl Rounds {
         let pairs = || self.ours.iter().zip(&self.bare);
         let mut ratios: Vec<f64> = pairs().map(|(ours, bare)| ours / bare).collect();
         ratios.sort_by(f64::total_cmp);
-        let mut text = format!("taking and acknowledging, {} bytes, {}\n", args.payload, args.backend);
+
+        let mut text = format!(
+            "taking and acknowledging, {} bytes, {}\n",
+            args.payload, args.backend
+        );
         text += &format!("  round   streams      {bare}\n");
+
         for (round, (ours, bare)) in pairs().enumerate() {
-            text += &format!("  {round:>5}   {:>7}/s   {:>7}/s\n", quantity(*ours), quantity(*bare));
+            text += &format!(
+                "  {round:>5}   {:>7}/s   {:>7}/s\n",
+                quantity(*ours),
+                quantity(*bare)
+            );
         }
-        text +=
-            &format!("  median of the ratios: {:.2}\n", ratios.get(ratios.len() / 2).copied().unwrap_or(0.0));
+
+        text += &format!(
+            "  median of the ratios: {:.2}\n",
+            ratios.get(ratios.len() / 2).copied().unwrap_or(0.0)
+        );
         bench::print(&text)?;
         Ok(ExitStatus::Ok)
     }
 }
 
-/// Runs the task on a thread of the runtime, as a service does. From any other thread, each batch would have to move between processors.
+/// Runs the task on a thread of the runtime, as a service does. From any other thread, each batch would have
+/// to move between processors.
 pub(crate) fn in_task<T: Send + 'static>(
     runtime: &Runtime,
     task: impl Future<Output = anyhow::Result<T>> + Send + 'static,
@@ -71,8 +84,14 @@ pub(crate) async fn fill(stream: &impl Stream, args: &Args) -> anyhow::Result<u6
         let last = args.publishers.min(first + BATCH);
         let records =
             (first..last).map(|publisher| payload::write(publisher as u32, 1, args.payload as usize));
-        stream.append(records.collect()).await.into_iter().try_for_each(|appended| appended.map(drop))?;
+
+        stream
+            .append(records.collect())
+            .await
+            .into_iter()
+            .try_for_each(|appended| appended.map(drop))?;
     }
+
     Ok(args.publishers)
 }
 
@@ -85,6 +104,7 @@ pub(crate) async fn ours(
 ) -> anyhow::Result<f64> {
     let consumer = Consumer::join(stream, "ours", Options::new().ahead(args.ahead as usize)).await?;
     let mut clock = Clock::start();
+
     let mut left = count;
     while left > 0 {
         let taken = consumer.take(1_024).await?;
@@ -93,6 +113,7 @@ pub(crate) async fn ours(
         }
         left -= consumer.ack_all(&taken) as u64;
     }
+
     consumer.flush().await?;
     let took = clock.seconds();
     consumer.close().await?;
@@ -108,13 +129,16 @@ pub(crate) fn compare_memory(args: &Args, runtime: &Runtime) -> anyhow::Result<E
         let run = args.clone();
         let took = in_task(runtime, async move { ours(&stream, &run, count, false).await })?;
         rounds.add(false, count, took);
+
         let records = (0..count).map(|publisher| payload::write(publisher as u32, 1, args.payload as usize));
         let queue: Mutex<VecDeque<Record>> = Mutex::new(records.collect());
         let clock = Clock::start();
+
         while let Some(record) = queue.lock().pop_front() {
             std::hint::black_box(record);
         }
         rounds.add(true, count, clock.seconds());
     }
+
     rounds.print("a queue under a lock", args)
 }

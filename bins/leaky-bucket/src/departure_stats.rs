@@ -33,10 +33,12 @@ pub(crate) struct DepartureStats {
     others: (AtomicU64, AtomicU64),
     /// How many entries these publishers send in total.
     all_others: u64,
-    /// Departures of the first publisher while others waited, and their number when the others had no entries left.
+    /// Departures of the first publisher while others waited, and their number when the others had no entries
+    /// left.
     contested: AtomicU64,
     flooded: AtomicU64,
-    /// When the others had no entries left: the time, the number of departures, and for how long they had been held up.
+    /// When the others had no entries left: the time, the number of departures, and for how long they had
+    /// been held up.
     served_all: (AtomicU64, AtomicU64, AtomicU64),
     /// How long entries could not depart because a thread waited for a processor, in nanoseconds.
     held_up: AtomicU64,
@@ -71,10 +73,13 @@ impl Spacing {
     /// Records a departure, and returns how late it was.
     fn note(&mut self, now: Time, at: u64, interval: u64) -> u64 {
         self.meter.count(now, 1);
+
         if self.last == 0 {
-            (self.first, self.last) = (at, at);
+            self.first = at;
+            self.last = at;
             return 0;
         }
+
         // A thread that was suspended after reading the clock may record its departure after the next one.
         let gap = at.abs_diff(self.last);
         self.last = self.last.max(at);
@@ -88,8 +93,10 @@ impl Spacing {
 impl DepartureStats {
     pub(crate) fn new(args: &Args) -> Result<Self, BoxError> {
         const HOUR: u64 = 3_600_000_000_000;
+
         let clock = PreciseClock::new();
         let meter = || Metered(Meter::new(args.interval(), 1), 0);
+
         Ok(Self {
             began: clock.now(),
             clock,
@@ -124,10 +131,13 @@ impl DepartureStats {
     pub(crate) fn arrive(&self, publisher: u32, count: u64) {
         let now = self.clock.now();
         self.arrived.fetch_add(count, Ordering::AcqRel);
+
         if publisher > 0 {
             self.others.0.fetch_add(count, Ordering::AcqRel);
         }
-        self.arrivals.add(now.since(self.began).as_nanos() as u64, count as u32);
+
+        self.arrivals
+            .add(now.since(self.began).as_nanos() as u64, count as u32);
         self.arrivals_metered.lock().count(now, count);
     }
 
@@ -138,34 +148,52 @@ impl DepartureStats {
         if late >= LATE {
             self.held_up.fetch_add(late.min(waits.since()), Ordering::AcqRel);
         }
+
         self.departures.add(at, 1);
         let Some((publisher, number)) = payload::read(entry.payload()) else {
             self.misplaced.fetch_add(1, Ordering::Relaxed);
             return;
         };
-        let Some(served) = self.served.get(publisher) else { return };
+
+        let Some(served) = self.served.get(publisher) else {
+            return;
+        };
+
         let before = served.load(Ordering::Acquire);
         if number <= before {
             self.repeated.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         served.store(number, Ordering::Release);
-        self.misplaced.fetch_add(u64::from(number != before + 1), Ordering::Relaxed);
+        self.misplaced
+            .fetch_add(u64::from(number != before + 1), Ordering::Relaxed);
+
         let (others_came, others_left) = &self.others;
         if publisher == 0 {
             let do_others_wait = others_came.load(Ordering::Acquire) > others_left.load(Ordering::Acquire);
-            self.contested.fetch_add(u64::from(do_others_wait), Ordering::AcqRel);
+            self.contested
+                .fetch_add(u64::from(do_others_wait), Ordering::AcqRel);
         } else if others_left.fetch_add(1, Ordering::AcqRel) + 1 == self.all_others {
-            self.flooded.store(self.contested.load(Ordering::Acquire), Ordering::Release);
+            self.flooded
+                .store(self.contested.load(Ordering::Acquire), Ordering::Release);
             self.served_all.0.store(at, Ordering::Release);
-            self.served_all.1.store(self.spacing.lock().gaps.len(), Ordering::Release);
-            self.served_all.2.store(self.held_up.load(Ordering::Acquire), Ordering::Release);
+            self.served_all
+                .1
+                .store(self.spacing.lock().gaps.len(), Ordering::Release);
+            self.served_all
+                .2
+                .store(self.held_up.load(Ordering::Acquire), Ordering::Release);
         }
+
         self.departed.fetch_add(1, Ordering::AcqRel);
     }
 
     pub(crate) fn kill(&self) {
-        self.killed.store(self.clock.now().since(self.began).as_nanos() as u64, Ordering::Release);
+        self.killed.store(
+            self.clock.now().since(self.began).as_nanos() as u64,
+            Ordering::Release,
+        );
     }
 
     /// The part of the rate that was used while several publishers had waiting entries.
@@ -180,7 +208,11 @@ impl DepartureStats {
 
     fn used_without(&self, held_up: u64) -> f64 {
         let count = self.served_all.1.load(Ordering::Acquire);
-        let took = self.served_all.0.load(Ordering::Acquire).saturating_sub(self.spacing.lock().first);
+        let took = self
+            .served_all
+            .0
+            .load(Ordering::Acquire)
+            .saturating_sub(self.spacing.lock().first);
         count as f64 * self.interval as f64 / took.saturating_sub(held_up).max(1) as f64
     }
 
@@ -195,13 +227,15 @@ impl DepartureStats {
         self.spacing.lock().last
     }
 
-    /// Jain's fairness index (Jain, Chiu and Hawe, 1984) of the departures of each publisher, at the time when only the first one had
-    /// entries left: 1 if all are equal. Departures of the first publisher while no other waited do not count.
+    /// Jain's fairness index (Jain, Chiu and Hawe, 1984) of the departures of each publisher, at the time
+    /// when only the first one had entries left: 1 if all are equal. Departures of the first publisher while
+    /// no other waited do not count.
     pub(crate) fn fairness(&self, burst: u64) -> f64 {
-        let (count, burst) = (self.served.len() as f64, burst as f64);
+        let count = self.served.len() as f64;
+        let burst = burst as f64;
         let flooded = self.flooded.load(Ordering::Acquire) as f64;
-        let (sum, squares) =
-            ((count - 1.0) * burst + flooded, (count - 1.0) * burst * burst + flooded * flooded);
+        let sum = (count - 1.0) * burst + flooded;
+        let squares = (count - 1.0) * burst * burst + flooded * flooded;
         sum * sum / (count * squares)
     }
 
@@ -212,8 +246,10 @@ impl DepartureStats {
 
     pub(crate) fn invariants(&self, args: &Args, was_cut: bool) -> Vec<Invariant> {
         let get = |count: &AtomicU64| count.load(Ordering::Acquire);
-        let (arrived, departed) = (get(&self.arrived), get(&self.departed));
+        let arrived = get(&self.arrived);
+        let departed = get(&self.departed);
         let Spacing { near, least, .. } = *self.spacing.lock();
+
         let mut invariants = vec![
             Invariant::new(
                 "no window of length T has more than rate x T + 1 departures",
@@ -240,22 +276,27 @@ impl DepartureStats {
                 format!("{} did not", grouped(get(&self.misplaced))),
             ),
         ];
+
         if !args.kill_consumer {
             let again = get(&self.repeated);
             let detail = format!("{} did not", grouped(again));
             invariants.push(Invariant::new("each entry departed once", again == 0, detail));
         }
-        // If entries arrive more slowly than the rate, or a dead consumer holds them, a flood uses the remaining time.
+
+        // If entries arrive more slowly than the rate, or a dead consumer holds them, a flood uses the
+        // remaining time.
         let is_scarce = self.used() >= 0.9 && !args.kill_consumer;
         if args.flood() > 0 && args.publishers >= FAIR && !was_cut && is_scarce {
             let fairness = self.fairness(args.burst);
             let detail = format!("Jain's index is {fairness:.4}");
+
             invariants.push(Invariant::new(
                 "a flood starves no publisher: fairness of 0.95 at least",
                 fairness >= 0.95,
                 detail,
             ));
         }
+
         invariants
     }
 }

@@ -18,8 +18,8 @@ use crate::{Args, bare, departure_stats::DepartureStats, facts, publishers::Publ
 /// Number of entries that fit into memory.
 const ROOM: usize = 1 << 20;
 const PARTITIONS: u32 = 16;
-/// Number of publishers that take turns, which is also the maximum lead of one over the others. If more of them are served within a tenth
-/// of a second, that number applies.
+/// Number of publishers that take turns, which is also the maximum lead of one over the others. If more of
+/// them are served within a tenth of a second, that number applies.
 const AHEAD: usize = 8_192;
 
 /// Minimum number of publishers for which fairness is checked.
@@ -34,6 +34,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
     // The consumers outlive the run, so they need a runtime of their own.
     let runtime = Runtime::with_threads(1)?;
+
     match args.backend {
         Backend::Memory if args.compare => bare::compare_memory(args, &runtime),
         Backend::Memory => {
@@ -60,28 +61,47 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
 ) -> anyhow::Result<ExitStatus> {
     let account = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
     let permits = Arc::new(permits);
+
     let mut shapers = runtime.block_on(async {
         let mut shapers = Vec::new();
         let ahead = AHEAD.max(args.rate() as usize / 10);
+
         for _ in 0..args.consumers {
             // A departed entry is complete, so the entries of a publisher may follow each other directly.
-            let mut options = Options::new().ahead(ahead).most(4 * ROOM).together(together(args));
+            let mut options = Options::new()
+                .ahead(ahead)
+                .most(4 * ROOM)
+                .together(together(args));
+
             if args.kill_consumer {
                 options = options.lease(Duration::from_secs(1));
             }
+
             let consumer = Consumer::join(&stream, "bucket", options).await?;
-            let (account, mut waits) = (Arc::clone(&account), Waits::default());
+            let account = Arc::clone(&account);
+
+            let mut waits = Waits::default();
             let sink = move |entry: &streams::Delivery, at| {
                 account.depart(entry, at, &mut waits);
                 true
             };
-            shapers.push(Shaper::start(consumer, Arc::clone(&permits), args.interval(), sink)?);
+
+            shapers.push(Shaper::start(
+                consumer,
+                Arc::clone(&permits),
+                args.interval(),
+                sink,
+            )?);
         }
+
         anyhow::Ok(shapers)
     })?;
+
     let killing = args.kill_consumer.then(|| {
-        let (victim, account) = (shapers.swap_remove(0), Arc::clone(&account));
+        let victim = shapers.swap_remove(0);
+        let account = Arc::clone(&account);
         let half = (args.publishers * args.burst + args.flood()) / 2;
+
         runtime.spawn(async move {
             while account.departed.load(Ordering::Acquire) < half {
                 sleep(Duration::from_millis(1)).await;
@@ -90,6 +110,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
             victim.abandon();
         })
     });
+
     let publishers = Publishers {
         stream,
         account: Arc::clone(&account),
@@ -98,6 +119,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
         payload: args.payload as usize,
         args: Arc::new(args.clone()),
     };
+
     let run = args.run();
     let config = run.config(None);
     let status = binkit::drive("leaky-bucket", &run, &config, publishers, |report| {
@@ -105,6 +127,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
         report.ceilings.extend(ceilings);
         facts::add(args, &account, report);
     });
+
     runtime.block_on(async {
         killing.iter().for_each(tokio::task::JoinHandle::abort);
         for shaper in shapers {
@@ -112,11 +135,12 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
             let _ = tokio::time::timeout(Duration::from_secs(5), shaper.stop()).await;
         }
     });
+
     status
 }
 
-/// How many entries of one publisher may be in progress while no other waits. If fairness is checked, it is one, so that a flood gets no
-/// lead over later publishers.
+/// How many entries of one publisher may be in progress while no other waits. If fairness is checked, it is
+/// one, so that a flood gets no lead over later publishers.
 fn together(args: &Args) -> usize {
     if args.publishers < FAIR { AHEAD } else { 1 }
 }

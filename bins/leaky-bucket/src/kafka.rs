@@ -18,13 +18,18 @@ const PARTITIONS: u16 = 16;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
-    let config = args.backend.config(args.url.as_deref())?.request_timeout(PATIENCE);
+    let config = args
+        .backend
+        .config(args.url.as_deref())?
+        .request_timeout(PATIENCE);
     let name = servers::run_name("leaky-bucket").replace(':', "-");
     let kafka = Arc::new(runtime.block_on(Kafka::connect(&config))?);
+
     if args.compare {
         let args = args.clone();
         return bare::in_task(runtime, async move { compare(&args, &kafka, &name).await });
     }
+
     let stream = runtime.block_on(open(&kafka, &name))?;
     // Brokers provide no permits, so the consumers of this process share local ones.
     let status = measure(args, runtime, stream.clone(), LocalPermits::default(), Vec::new());
@@ -33,7 +38,10 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
 }
 
 async fn open(kafka: &Arc<Kafka>, name: &str) -> streams::Result<KafkaStream> {
-    KafkaStream::builder().partitions(PARTITIONS).open(Arc::clone(kafka), name).await
+    KafkaStream::builder()
+        .partitions(PARTITIONS)
+        .open(Arc::clone(kafka), name)
+        .await
 }
 
 /// Alternates between this crate and a loop that only polls and commits.
@@ -42,23 +50,28 @@ async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<
     for round in 0..bare::ROUNDS {
         let stream = open(kafka, &format!("{name}-{round}")).await?;
         let count = bare::fill(&stream, args).await?;
+
         // The first reader finds cold caches, so the order alternates.
         for is_bare in [round % 2 == 0, round % 2 == 1] {
             let took = if is_bare {
-                let (config, topic) = (kafka.client_config(), format!("{name}-{round}"));
+                let config = kafka.client_config();
+                let topic = format!("{name}-{round}");
                 tokio::task::spawn_blocking(move || loop_alone(config, &topic, count)).await??
             } else {
                 bare::ours(&stream, args, count, true).await?
             };
+
             rounds.add(is_bare, count, took);
         }
+
         stream.remove().await?;
     }
+
     rounds.print("a bare poll loop", args)
 }
 
-/// Polls record by record, and commits ten times a second. Both measurements start with the first record, because the brokers determine
-/// how long joining a group takes.
+/// Polls record by record, and commits ten times a second. Both measurements start with the first record,
+/// because the brokers determine how long joining a group takes.
 fn loop_alone(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f64> {
     let consumer: BaseConsumer = config
         .set("group.id", format!("{topic}.bare"))
@@ -68,9 +81,13 @@ fn loop_alone(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Resu
         .set("fetch.queue.backoff.ms", "5")
         .set("queued.max.messages.kbytes", "32768")
         .create()?;
+
     consumer.subscribe(&[topic])?;
-    let (mut clock, mut left, mut last) = (None, count, vec![0_i64; PARTITIONS.into()]);
+    let mut clock = None;
+    let mut left = count;
+    let mut last = vec![0_i64; PARTITIONS.into()];
     let mut commits = 0.0;
+
     let commit = |last: &[i64], mode| {
         let mut list = TopicPartitionList::new();
         for (partition, offset) in (0..).zip(last).filter(|(_, offset)| **offset > 0) {
@@ -78,6 +95,7 @@ fn loop_alone(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Resu
         }
         consumer.commit(&list, mode)
     };
+
     let mut heard = bare::Clock::start();
     while left > 0 {
         let record = match consumer.poll(PATIENCE) {
@@ -86,9 +104,11 @@ fn loop_alone(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Resu
             None if heard.seconds() < PATIENCE.as_secs_f64() => continue,
             None => anyhow::bail!("no record came within {PATIENCE:?}"),
         };
+
         let clock = clock.get_or_insert_with(bare::Clock::start);
         last[rdkafka::Message::partition(&record) as usize] = rdkafka::Message::offset(&record) + 1;
         left -= 1;
+
         if left.is_multiple_of(1_024) {
             heard = bare::Clock::start();
             if clock.seconds() > commits + 0.1 {
@@ -97,6 +117,7 @@ fn loop_alone(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Resu
             }
         }
     }
+
     commit(&last, CommitMode::Sync)?;
     Ok(clock.map_or(0.0, |clock| clock.seconds()))
 }

@@ -1,4 +1,5 @@
-//! The payload of an entry, which contains its publisher and number, so that the receiver can check the order.
+//! The payload of an entry, which contains its publisher and number, so that the receiver can check the
+//! order.
 
 use streams::Record;
 
@@ -16,5 +17,8 @@ pub(crate) fn write(publisher: u32, number: u32, length: usize) -> Record {
 /// Returns the publisher and the number.
 pub(crate) fn read(payload: &[u8]) -> Option<(usize, u32)> {
     let (publisher, rest) = payload.split_first_chunk()?;
-    Some((u32::from_be_bytes(*publisher) as usize, u32::from_be_bytes(*rest.first_chunk()?)))
+    Some((
+        u32::from_be_bytes(*publisher) as usize,
+        u32::from_be_bytes(*rest.first_chunk()?),
+    ))
 }

@@ -13,6 +13,7 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
         let postgres = Postgres::connect(&config).await?;
         PostgresStream::open(postgres, &servers::run_name("leaky-bucket")).await
     })?;
+
     // The consumers are in this process, so they share local permits.
     let status = measure(args, runtime, stream.clone(), LocalPermits::default(), Vec::new());
     runtime.block_on(stream.remove())?;

@@ -38,24 +38,33 @@ impl<S: Stream> Publishers<S> {
             let done = results.iter().take_while(|result| result.is_ok()).count();
             self.account.arrive(publisher, done as u64);
             left.drain(..done);
+
             match results.into_iter().nth(done) {
                 Some(Err(error)) if error.kind() == ErrorKind::Overloaded => sleep(PAUSE).await,
                 Some(Err(error)) => return Err(error),
                 _ => {}
             }
         }
+
         Ok(())
     }
 
     /// Waits until all entries have departed.
     async fn departed(&self) {
-        let (mut before, mut quiet) = (0, Duration::ZERO);
+        let mut before = 0;
+        let mut quiet = Duration::ZERO;
         loop {
             let departed = self.account.departed.load(Ordering::Acquire);
             if departed >= self.account.arrived.load(Ordering::Acquire) || quiet >= PATIENCE {
                 return;
             }
-            quiet = if departed == before { quiet + LOOK } else { Duration::ZERO };
+
+            quiet = if departed == before {
+                quiet + LOOK
+            } else {
+                Duration::ZERO
+            };
+
             before = departed;
             sleep(LOOK).await;
         }
@@ -69,8 +78,14 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "published", kind: ClassKind::Success },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "published",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
@@ -83,9 +98,15 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
     }
 
     async fn op(&self, (): &mut (), publisher: &u64) -> Result<()> {
-        let count = if *publisher == 0 { self.flood + self.burst } else { self.burst };
+        let count = if *publisher == 0 {
+            self.flood + self.burst
+        } else {
+            self.burst
+        };
+
         for first in (0..count).step_by(BATCH as usize) {
-            self.append(*publisher as u32, first..count.min(first + BATCH)).await?;
+            self.append(*publisher as u32, first..count.min(first + BATCH))
+                .await?;
         }
         Ok(())
     }

@@ -33,11 +33,14 @@ impl Timeline {
         self.counts().take((at / STEP) as usize + 1).sum()
     }
 
-    /// The time from `from` until `count` events came within a tenth of a second again; `None` if they never did.
+    /// The time from `from` until `count` events came within a tenth of a second again; `None` if they never
+    /// did.
     pub(crate) fn back_after(&self, from: u64, count: u32) -> Option<f64> {
         let first = (from / STEP) as usize + 1;
         let counts: Vec<u32> = self.counts().skip(first).collect();
-        let place = counts.windows(10).position(|window| window.iter().sum::<u32>() >= count)?;
+        let place = counts
+            .windows(10)
+            .position(|window| window.iter().sum::<u32>() >= count)?;
         Some((place * 10) as f64 / 1e3)
     }
 
@@ -46,10 +49,12 @@ impl Timeline {
         let steps = ((end / STEP) as usize + 1).clamp(1, STEPS);
         let columns = columns.min(steps);
         let counts: Vec<u32> = self.counts().take(steps).collect();
+
         let mean = |column: usize| {
             let part = &counts[column * steps / columns..(column + 1) * steps / columns];
             part.iter().map(|count| f64::from(*count)).sum::<f64>() / part.len().max(1) as f64
         };
+
         let means: Vec<f64> = (0..columns).map(mean).collect();
         let most = means.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
         let bar = |mean: &f64| BARS[(mean / most * 8.0).ceil().clamp(0.0, 8.0) as usize];
@@ -67,12 +72,16 @@ mod tests {
 
     #[test]
     fn a_burst_is_a_peak_and_a_constant_rate_is_flat() {
-        let (burst, even) = (Timeline::default(), Timeline::default());
+        let burst = Timeline::default();
+        let even = Timeline::default();
         burst.add(STEP, 800);
         (0..40).for_each(|step| even.add(step * STEP, 10));
         assert_eq!(even.plot(40 * STEP - 1, 4), "████");
         assert_eq!(burst.plot(40 * STEP - 1, 4), "█   ");
         assert_eq!((burst.peak(), even.peak()), (800, 10));
-        assert_eq!((even.back_after(5 * STEP, 100), even.back_after(5 * STEP, 101)), (Some(0.0), None));
+        assert_eq!(
+            (even.back_after(5 * STEP, 100), even.back_after(5 * STEP, 101)),
+            (Some(0.0), None)
+        );
     }
 }

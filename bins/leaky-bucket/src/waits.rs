@@ -5,14 +5,16 @@ use std::{fs::File, mem, os::unix::fs::FileExt};
 /// The waiting time of a thread.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
-    /// The statistics of the thread that made the first call. Opening them each time would make the next departure late as well.
+    /// The statistics of the thread that made the first call. Opening them each time would make the next
+    /// departure late as well.
     stat: Option<File>,
     /// The waiting time at the last call, in nanoseconds.
     before: u64,
 }
 
 impl Waits {
-    /// The waiting time since the last call, or since the thread started; 0 if the system does not provide it.
+    /// The waiting time since the last call, or since the thread started; 0 if the system does not provide
+    /// it.
     pub(crate) fn since(&mut self) -> u64 {
         let stat = self.read();
         self.note(&stat)
@@ -22,15 +24,23 @@ impl Waits {
         if self.stat.is_none() {
             self.stat = File::open("/proc/thread-self/schedstat").ok();
         }
+
         let mut text = [0; 64];
-        let len = self.stat.as_ref().and_then(|stat| stat.read_at(&mut text, 0).ok()).unwrap_or(0);
+        let len = self
+            .stat
+            .as_ref()
+            .and_then(|stat| stat.read_at(&mut text, 0).ok())
+            .unwrap_or(0);
         String::from_utf8_lossy(&text[..len]).into_owned()
     }
 
     /// Reads the second number of the file.
     fn note(&mut self, stat: &str) -> u64 {
-        let waited =
-            stat.split_whitespace().nth(1).and_then(|waited| waited.parse().ok()).unwrap_or(self.before);
+        let waited = stat
+            .split_whitespace()
+            .nth(1)
+            .and_then(|waited| waited.parse().ok())
+            .unwrap_or(self.before);
         waited.saturating_sub(mem::replace(&mut self.before, waited))
     }
 }

@@ -30,21 +30,30 @@ fn a_backend_that_is_not_built_in_is_named_with_the_command() {
 
 #[test]
 fn bursts_come_in_and_a_constant_rate_goes_out() {
-    for args in ["", "--consumers 4 --kill-consumer", "--rate 500 --publishers 40 --burst 5 --flood 0"] {
+    for args in [
+        "",
+        "--consumers 4 --kill-consumer",
+        "--rate 500 --publishers 40 --burst 5 --flood 0",
+    ] {
         let args = format!("--publishers 2k --rate 10k {args}");
         let args = if args.contains("--rate 500") {
             args.replacen("--publishers 2k --rate 10k ", "", 1)
         } else {
             args
         };
+
         let (code, report, said) = BINARY.report(&args);
         assert_eq!(code, 0, "{args}: {said}{report:#}");
+
         let invariants = report["invariants"].as_array().unwrap();
         assert!(
             invariants.len() >= 3 && invariants.iter().all(|it| it["held"] == true),
             "{args}: {report:#}"
         );
         assert!(report.fact("out: over time").unwrap().contains('█'), "{report:#}");
-        assert_eq!(report.fact("rate back when a consumer was killed").is_some(), args.contains("kill"));
+        assert_eq!(
+            report.fact("rate back when a consumer was killed").is_some(),
+            args.contains("kill")
+        );
     }
 }

@@ -14,15 +14,23 @@ use rate_limiter::{Direct, Limit};
 
 use crate::demo;
 
-#[expect(clippy::doc_markdown, reason = "shown as help, where backticks would be noise")]
+#[expect(
+    clippy::doc_markdown,
+    reason = "shown as help, where backticks would be noise"
+)]
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Channels; if no server is named, messages are recorded instead of sent")]
 pub(crate) struct ChannelArgs {
-    /// Mail server, like smtps://user:password@mail.example.com or smtp://127.0.0.1:25; @FILE reads the URL from a file
+    /// Mail server, like smtps://user:password@mail.example.com or smtp://127.0.0.1:25; @FILE reads the URL
+    /// from a file
     #[arg(long, value_name = "URL")]
     smtp: Option<String>,
     /// Sender address of e-mails
-    #[arg(long, value_name = "ADDRESS", default_value = "Notifications <notifications@localhost>")]
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        default_value = "Notifications <notifications@localhost>"
+    )]
     from: String,
     /// URL of an SMS gateway, which gets each message as JSON by POST
     #[arg(long, value_name = "URL")]
@@ -51,8 +59,18 @@ impl ChannelArgs {
     /// The same for a demonstration: lanes that fill up, and channels that fail now and then.
     pub(crate) fn for_demo(&self) -> Self {
         let limit = Channel::ALL.map(|channel| format!("{channel} 400/s")).to_vec();
-        let limit = if self.limit.is_empty() { limit } else { self.limit.clone() };
-        Self { limit, faults: self.faults.or(Some(demo::FAULTS)), is_demo: true, ..self.clone() }
+        let limit = if self.limit.is_empty() {
+            limit
+        } else {
+            self.limit.clone()
+        };
+
+        Self {
+            limit,
+            faults: self.faults.or(Some(demo::FAULTS)),
+            is_demo: true,
+            ..self.clone()
+        }
     }
 
     /// Whether there is web push, which needs a key.
@@ -76,24 +94,39 @@ impl ChannelArgs {
     ) -> anyhow::Result<Builder> {
         /// After this many failures in a row, a server is not called for a while.
         const FAILURES: u32 = 10;
+
         const REST: Duration = Duration::from_secs(10);
-        let (people, templates) = (|| Arc::clone(people), || Arc::clone(templates));
+
+        let people = || Arc::clone(people);
+        let templates = || Arc::clone(templates);
         let mut push = self.push.as_ref().zip(key);
         let sends = self.smtp.is_some() || self.sms.is_some() || push.is_some();
+
         for channel in Channel::ALL {
             let mut guards = self.guards(channel)?;
-            let push = if channel == Channel::Push { push.take() } else { None };
+            let push = if channel == Channel::Push {
+                push.take()
+            } else {
+                None
+            };
+
             let provider: Arc<dyn Provider> = match (channel, &self.smtp, &self.sms, push) {
-                (Channel::Email, Some(url), _, _) => {
-                    Arc::new(Email::new(&secret(url)?, &self.from, people(), templates(), links.clone())?)
-                }
+                (Channel::Email, Some(url), _, _) => Arc::new(Email::new(
+                    &secret(url)?,
+                    &self.from,
+                    people(),
+                    templates(),
+                    links.clone(),
+                )?),
                 (Channel::Sms, _, Some(url), _) => {
                     let authorization = self.sms_authorization.as_deref().map(secret).transpose()?;
                     Arc::new(Sms::new(url, authorization.as_deref(), people(), templates())?)
                 }
                 (Channel::Push, _, _, Some((contact, key))) => {
-                    let services =
-                        Push::SERVICES.iter().copied().chain(self.push_service.iter().map(String::as_str));
+                    let services = Push::SERVICES
+                        .iter()
+                        .copied()
+                        .chain(self.push_service.iter().map(String::as_str));
                     Arc::new(Push::new(key, contact, services, people(), templates())?)
                 }
                 // Without a provider, recipients are unreachable on this channel, so that others are tried.
@@ -101,17 +134,27 @@ impl ChannelArgs {
                 _ => {
                     let recording = Recording::new().failing(self.faults.unwrap_or_default());
                     if !guards.is_empty() {
-                        // Batches are small, since a worker that waits for the limit should not hold more urgent
-                        // messages.
-                        builder = builder.staff(channel, Staff { general: 2, reserved: 1, lot: 2 });
+                        // Batches are small, since a worker that waits for the limit should not hold more
+                        // urgent messages.
+                        builder = builder.staff(
+                            channel,
+                            Staff {
+                                general: 2,
+                                reserved: 1,
+                                lot: 2,
+                            },
+                        );
                     }
+
                     builder = builder.provider(channel, Arc::new(recording), guards);
                     continue;
                 }
             };
+
             guards.push(Arc::new(CircuitBreaker::new(FAILURES, REST)));
             builder = builder.provider(channel, provider, guards);
         }
+
         Ok(builder)
     }
 
@@ -120,11 +163,14 @@ impl ChannelArgs {
         for limit in &self.limit {
             let wrong = || Usage(format!("--limit: {limit:?} is not written like 'email 100/s'"));
             let (name, quota) = limit.trim().split_once(' ').ok_or_else(wrong)?;
-            let (name, quota) = (name.parse::<Channel>()?, quota.trim().parse().map_err(|_| wrong())?);
+            let name = name.parse::<Channel>()?;
+            let quota = quota.trim().parse().map_err(|_| wrong())?;
+
             if name == channel {
                 guards.push(Arc::new(Direct::new(Limit::token_bucket(quota)?)));
             }
         }
+
         Ok(guards)
     }
 }
@@ -132,7 +178,10 @@ impl ChannelArgs {
 /// Reads a secret. From a file, it does not appear in the list of processes, which other users can read.
 fn secret(value: &str) -> anyhow::Result<String> {
     match value.strip_prefix('@') {
-        Some(file) => Ok(fs::read_to_string(file).with_context(|| file.to_owned())?.trim().to_owned()),
+        Some(file) => Ok(fs::read_to_string(file)
+            .with_context(|| file.to_owned())?
+            .trim()
+            .to_owned()),
         None => Ok(value.to_owned()),
     }
 }
@@ -148,6 +197,7 @@ pub(crate) fn vapid(folder: Option<&Path>) -> anyhow::Result<VapidKey> {
         }
         None => VapidKey::generate()?,
     };
+
     Ok(VapidKey::from_pkcs8(&bytes)?)
 }
 

@@ -8,8 +8,14 @@ use notification::{Center, Channels, Content, Faults, Notice, Priority};
 use tokio::time::sleep;
 
 /// Failures now and then, so that there are retries and dead letters.
-pub(crate) const FAULTS: Faults =
-    Faults { seed: 1, later: 60_000, unknown: 5_000, hang: 0, refused: 3_000, gone: 0 };
+pub(crate) const FAULTS: Faults = Faults {
+    seed: 1,
+    later: 60_000,
+    unknown: 5_000,
+    hang: 0,
+    refused: 3_000,
+    gone: 0,
+};
 
 const PEOPLE: [&str; 16] = [
     "ada",
@@ -34,14 +40,23 @@ const WORDS: [(&str, &str, Priority); 6] = [
     ("A new login", "Was it you?", Priority::Critical),
     ("Your code", "It is 314159.", Priority::Critical),
     ("It is on its way", "Your order has been shipped.", Priority::High),
-    ("You have an answer", "Your comment has a reply.", Priority::Normal),
-    ("This week", "What happened while you were away.", Priority::Normal),
+    (
+        "You have an answer",
+        "Your comment has a reply.",
+        Priority::Normal,
+    ),
+    (
+        "This week",
+        "What happened while you were away.",
+        Priority::Normal,
+    ),
     ("An offer", "Today only.", Priority::Low),
 ];
 
 /// Sends a few notifications at a time, and sometimes many.
 pub(crate) async fn run(center: Center) {
     const PAUSE: Duration = Duration::from_millis(60);
+
     let categories = center.people().categories().len() as u64;
     let mut rng = Rng::new(1, 0);
     loop {
@@ -49,11 +64,17 @@ pub(crate) async fn run(center: Center) {
         let mut notices = Vec::new();
         for _ in 0..count {
             let name = PEOPLE[rng.below(PEOPLE.len() as u64) as usize];
-            let Ok(to) = center.people().find_or_add(name).await else { return };
+            let Ok(to) = center.people().find_or_add(name).await else {
+                return;
+            };
+
             let (subject, text, priority) = WORDS[rng.below(WORDS.len() as u64) as usize];
-            let notice = Notice::new(to).priority(priority).category(rng.below(categories) as u8);
+            let notice = Notice::new(to)
+                .priority(priority)
+                .category(rng.below(categories) as u8);
             notices.push(notice.content(Content::message(subject, text)));
         }
+
         if rng.below(50) == 0 {
             let name = PEOPLE[rng.below(PEOPLE.len() as u64) as usize];
             if let Some(who) = center.people().find(name) {
@@ -61,10 +82,16 @@ pub(crate) async fn run(center: Center) {
                 let _ = center.people().opt_out(who, 0, Channels::ALL).await;
             }
         }
+
         // These notifications may be lost: if the queue is full, there is enough to see.
-        if center.send_all(&notices).await.is_err_and(|error| error.kind() == ErrorKind::Closed) {
+        if center
+            .send_all(&notices)
+            .await
+            .is_err_and(|error| error.kind() == ErrorKind::Closed)
+        {
             return;
         }
+
         sleep(PAUSE).await;
     }
 }

@@ -45,8 +45,8 @@ pub(crate) struct BenchArgs {
     /// Store notifications in this folder, which must be new
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Store notifications on this server, like redis://127.0.0.1, redis-cluster://127.0.0.1:7000, kafka://127.0.0.1 or
-    /// postgres://127.0.0.1; they are removed at the end
+    /// Store notifications on this server, like redis://127.0.0.1, redis-cluster://127.0.0.1:7000,
+    /// kafka://127.0.0.1 or postgres://127.0.0.1; they are removed at the end
     #[arg(long, value_name = "URL", conflicts_with = "folder")]
     url: Option<String>,
     #[command(flatten)]
@@ -56,31 +56,44 @@ pub(crate) struct BenchArgs {
 /// Sends notifications, and checks what became of them.
 pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
-    args.run.require_real_time("messages are sent on a real clock").map_err(Usage)?;
+    args.run
+        .require_real_time("messages are sent on a real clock")
+        .map_err(Usage)?;
+
     if args.people <= RESTLESS as u64 {
         return Err(Usage(format!("--people takes more than {RESTLESS}")).into());
     }
+
     if args.reminders && (args.run.duration.is_some() || args.run.requests > 50_000_000) {
         return Err(Usage("--reminders takes up to 50M --requests, and no --duration".to_owned()).into());
     }
+
     let load = Load {
         people: args.people,
-        batch: if args.backlog.is_some() { 1 } else { args.batch as usize },
+        batch: if args.backlog.is_some() {
+            1
+        } else {
+            args.batch as usize
+        },
         backlog: args.backlog,
         reminders: args.reminders,
     };
+
     let runtime = Runtime::new()?;
     let (shared, remote) = args.shared(load, &runtime)?;
     let shared = Arc::new(shared);
     let config = args.run.config(None).in_batches(load.batch);
+
     let complete = |report: &mut Report| {
         args.add_facts(&shared, report);
         if let Some((remote, _)) = &remote {
             report.facts.extend(runtime.block_on(remote.memory()));
         }
     };
+
     let workload = NotifyWorkload(Arc::clone(&shared));
     let status = binkit::drive("notification", &args.run, &config, workload, complete);
+
     if let Some((_, queue)) = remote {
         runtime.block_on(queue.remove())?;
     }
@@ -96,17 +109,33 @@ impl BenchArgs {
     ) -> anyhow::Result<(RunState, Option<(RemoteQueue, ServerQueue)>)> {
         /// The ids of a run that ends by time: enough for an hour at the highest rate.
         const MANY: u64 = 1 << 30;
-        let requests =
-            if self.run.duration.is_some() { MANY } else { self.run.requests.saturating_add(MANY >> 7) };
+
+        let requests = if self.run.duration.is_some() {
+            MANY
+        } else {
+            self.run.requests.saturating_add(MANY >> 7)
+        };
+
         // The notifications of a backlog are sent beside those that were asked for.
-        let ids = if load.backlog.is_some() { MANY } else { requests.min(MANY) };
+        let ids = if load.backlog.is_some() {
+            MANY
+        } else {
+            requests.min(MANY)
+        };
+
         let ledger = Ledger::new(ids, self.faults.unwrap_or_default()).map_err(anyhow::Error::from_boxed)?;
-        let in_flight = if load.reminders { self.run.requests + self.batch } else { self.max_in_flight };
+        let in_flight = if load.reminders {
+            self.run.requests + self.batch
+        } else {
+            self.max_in_flight
+        };
+
         let settings = Settings {
             capacity: in_flight.max(2 * load.backlog.unwrap_or_default()) as usize,
             remembered: 0,
             ..Settings::default()
         };
+
         let clock: Arc<dyn Clock> = Arc::new(PreciseClock::new());
         let mut remote = None;
         let queue: Arc<dyn Queue> = match (&self.folder, &self.url) {
@@ -122,11 +151,13 @@ impl BenchArgs {
                     Duration::from_secs(60),
                 )
                 .await?;
+
                 let queue = server.opening()?.settings(settings).clock(clock).open().await?;
                 remote = Some((server, queue.clone()));
                 anyhow::Ok(Arc::new(queue))
             })?,
         };
+
         let shared = RunState {
             ledger: Arc::new(ledger),
             queue,
@@ -139,35 +170,61 @@ impl BenchArgs {
             began: OnceLock::new(),
             end: OnceLock::new(),
         };
+
         Ok((shared, remote))
     }
 
     /// Adds the flags that decide what is measured, and figures that only the center has.
     fn add_facts(&self, shared: &RunState, report: &mut Report) {
         let Some(end) = shared.end.get() else { return };
-        let Load { people, batch, backlog, reminders } = shared.load;
+        let Load {
+            people,
+            batch,
+            backlog,
+            reminders,
+        } = shared.load;
+
         report.add_flag("people", people);
         report.add_flag("batch", batch);
         report.add_flag("max-in-flight", self.max_in_flight);
         report.add_optional_flag("backlog", backlog);
         report.add_switch("reminders", reminders);
+
         if let Some(faults) = self.faults {
             report.add_flag("faults", format!("{faults:?}"));
         }
+
         let counts = &end.counts;
         let sum = |counts: &[u64]| counts.iter().sum::<u64>();
+
         let per_s =
             |count: u64, took: Duration| quantity(count as f64 / took.as_secs_f64().max(f64::MIN_POSITIVE));
+
         report.add_fact(
             "sent",
-            format!("{}, {}/s", grouped(sum(&counts.sent)), per_s(sum(&counts.sent), end.took)),
+            format!(
+                "{}, {}/s",
+                grouped(sum(&counts.sent)),
+                per_s(sum(&counts.sent), end.took)
+            ),
         );
-        report.add_fact("not wanted", grouped(counts.dropped.iter().map(|dropped| sum(dropped)).sum()));
+
+        report.add_fact(
+            "not wanted",
+            grouped(counts.dropped.iter().map(|dropped| sum(dropped)).sum()),
+        );
         report.add_fact("failed attempts", grouped(sum(&counts.failed)));
-        report.add_fact("repeated, and marked", grouped(shared.ledger.marked.load(Ordering::Relaxed)));
+        report.add_fact(
+            "repeated, and marked",
+            grouped(shared.ledger.marked.load(Ordering::Relaxed)),
+        );
         report.add_fact("dead letters", grouped(counts.dead + counts.forgotten));
+
         let wait = if reminders { "late" } else { "wait of all" };
-        for (name, stage) in [("wait of CRITICAL", &shared.ledger.critical), (wait, &shared.ledger.all)] {
+        for (name, stage) in [
+            ("wait of CRITICAL", &shared.ledger.critical),
+            (wait, &shared.ledger.all),
+        ] {
             report.facts.extend(stage.fact(name));
             report.stages.extend(stage.report(name));
         }

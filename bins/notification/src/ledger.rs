@@ -32,8 +32,10 @@ impl Ledger {
     /// Keeps `count` consecutive ids apart.
     pub(crate) fn new(count: u64, faults: Faults) -> Result<Self, BoxError> {
         const EVERY: u64 = 64;
+
         let words = (count / 64 + 1).next_power_of_two() as usize;
         let table = || bytemuck::allocation::zeroed_slice_box(words);
+
         Ok(Self {
             recording: Recording::new().failing(faults),
             arrived: [table(), table(), table()],
@@ -49,20 +51,33 @@ impl Ledger {
     /// The number of messages that arrived, each counted once.
     pub(crate) fn arrived(&self) -> u64 {
         let words = self.arrived.iter().flatten();
-        words.map(|word| u64::from(word.load(Ordering::Relaxed).count_ones())).sum()
+        words
+            .map(|word| u64::from(word.load(Ordering::Relaxed).count_ones()))
+            .sum()
     }
 
     fn write_down(&self, letter: &Letter) {
         let words = &self.arrived[letter.channel as usize];
         let word = &words[(letter.id / 64) as usize & (words.len() - 1)];
+
         let bit = 1 << (letter.id % 64);
         if word.fetch_or(bit, Ordering::Relaxed) & bit != 0 {
-            let count = if letter.repeat { &self.marked } else { &self.unmarked };
+            let count = if letter.repeat {
+                &self.marked
+            } else {
+                &self.unmarked
+            };
             count.fetch_add(1, Ordering::Relaxed);
         }
-        if self.has_left.get(letter.to.0 as usize).is_some_and(|left| left.load(Ordering::SeqCst)) {
+
+        if self
+            .has_left
+            .get(letter.to.0 as usize)
+            .is_some_and(|left| left.load(Ordering::SeqCst))
+        {
             self.unwanted.fetch_add(1, Ordering::Relaxed);
         }
+
         if letter.attempt == 1 {
             if letter.priority == Priority::Critical && self.critical.begin().is_some() {
                 self.critical.end(Some(letter.queued));

@@ -41,7 +41,13 @@ impl RemoteQueue {
                 return Err(Usage(format!("--url takes {known}")).into());
             }
         };
-        Ok(Self { config, name: name.to_owned(), lease, server })
+
+        Ok(Self {
+            config,
+            name: name.to_owned(),
+            lease,
+            server,
+        })
     }
 
     /// The memory that the server uses, if it tells.
@@ -67,7 +73,10 @@ pub(crate) fn opening(server: &Storage, name: &str, lease: Duration) -> anyhow::
         Storage::Postgres(postgres) => ServerQueue::postgres(postgres.clone(), name),
         other => return Err(other.not_compiled("notification-bin").into()),
     };
-    Ok(opening.map_err(|error| Usage(format!("--name: {error}")))?.lease(lease))
+
+    Ok(opening
+        .map_err(|error| Usage(format!("--name: {error}")))?
+        .lease(lease))
 }
 
 /// The recipients in the database that `--people-url` names.
@@ -82,7 +91,10 @@ pub(crate) async fn people(url: &str, name: &str) -> anyhow::Result<Arc<dyn Regi
 }
 
 #[cfg(not(feature = "scylla"))]
-#[expect(clippy::unused_async, reason = "the signature is the same with and without the feature")]
+#[expect(
+    clippy::unused_async,
+    reason = "the signature is the same with and without the feature"
+)]
 pub(crate) async fn people(_: &str, _: &str) -> anyhow::Result<Arc<dyn Register>> {
     let command = "cargo run --release --bin notification --features scylla";
     Err(Usage(format!("scylla is not built in; run: {command}")).into())

@@ -38,17 +38,23 @@ const LAST: Duration = Duration::from_secs(10);
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     service: ServiceArgs,
-    /// Of several services with the same --backend and --name, one is active. Time without a sign of it after which another
-    /// takes over
+    /// Of several services with the same --backend and --name, one is active. Time without a sign of it after
+    /// which another takes over
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration, requires = "backend")]
     lease: Duration,
     /// Store recipients in this database, like scylla://127.0.0.1/shop, under the same name
     #[arg(long, value_name = "URL", conflicts_with = "memory")]
     people_url: Option<String>,
     /// Categories of notifications; those with an exclamation mark have no opt-out
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "news,orders,security!")]
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        default_value = "news,orders,security!"
+    )]
     categories: Vec<String>,
-    /// File with templates as JSON: [{"name": "shipped", "subject": "{{name}}, it is on its way", "text": ".."}]
+    /// File with templates as JSON: [{"name": "shipped", "subject": "{{name}}, it is on its way", "text":
+    /// ".."}]
     #[arg(long, value_name = "FILE")]
     templates: Option<PathBuf>,
     /// Generate recipients and notifications, and let channels fail now and then
@@ -68,36 +74,51 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         // The page shows the generated failures.
         args.service.log.start_without("patterns.notification");
     }
+
     let backend = args.service.backend.as_deref().map(Config::parse);
     if backend.is_some_and(|config| config.is_ok_and(|config| config.scheme() == Scheme::Scylla)) {
         let text = "--backend takes redis://.., kafka://.. or postgres://..; --people-url takes scylla://..";
         return Err(Usage(text.to_owned()).into());
     }
+
     let templates = Arc::new(args.templates()?);
     let server = Server::start(&args.service, &SERVICE).await?;
-    let Some(backend) = server.unless_asked(args.service.open(&SERVICE)).await.transpose()? else {
+    let Some(backend) = server
+        .unless_asked(args.service.open(&SERVICE))
+        .await
+        .transpose()?
+    else {
         return server.close().await;
     };
+
     loop {
-        let Some(queue) = server.unless_asked(args.queue(&backend, &server)).await.transpose()? else {
+        let Some(queue) = server
+            .unless_asked(args.queue(&backend, &server))
+            .await
+            .transpose()?
+        else {
             return server.close().await;
         };
+
         let started = args.start(&server, &templates, &queue, &backend).await;
         let is_lost = match &started {
             Ok(_) => server.unless_asked(queue.lost()).await.is_some(),
-            Err(error) => {
-                error.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::Closed)
-            }
+            Err(error) => error
+                .downcast_ref::<Error>()
+                .is_some_and(|error| error.kind() == ErrorKind::Closed),
         };
+
         if is_lost {
             server.wait_for(
                 "standing by: the lease of this process expired, and another process has the notifications",
             );
+
             if let Ok(center) = started {
                 center.close(LAST).await;
             }
             continue;
         }
+
         let closed = match started {
             Ok(center) => {
                 let closed = server.close().await;
@@ -106,6 +127,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
             }
             Err(error) => Err(error),
         };
+
         // Also after a failure, so that other processes need not wait for the end of the lease.
         queue.release().await;
         return closed;
@@ -135,6 +157,7 @@ impl OpenQueue {
             Self::Disk(_, folder) => vapid(Some(folder.folder()))?,
             Self::Server(queue) => VapidKey::from_pkcs8(&queue.keep("vapid", &VapidKey::generate()?).await?)?,
         };
+
         let public = key.public();
         tracing::info!(target: servicekit::LOG, "browsers subscribe with the applicationServerKey {public}");
         Ok(key)
@@ -189,18 +212,24 @@ impl ServeArgs {
             None => Category::new(name),
         });
         let new = Links::new_secret()?;
+
         let (queue, register, secret): (Arc<dyn Queue>, Arc<dyn Register>, _) = match queue {
             OpenQueue::Memory => {
                 let memory = Memory::with(Settings::default(), Arc::clone(clock));
                 return Ok((Arc::new(memory), Arc::new(People::new(categories)?), new));
             }
-            OpenQueue::Disk(disk, _) => {
-                (Arc::new(disk.clone()), Arc::new(disk.clone()), disk.secret(new).await?)
-            }
-            OpenQueue::Server(queue) => {
-                (Arc::new(queue.clone()), Arc::new(queue.clone()), queue.secret(new).await?)
-            }
+            OpenQueue::Disk(disk, _) => (
+                Arc::new(disk.clone()),
+                Arc::new(disk.clone()),
+                disk.secret(new).await?,
+            ),
+            OpenQueue::Server(queue) => (
+                Arc::new(queue.clone()),
+                Arc::new(queue.clone()),
+                queue.secret(new).await?,
+            ),
         };
+
         // This comes last, since it prevents the process that opened the register before from writing to it.
         let register = match &self.people_url {
             Some(url) => remote_queue::people(url, self.service.name(&SERVICE)).await?,
@@ -222,11 +251,30 @@ impl ServeArgs {
         let public = server.access().public_url();
         let links = Links::new(public.as_str(), secret);
         let builder = Center::builder(Arc::clone(&people)).queue(queue).clock(clock);
-        let channels = if self.demo { self.channels.for_demo() } else { self.channels.clone() };
-        let key = if channels.has_push() { Some(place.push_key().await?) } else { None };
-        let center = channels.build(builder, &people, templates, &links, key)?.start()?;
+
+        let channels = if self.demo {
+            self.channels.for_demo()
+        } else {
+            self.channels.clone()
+        };
+
+        let key = if channels.has_push() {
+            Some(place.push_key().await?)
+        } else {
+            None
+        };
+
+        let center = channels
+            .build(builder, &people, templates, &links, key)?
+            .start()?;
         self.report(&center, public);
-        let site = Site { center: center.clone(), templates: Arc::clone(templates), links };
+
+        let site = Site {
+            center: center.clone(),
+            templates: Arc::clone(templates),
+            links,
+        };
+
         let asked = (center.clone(), backend.clone());
         server.serve(site.guarded(server.access()), move || {
             let (center, backend) = asked.clone();
@@ -234,6 +282,7 @@ impl ServeArgs {
                 // The queue answers from memory, and learns only after a while that its server is gone.
                 backend.health().await?;
                 center.queue().counts().await?;
+
                 let silent = || {
                     let text = "the server has not confirmed that this process may send";
                     Error::new(ErrorKind::Unavailable, "queue", "health", text)
@@ -241,6 +290,7 @@ impl ServeArgs {
                 center.queue().may_send().then_some(()).ok_or_else(silent)
             }
         });
+
         bench::print(&format!("http://{}\n", server.address()))?;
         if self.demo {
             binkit::spawn(demo::run(center.clone()));
@@ -250,12 +300,16 @@ impl ServeArgs {
 
     /// Tells operators which messages do not reach their recipients.
     fn report(&self, center: &Center, public: &PublicUrl) {
-        let recorded = Channel::ALL.into_iter().filter(|channel| center.is_recording(*channel));
+        let recorded = Channel::ALL
+            .into_iter()
+            .filter(|channel| center.is_recording(*channel));
+
         let recorded: Vec<&str> = recorded.map(Channel::as_str).collect();
         if !recorded.is_empty() {
             let recorded = recorded.join(", ");
             tracing::info!(target: servicekit::LOG, "recorded, not sent: messages over {recorded}");
         }
+
         if public.is_local() && self.channels.sends_mail() {
             tracing::warn!(
                 "e-mails have links to {public}, which recipients cannot open; set the address of this service by --public-url"
@@ -264,7 +318,10 @@ impl ServeArgs {
     }
 
     fn templates(&self) -> anyhow::Result<Templates> {
-        let Some(path) = &self.templates else { return Ok(Templates::new([])?) };
+        let Some(path) = &self.templates else {
+            return Ok(Templates::new([])?);
+        };
+
         let json = fs::read(path).with_context(|| path.display().to_string())?;
         let templates: Vec<_> = serde_json::from_slice(&json)
             .map_err(|error| Usage(format!("--templates: {}: {error}", path.display())))?;

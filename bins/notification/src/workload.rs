@@ -57,7 +57,12 @@ impl Load {
     fn notice(&self, rng: &mut Rng, due: Option<Time>) -> Notice {
         // One in a hundred goes to a recipient who may be opting out right now.
         let restless = rng.below(100) == 0;
-        let to = if restless { rng.below(RESTLESS as u64) } else { rng.below(self.people) };
+        let to = if restless {
+            rng.below(RESTLESS as u64)
+        } else {
+            rng.below(self.people)
+        };
+
         let priority = match rng.below(100) {
             _ if self.backlog.is_some() => Priority::Critical,
             0 => Priority::Critical,
@@ -65,6 +70,7 @@ impl Load {
             10..90 => Priority::Normal,
             _ => Priority::Low,
         };
+
         let notice = Notice::new(Person(to as u32)).priority(priority);
         match due {
             Some(due) => notice.at(Moment::at(due + Duration::from_nanos(rng.below(1_000_000_000)))),
@@ -80,24 +86,33 @@ impl RunState {
             .queue(Arc::clone(&self.queue))
             .clock(Arc::new(PreciseClock::new()))
             .patience(Duration::from_millis(200))
-            .backoff(Backoff { unit: Duration::from_millis(10), most: Duration::from_secs(10) });
+            .backoff(Backoff {
+                unit: Duration::from_millis(10),
+                most: Duration::from_secs(10),
+            });
+
         for channel in Channel::ALL {
             builder = builder.provider(channel, Arc::clone(&self.ledger) as Arc<dyn Provider>, Vec::new());
         }
+
         let center = builder.start()?;
         if self.center.set(center).is_err() {
             return Ok(());
         }
+
         binkit::spawn(Arc::clone(self).flip());
+
         if let Some(backlog) = self.load.backlog {
             self.fill(backlog).await?;
             let shared = Arc::clone(self);
+
             binkit::spawn(async move {
                 while !shared.is_over.load(Ordering::Relaxed) && shared.fill(backlog).await.is_ok() {
                     yield_now().await;
                 }
             });
         }
+
         Ok(())
     }
 
@@ -105,13 +120,18 @@ impl RunState {
     async fn fill(&self, backlog: u64) -> Result<(), backends::Error> {
         /// Small batches, since no other task can use the queue while it is changed.
         const BATCH: u64 = 128;
-        let Some(center) = self.center.get() else { return Ok(()) };
+
+        let Some(center) = self.center.get() else {
+            return Ok(());
+        };
+
         loop {
             let _turn = self.filling.lock().await;
             let open = self.queue.counts().await?.open;
             if open >= backlog || self.is_over.load(Ordering::Relaxed) {
                 return Ok(());
             }
+
             let person = |place| Person((RESTLESS as u64 + (open + place) % self.load.people) as u32);
             let notices: Vec<Notice> = (0..BATCH).map(|place| Notice::new(person(place))).collect();
             center.send_all(&notices).await?;
@@ -122,19 +142,24 @@ impl RunState {
     /// Lets some people opt out and in again.
     async fn flip(self: Arc<Self>) {
         for who in (0..RESTLESS).cycle() {
-            let (person, has_left) = (Person(who as u32), &self.ledger.has_left[who]);
+            let person = Person(who as u32);
+            let has_left = &self.ledger.has_left[who];
             let choices = self.people.choices();
+
             if self.is_over.load(Ordering::Relaxed)
                 || choices.opt_out(person, 0, Channels::ALL).await.is_err()
             {
                 return;
             }
+
             has_left.store(true, Ordering::SeqCst);
             yield_now().await;
             has_left.store(false, Ordering::SeqCst);
+
             if choices.opt_in(person, 0, Channels::ALL).is_err() {
                 return;
             }
+
             self.flips.fetch_add(1, Ordering::Relaxed);
             yield_now().await;
         }
@@ -143,16 +168,22 @@ impl RunState {
     /// Waits until nothing is in progress.
     async fn end(&self, interrupted: bool) -> FinalState {
         const STEP: Duration = Duration::from_millis(1);
+
         self.is_over.store(true, Ordering::Relaxed);
         // The task that fills the backlog has ended once this lock is free.
         drop(self.filling.lock().await);
+
         let mut counts = self.queue.counts().await.unwrap_or_default();
         while counts.open > 0 && !interrupted {
             sleep(STEP).await;
             counts = self.queue.counts().await.unwrap_or_default();
         }
+
         let now = PreciseClock::new().now();
-        FinalState { counts, took: now.since(self.began.get().copied().unwrap_or(now)) }
+        FinalState {
+            counts,
+            took: now.since(self.began.get().copied().unwrap_or(now)),
+        }
     }
 }
 
@@ -164,8 +195,14 @@ impl Workload for NotifyWorkload {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "accepted", kind: ClassKind::Success },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "accepted",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
@@ -180,13 +217,19 @@ impl Workload for NotifyWorkload {
     async fn op(&self, (): &mut (), seed: &u64) -> Result<(), backends::Error> {
         /// The first reminder is due after this time, when all have been accepted.
         const LEAD: Duration = Duration::from_secs(2);
+
         let shared = &*self.0;
-        let Some(center) = shared.center.get() else { return Ok(()) };
+        let Some(center) = shared.center.get() else {
+            return Ok(());
+        };
+
         let began = *shared.began.get_or_init(|| center.clock().now());
         let due = shared.load.reminders.then(|| began + LEAD);
         let mut rng = Rng::new(*seed, 0);
-        let notices: Vec<Notice> =
-            (0..shared.load.batch).map(|_| shared.load.notice(&mut rng, due)).collect();
+        let notices: Vec<Notice> = (0..shared.load.batch)
+            .map(|_| shared.load.notice(&mut rng, due))
+            .collect();
+
         loop {
             match center.send_all(&notices).await {
                 Err(error) if error.kind() == ErrorKind::Overloaded => center.queue().room().await,
@@ -206,11 +249,16 @@ impl Workload for NotifyWorkload {
         let shared = &*self.0;
         let end = binkit::wait(shared.end(run.interrupted));
         let end = shared.end.get_or_init(|| end);
-        let (counts, ledger) = (&end.counts, &shared.ledger);
+        let counts = &end.counts;
+        let ledger = &shared.ledger;
         let [unwanted, unmarked] =
             [&ledger.unwanted, &ledger.unmarked].map(|count| count.load(Ordering::Relaxed));
-        let (sent, dropped) = (counts.sent.iter().sum::<u64>(), counts.dropped.iter().flatten().sum::<u64>());
-        let (dead, arrived) = (counts.dead + counts.forgotten, ledger.arrived());
+        let sent = counts.sent.iter().sum::<u64>();
+
+        let dropped = counts.dropped.iter().flatten().sum::<u64>();
+        let dead = counts.dead + counts.forgotten;
+        let arrived = ledger.arrived();
+
         let mut invariants = vec![
             Invariant {
                 name: "no message was sent after an opt-out".to_owned(),
@@ -227,6 +275,7 @@ impl Workload for NotifyWorkload {
                 detail: format!("{} were not", grouped(unmarked)),
             },
         ];
+
         if !run.interrupted {
             let asked = counts.accepted * Channel::ALL.len() as u64;
             invariants.push(Invariant {
@@ -243,6 +292,7 @@ impl Workload for NotifyWorkload {
                 ),
             });
         }
+
         invariants
     }
 }

@@ -36,7 +36,11 @@ fn main() -> ExitCode {
 }
 
 fn command() -> Command {
-    let folder = Arg::new("folder").required(true).value_name("FOLDER").value_parser(value_parser!(PathBuf));
+    let folder = Arg::new("folder")
+        .required(true)
+        .value_name("FOLDER")
+        .value_parser(value_parser!(PathBuf));
+
     Command::new("patterns")
         .version(env!("CARGO_PKG_VERSION"))
         .about("Distributed-system patterns under load: each command runs one, and checks its guarantees")
@@ -46,7 +50,10 @@ fn command() -> Command {
                 .about("Four patterns at work, in half a minute: start here")
                 .after_help(format!("{}{}", demo::HELP, ExitStatus::HELP))
                 .arg(
-                    Arg::new("short").long("short").action(ArgAction::SetTrue).help("Do a tenth of the work"),
+                    Arg::new("short")
+                        .long("short")
+                        .action(ArgAction::SetTrue)
+                        .help("Do a tenth of the work"),
                 ),
         )
         .subcommands(programs::subcommands())

@@ -1,4 +1,5 @@
-//! The SQL of the tables in PostgreSQL, for teams that apply all changes of their database by migrations of their own.
+//! The SQL of the tables in PostgreSQL, for teams that apply all changes of their database by migrations of
+//! their own.
 
 use bench::{ExitStatus, Usage};
 use clap::{Arg, ArgMatches, Command, builder::PossibleValuesParser};
@@ -29,7 +30,10 @@ const TABLES: &[(&str, Migration)] = &[
     #[cfg(feature = "postgres")]
     ("saga", saga::PostgresLog::migration),
     #[cfg(feature = "postgres")]
-    ("saga-barrier", saga::tokio_postgres_0_7::PostgresBarrier::migration),
+    (
+        "saga-barrier",
+        saga::tokio_postgres_0_7::PostgresBarrier::migration,
+    ),
     #[cfg(feature = "postgres")]
     ("streams", streams::PostgresStream::migration),
     #[cfg(feature = "postgres")]
@@ -42,21 +46,35 @@ pub(crate) fn command(name: &'static str) -> Command {
         .value_name("PATTERN")
         .num_args(0..)
         .help("Patterns whose tables are printed; all by default");
-    let schema = Arg::new("schema").long("schema").value_name("NAME").default_value("patterns");
+    let schema = Arg::new("schema")
+        .long("schema")
+        .value_name("NAME")
+        .default_value("patterns");
+
     Command::new(name)
         .about("Print the SQL that creates the tables of patterns in PostgreSQL")
-        .arg(if TABLES.is_empty() { tables } else { tables.value_parser(PossibleValuesParser::new(names())) })
+        .arg(if TABLES.is_empty() {
+            tables
+        } else {
+            tables.value_parser(PossibleValuesParser::new(names()))
+        })
         .arg(schema.help("Schema of the tables: lower-case letters, digits and _"))
 }
 
 pub(crate) fn print(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
-    let schema = matches.get_one::<String>("schema").map_or("patterns", String::as_str);
+    let schema = matches
+        .get_one::<String>("schema")
+        .map_or("patterns", String::as_str);
     check(schema).map_err(Usage)?;
+
     let chosen: Vec<&String> = matches.get_many("tables").into_iter().flatten().collect();
-    let chosen =
-        TABLES.iter().filter(|(name, _)| chosen.is_empty() || chosen.iter().any(|chosen| *chosen == name));
-    let sql: Vec<String> =
-        chosen.map(|(name, migration)| format!("-- {name}\n{}", migration(schema))).collect();
+    let chosen = TABLES
+        .iter()
+        .filter(|(name, _)| chosen.is_empty() || chosen.iter().any(|chosen| *chosen == name));
+    let sql: Vec<String> = chosen
+        .map(|(name, migration)| format!("-- {name}\n{}", migration(schema)))
+        .collect();
+
     bench::print(&sql.join("\n"))?;
     Ok(ExitStatus::Ok)
 }

@@ -46,16 +46,22 @@ pub(crate) fn subcommands() -> impl Iterator<Item = Command> {
     PROGRAMS.iter().map(|program| as_subcommand((program.command)()))
 }
 
-/// The name of a command for what a user has typed in its place: `rate_limiter`, as its crate is called, is `rate-limiter`.
+/// The name of a command for what a user has typed in its place: `rate_limiter`, as its crate is called, is
+/// `rate-limiter`.
 pub(crate) fn as_named(typed: OsString) -> OsString {
     let name = typed.to_string_lossy().to_lowercase().replace('_', "-");
-    let is_known = PROGRAMS.iter().any(|program| (program.command)().get_name() == name);
+    let is_known = PROGRAMS
+        .iter()
+        .any(|program| (program.command)().get_name() == name);
     if is_known { name.into() } else { typed }
 }
 
 /// Runs the one that is called `name`.
 pub(crate) fn run(name: &str, matches: &ArgMatches) -> ExitStatus {
-    match PROGRAMS.iter().find(|program| (program.command)().get_name() == name) {
+    match PROGRAMS
+        .iter()
+        .find(|program| (program.command)().get_name() == name)
+    {
         Some(program) => bench::ended(&format!("patterns {name}"), (program.drive)(matches)),
         None => ExitStatus::Usage,
     }
@@ -68,34 +74,44 @@ fn as_subcommand(command: Command) -> Command {
 }
 
 fn with_prefix(command: Command, name: &str) -> Command {
-    let text = command.get_after_help().map(|text| prefixed(&text.to_string(), name));
+    let text = command
+        .get_after_help()
+        .map(|text| prefixed(&text.to_string(), name));
     let command = command.mut_subcommands(|command| with_prefix(command, name));
+
     match text {
         Some(text) => command.after_help(text),
         None => command,
     }
 }
 
-/// Puts `patterns` before the examples of the binary `name`, and below each what is said of it: so most fit on a line.
+/// Puts `patterns` before the examples of the binary `name`, and below each what is said of it: so most fit
+/// on a line.
 fn prefixed(help: &str, name: &str) -> String {
     let mut lines = Vec::new();
     let mut in_examples = false;
     for line in help.lines() {
         in_examples = line.starts_with("Examples") && line.ends_with(':') || in_examples && !line.is_empty();
-        let call = line.strip_prefix("  ").filter(|call| in_examples && call.starts_with(name));
+        let call = line
+            .strip_prefix("  ")
+            .filter(|call| in_examples && call.starts_with(name));
+
         let (call, about) = match call {
-            Some(call) => {
-                call.split_once("   ").map_or((Some(call), ""), |(call, about)| (Some(call), about))
-            }
+            Some(call) => call
+                .split_once("   ")
+                .map_or((Some(call), ""), |(call, about)| (Some(call), about)),
             None => (None, line),
         };
+
         lines.extend(call.map(|call| format!("  patterns {}", call.trim_end())));
+
         match about.trim_start() {
             "" if call.is_some() => {}
             about if in_examples && !line.starts_with("Examples") => lines.push(format!("      {about}")),
             _ => lines.push(line.to_owned()),
         }
     }
+
     lines.join("\n")
 }
 
@@ -126,6 +142,7 @@ Examples:
 
 Times:
   cache  x";
+
         let expected = "\
 Examples:
   patterns cache
@@ -136,6 +153,7 @@ Examples:
 
 Times:
   cache  x";
+
         assert_eq!(prefixed(help, "cache"), expected);
     }
 }

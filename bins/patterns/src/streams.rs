@@ -113,7 +113,9 @@ pub(crate) fn command(name: &'static str) -> Command {
 
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     let arguments = Arguments::from_arg_matches(matches)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
 
     bench::print(&runtime.block_on(execute(&arguments))?)?;
     Ok(ExitStatus::Ok)
@@ -124,34 +126,64 @@ async fn execute(arguments: &Arguments) -> anyhow::Result<String> {
     let backend = Backend::open_with_env(&arguments.backend, |name| std::env::var(name).ok())
         .await
         .context("--backend")?;
+
     let selection = match &arguments.action {
         Action::Groups { stream, json } => {
-            let groups = open(&backend, stream, arguments.partitions).await?.groups().await?;
-            return Ok(if *json { groups.iter().map(group_json).collect() } else { group_table(&groups) });
+            let groups = open(&backend, stream, arguments.partitions)
+                .await?
+                .groups()
+                .await?;
+
+            return Ok(if *json {
+                groups.iter().map(group_json).collect()
+            } else {
+                group_table(&groups)
+            });
         }
         Action::Dead { selection, .. } => selection,
         Action::Redrive(change) | Action::Drop(change) => &change.selection,
     };
 
-    let dead_name = selection.dead_letters.clone().unwrap_or_else(|| format!("{}.dead", selection.stream));
+    let dead_name = selection
+        .dead_letters
+        .clone()
+        .unwrap_or_else(|| format!("{}.dead", selection.stream));
     let stream = open(&backend, &selection.stream, arguments.partitions).await?;
     let dead = open(&backend, &dead_name, arguments.partitions).await?;
     let letters = DeadLetters::new(&dead, &stream);
     let filter = |letter: &DeadLetter| selection.matches(letter);
 
     let (count, verb) = match &arguments.action {
-        Action::Dead { limit, json: true, .. } => {
-            return Ok(letters.list(*limit, filter).await?.iter().map(letter_json).collect());
+        Action::Dead {
+            limit, json: true, ..
+        } => {
+            return Ok(letters
+                .list(*limit, filter)
+                .await?
+                .iter()
+                .map(letter_json)
+                .collect());
         }
         Action::Dead { limit, .. } => {
-            return Ok(letter_table(&letters.list(limit.saturating_add(1), filter).await?, *limit));
+            return Ok(letter_table(
+                &letters.list(limit.saturating_add(1), filter).await?,
+                *limit,
+            ));
         }
         Action::Drop(_) => (letters.discard(filter).await?, "deleted"),
         _ => (letters.redrive(filter).await?.back, "sent back"),
     };
 
-    let ids = selection.id.iter().collect::<std::collections::BTreeSet<_>>().len() as u64;
-    ensure!(count >= ids, "{verb}: {count} of {ids}; no dead letter in {dead_name} matches the other ids");
+    let ids = selection
+        .id
+        .iter()
+        .collect::<std::collections::BTreeSet<_>>()
+        .len() as u64;
+
+    ensure!(
+        count >= ids,
+        "{verb}: {count} of {ids}; no dead letter in {dead_name} matches the other ids"
+    );
     Ok(format!("{verb}: {count}\n"))
 }
 
@@ -171,33 +203,52 @@ async fn open(backend: &Backend, name: &str, partitions: Option<u32>) -> anyhow:
 impl Selection {
     fn matches(&self, letter: &DeadLetter) -> bool {
         (self.id.is_empty() || self.id.contains(&letter.id))
-            && self.group.as_ref().is_none_or(|group| *group == letter.origin.group)
-            && self.reason.as_ref().is_none_or(|text| letter.origin.reason.contains(text))
+            && self
+                .group
+                .as_ref()
+                .is_none_or(|group| *group == letter.origin.group)
+            && self
+                .reason
+                .as_ref()
+                .is_none_or(|text| letter.origin.reason.contains(text))
     }
 }
 
 fn group_table(groups: &[Group]) -> String {
-    let rows = groups
-        .iter()
-        .map(|group| [group.name.clone(), group.waiting.to_string(), group.consumers.to_string()]);
+    let rows = groups.iter().map(|group| {
+        [
+            group.name.clone(),
+            group.waiting.to_string(),
+            group.consumers.to_string(),
+        ]
+    });
     table(["GROUP", "LAG", "CONSUMERS"], rows)
 }
 
 fn group_json(group: &Group) -> String {
-    format!("{}\n", json!({ "group": group.name, "lag": group.waiting, "consumers": group.consumers }))
+    format!(
+        "{}\n",
+        json!({ "group": group.name, "lag": group.waiting, "consumers": group.consumers })
+    )
 }
 
 fn letter_table(letters: &[DeadLetter], limit: usize) -> String {
-    let rows = letters.iter().take(limit).map(|DeadLetter { id, origin, record, .. }| {
-        [
-            id.to_string(),
-            origin.group.clone(),
-            origin.place.to_string(),
-            origin.attempts.to_string(),
-            record.key().map_or_else(|| "-".to_owned(), |key| String::from_utf8_lossy(key).into_owned()),
-            origin.reason.clone(),
-        ]
-    });
+    let rows = letters.iter().take(limit).map(
+        |DeadLetter {
+             id, origin, record, ..
+         }| {
+            [
+                id.to_string(),
+                origin.group.clone(),
+                origin.place.to_string(),
+                origin.attempts.to_string(),
+                record
+                    .key()
+                    .map_or_else(|| "-".to_owned(), |key| String::from_utf8_lossy(key).into_owned()),
+                origin.reason.clone(),
+            ]
+        },
+    );
 
     let mut text = table(["ID", "GROUP", "PLACE", "ATTEMPTS", "KEY", "REASON"], rows);
     if letters.len() > limit {
@@ -206,9 +257,16 @@ fn letter_table(letters: &[DeadLetter], limit: usize) -> String {
     text
 }
 
-fn letter_json(DeadLetter { id, origin, record, .. }: &DeadLetter) -> String {
-    let headers: serde_json::Map<_, _> =
-        record.headers().map(|(name, value)| (name.to_owned(), bytes_json(value))).collect();
+fn letter_json(
+    DeadLetter {
+        id, origin, record, ..
+    }: &DeadLetter,
+) -> String {
+    let headers: serde_json::Map<_, _> = record
+        .headers()
+        .map(|(name, value)| (name.to_owned(), bytes_json(value)))
+        .collect();
+
     let letter = json!({
         "id": id.to_string(),
         "stream": origin.stream,
@@ -220,6 +278,7 @@ fn letter_json(DeadLetter { id, origin, record, .. }: &DeadLetter) -> String {
         "headers": headers,
         "payload": bytes_json(record.payload()),
     });
+
     format!("{letter}\n")
 }
 
@@ -228,12 +287,18 @@ fn bytes_json(bytes: &[u8]) -> serde_json::Value {
     str::from_utf8(bytes).map_or_else(|_| json!(bytes), |text| json!(text))
 }
 
-/// Aligns rows below a header. Control characters become spaces, since keys and reasons may quote anybody's input.
+/// Aligns rows below a header. Control characters become spaces, since keys and reasons may quote anybody's
+/// input.
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows = rows.map(|row| row.map(|cell| cell.replace(char::is_control, " ")));
     let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
-    let widths: [usize; N] =
-        std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    });
 
     let mut text = String::new();
     for row in &rows {
@@ -242,8 +307,10 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
             // One long key must not push all other rows apart.
             let _ = write!(line, "{cell:width$}  ", width = width.min(60));
         }
+
         text.push_str(line.trim_end());
         text.push('\n');
     }
+
     text
 }

@@ -18,18 +18,30 @@ const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 fn names() -> Vec<String> {
     let ended = PATTERNS.run("");
     assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""));
-    let list =
-        ended.stdout.split("\n\n").find_map(|part| part.strip_prefix("Commands:\n")).unwrap_or_default();
+
+    let list = ended
+        .stdout
+        .split("\n\n")
+        .find_map(|part| part.strip_prefix("Commands:\n"))
+        .unwrap_or_default();
+
     let names = list.lines().filter(|line| !line.starts_with("   "));
-    names.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
+    names
+        .filter_map(|line| line.split_whitespace().next())
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
 fn without_arguments_it_lists_what_there_is() {
     let names = names();
     for name in ["rate-limiter", "cache", "cache-filter", "pubsub", "bench"] {
-        assert!(names.iter().any(|listed| listed == name), "{name} is not in {names:?}");
+        assert!(
+            names.iter().any(|listed| listed == name),
+            "{name} is not in {names:?}"
+        );
     }
+
     assert!(!names.iter().any(|name| name == "generate"), "{names:?}");
 }
 
@@ -42,7 +54,10 @@ fn every_binary_of_the_workspace_is_there() {
         let folder = entry.unwrap();
         let name = folder.file_name().into_string().unwrap();
         if folder.path().join("src/main.rs").is_file() && name != "patterns" {
-            assert!(names.contains(&name), "{name} is not in the table of bins/patterns/src/programs.rs");
+            assert!(
+                names.contains(&name),
+                "{name} is not in the table of bins/patterns/src/programs.rs"
+            );
         }
     }
 }
@@ -52,10 +67,19 @@ fn every_subcommand_has_the_help_of_its_binary_with_examples_to_paste() {
     for name in names().iter().filter(|name| *name != "help") {
         let ended = PATTERNS.run(&format!("{name} --help"));
         assert_eq!(ended.code, Some(0), "{name}: {}", ended.stderr);
-        assert!(ended.stdout.contains(&format!("Usage: patterns {name}")), "{}", ended.stdout);
+
+        assert!(
+            ended.stdout.contains(&format!("Usage: patterns {name}")),
+            "{}",
+            ended.stdout
+        );
+
         assert!(ended.stdout.contains("Exit codes: 0 ok"), "{}", ended.stdout);
         let examples = ended.stdout.split("Examples:\n").nth(1).unwrap_or_default();
-        let bare = examples.lines().find(|line| line.starts_with(&format!("  {name} ")));
+        let bare = examples
+            .lines()
+            .find(|line| line.starts_with(&format!("  {name} ")));
+
         assert_eq!(bare, None, "{name}");
     }
 }
@@ -63,10 +87,24 @@ fn every_subcommand_has_the_help_of_its_binary_with_examples_to_paste() {
 #[test]
 fn flags_exit_codes_and_reports_are_those_of_the_binaries() {
     let (code, report, _) = PATTERNS.report("rate-limiter --requests 10k --keys 100");
-    assert_eq!((code, report["summary"]["operations"].as_u64()), (0, Some(10_000)));
+    assert_eq!(
+        (code, report["summary"]["operations"].as_u64()),
+        (0, Some(10_000))
+    );
+
     let command = report["origin"]["command"].as_str().unwrap();
-    assert!(command.starts_with("patterns rate-limiter --requests 10k"), "{command}");
-    assert_eq!(PATTERNS.run("rate-limiter --requests 10k --quiet --fail-on p50<1ns").code, Some(3));
+    assert!(
+        command.starts_with("patterns rate-limiter --requests 10k"),
+        "{command}"
+    );
+
+    assert_eq!(
+        PATTERNS
+            .run("rate-limiter --requests 10k --quiet --fail-on p50<1ns")
+            .code,
+        Some(3)
+    );
+
     PATTERNS.refuses("rate-limiter --requests 0", 2, "at least 1");
     PATTERNS.refuses("rate-limiter --keys 0", 2, "patterns rate-limiter: ");
     PATTERNS.refuses("rate-limter", 2, "rate-limiter");
@@ -75,24 +113,57 @@ fn flags_exit_codes_and_reports_are_those_of_the_binaries() {
 #[test]
 fn the_demonstration_shows_four_patterns_in_two_lines_each() {
     let ended = PATTERNS.run("demo --short");
-    assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""), "{}", ended.stdout);
-    let shown: Vec<&str> = ended.stdout.split("\n\nTry next:\n").next().unwrap().lines().collect();
+    assert_eq!(
+        (ended.code, ended.stderr.as_str()),
+        (Some(0), ""),
+        "{}",
+        ended.stdout
+    );
+
+    let shown: Vec<&str> = ended
+        .stdout
+        .split("\n\nTry next:\n")
+        .next()
+        .unwrap()
+        .lines()
+        .collect();
+
     assert_eq!(shown.len(), 8, "{}", ended.stdout);
+
     for (place, part) in shown.chunks(2).enumerate() {
-        assert!(part[0].starts_with(&format!("{}. ", place + 1)), "{}", ended.stdout);
+        assert!(
+            part[0].starts_with(&format!("{}. ", place + 1)),
+            "{}",
+            ended.stdout
+        );
         assert!(part[1].chars().any(|c| c.is_ascii_digit()), "{}", ended.stdout);
     }
+
     // Only the cache without leases has stale entries.
-    assert!(!shown[5].contains(": 0 of ") && shown[5].contains("; 0 of "), "{}", ended.stdout);
+    assert!(
+        !shown[5].contains(": 0 of ") && shown[5].contains("; 0 of "),
+        "{}",
+        ended.stdout
+    );
 }
 
 #[test]
 fn ctrl_c_ends_the_demonstration_and_leaves_nothing() {
     let mut demo = PATTERNS.command("demo").stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
-    BufReader::new(demo.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(demo.stdout.as_mut().unwrap())
+        .read_line(&mut line)
+        .unwrap();
+
     let pid = demo.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args(["-INT", &pid])
+            .status()
+            .unwrap()
+            .success()
+    );
+
     assert_eq!(demo.wait().unwrap().code(), Some(130));
     assert!(!env::temp_dir().join(format!("patterns-demo-{pid}")).exists());
 }
@@ -101,13 +172,21 @@ fn ctrl_c_ends_the_demonstration_and_leaves_nothing() {
 fn a_package_gets_completions_and_manual_pages() {
     let scratch = Scratch::new().unwrap();
     let folder = scratch.path();
-    assert_eq!(PATTERNS.run(&format!("generate {}", folder.display())).code, Some(0));
-    for file in
-        ["completions/patterns.bash", "completions/_patterns", "completions/patterns.fish", "man/patterns.1"]
-    {
+    assert_eq!(
+        PATTERNS.run(&format!("generate {}", folder.display())).code,
+        Some(0)
+    );
+
+    for file in [
+        "completions/patterns.bash",
+        "completions/_patterns",
+        "completions/patterns.fish",
+        "man/patterns.1",
+    ] {
         let text = fs::read_to_string(folder.join(file)).unwrap();
         assert!(text.contains("limiter"), "{file}");
     }
+
     assert!(folder.join("man/patterns-cache-filter.1").is_file());
     assert!(!folder.join("man/patterns-help.1").exists());
 }
@@ -116,21 +195,30 @@ fn a_package_gets_completions_and_manual_pages() {
 fn the_health_check_of_a_container_passes_only_if_the_service_says_ok() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let answers = ["200 OK\r\n\r\nok", "503 Service Unavailable\r\n\r\nwaiting for the folder", ""];
+
+    let answers = [
+        "200 OK\r\n\r\nok",
+        "503 Service Unavailable\r\n\r\nwaiting for the folder",
+        "",
+    ];
+
     let service = thread::spawn(move || {
         answers.map(|answer| {
             let mut stream = listener.accept().unwrap().0;
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let request: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+
             if !answer.is_empty() {
                 write!(stream, "HTTP/1.1 {answer}").unwrap();
             }
             request[0].clone()
         })
     });
+
     assert_eq!(PATTERNS.run(&format!("health {url}")).code, Some(0));
     PATTERNS.refuses(&format!("health {url}/readyz"), 1, "waiting for the folder");
     PATTERNS.refuses(&format!("health {url}"), 1, &url);
+
     let requests = service.join().unwrap();
     assert_eq!(
         requests.map(|line| line.split(' ').nth(1).unwrap().to_owned()),
@@ -143,16 +231,28 @@ fn the_health_check_of_a_container_passes_only_if_the_service_says_ok() {
 async fn write_dead_letters(folder: &str) -> anyhow::Result<()> {
     let backend = Backend::open(folder).await?;
     let orders = streams::open(&backend, "orders").await?;
-    orders.append(["ann", "bob", "cy"].map(|name| Record::new("paid").with_key(name)).into()).await;
-    Consumer::join(&orders, "billing", Options::new()).await?.close().await?;
+    orders
+        .append(
+            ["ann", "bob", "cy"]
+                .map(|name| Record::new("paid").with_key(name))
+                .into(),
+        )
+        .await;
+
+    Consumer::join(&orders, "billing", Options::new())
+        .await?
+        .close()
+        .await?;
 
     let options = Options::new().dead_letters(streams::open(&backend, "orders.dead").await?);
     let mails = Consumer::join(&orders, "mails", options).await?;
+
     let stop = async {
         while mails.stats().dead < 3 {
             tokio::task::yield_now().await;
         }
     };
+
     let refuse = async |order: Delivery| Err(Error::never("no\nmailbox")).context(order.place().position.1);
     Ok(mails.run_until(stop, refuse).await?)
 }
@@ -161,7 +261,11 @@ async fn write_dead_letters(folder: &str) -> anyhow::Result<()> {
 fn an_operator_lists_sends_back_and_deletes_dead_letters() {
     let scratch = Scratch::new().unwrap();
     let folder = scratch.path().to_str().unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+
     runtime.block_on(write_dead_letters(folder)).unwrap();
     drop(runtime);
 
@@ -171,7 +275,12 @@ fn an_operator_lists_sends_back_and_deletes_dead_letters() {
         assert_eq!(ended.code, Some(0), "{arguments}: {}", ended.stderr);
         ended.stdout
     };
-    assert_eq!(run("groups orders"), "GROUP    LAG  CONSUMERS\nbilling  3    0\nmails    0    0\n");
+
+    assert_eq!(
+        run("groups orders"),
+        "GROUP    LAG  CONSUMERS\nbilling  3    0\nmails    0    0\n"
+    );
+
     let listed = run("dead orders --limit 2");
     assert!(
         listed.contains("0/0-1  mails  0/0-1  1         bob  1: no mailbox (invalid)\nThere are more"),
@@ -186,7 +295,10 @@ fn an_operator_lists_sends_back_and_deletes_dead_letters() {
     assert_eq!(run("redrive orders --reason 2:"), "sent back: 1\n");
 
     let left: serde_json::Value = serde_json::from_str(&run("dead orders --json")).unwrap();
-    assert_eq!((left["key"].as_str(), left["payload"].as_str()), (Some("bob"), Some("paid")));
+    assert_eq!(
+        (left["key"].as_str(), left["payload"].as_str()),
+        (Some("bob"), Some("paid"))
+    );
     assert_eq!(run("redrive orders --all"), "sent back: 1\n");
     assert!(run("groups orders").contains("mails    2"));
 }

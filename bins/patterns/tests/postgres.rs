@@ -21,9 +21,12 @@ const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 
 fn main() -> ExitCode {
     let own = Setup::asynchronous(async |_: &&str, program: &str| run(program).await);
-    Suite::new(vec!["a_service_needs_the_printed_tables_and_the_documented_rights"], |case| case)
-        .on(Backend::Postgres, own.at(PostgresServer::find()))
-        .main()
+    Suite::new(
+        vec!["a_service_needs_the_printed_tables_and_the_documented_rights"],
+        |case| case,
+    )
+    .on(Backend::Postgres, own.at(PostgresServer::find()))
+    .main()
 }
 
 async fn run(program: &str) -> Result<(), Failed> {
@@ -33,8 +36,12 @@ async fn run(program: &str) -> Result<(), Failed> {
     commands_work(&server)?;
     a_keyword_is_a_schema(&server).await?;
 
-    let app =
-        Postgres::connect(&Config::parse(&format!("postgres://app@{}/postgres", server.addr()))?).await?;
+    let app = Postgres::connect(&Config::parse(&format!(
+        "postgres://app@{}/postgres",
+        server.addr()
+    ))?)
+    .await?;
+
     let denied = app.query("create", "CREATE TABLE patterns.other ()", &[]).await;
     assert_eq!(denied.unwrap_err().kind(), backends::ErrorKind::Config);
 
@@ -45,12 +52,17 @@ async fn run(program: &str) -> Result<(), Failed> {
     assert!(limiter.allow("ann").await? && !limiter.allow("ann").await?);
 
     let users = PostgresSource::<i64, serde_json::Value>::open(app.clone(), "users", "id").await?;
-    users.store(&1, Some(&serde_json::json!({ "name": "ann" }))).await.map_err(|error| error.error)?;
+    users
+        .store(&1, Some(&serde_json::json!({ "name": "ann" })))
+        .await
+        .map_err(|error| error.error)?;
     assert_eq!(users.load(&1).await?.value.unwrap()["name"], "ann");
     users.store(&1, None).await.map_err(|error| error.error)?;
 
     let events = cqrs::PostgresStore::open(app.clone(), "bank").await?;
-    events.append(&StreamId::new("account", "ann")?, 0, &NewEvents::new()).await?;
+    events
+        .append(&StreamId::new("account", "ann")?, 0, &NewEvents::new())
+        .await?;
     cqrs::Registers::save(&events, "progress", 0, vec![1]).await?;
     events.remove().await?;
 
@@ -66,7 +78,12 @@ async fn run(program: &str) -> Result<(), Failed> {
     queue.remove().await?;
 
     let links = Shortener::builder(Links::open(app.clone(), "short").await?).build();
-    let wish = Wish { owner: "ann", url: "https://example.com/long", ..Wish::default() };
+    let wish = Wish {
+        owner: "ann",
+        url: "https://example.com/long",
+        ..Wish::default()
+    };
+
     let code = links.create(wish).await?.code().ok_or("no code")?;
     assert!(links.find(&code).await?.is_some());
     links.remove(&code, "ann").await?;
@@ -74,10 +91,17 @@ async fn run(program: &str) -> Result<(), Failed> {
     let barrier = PostgresBarrier::open(app.clone(), "bank").await?;
     let mut connection = app.connection().await?;
     let tx = connection.transaction().await?;
-    let key = Key { saga: "order-1", step: "charge", is_undo: false };
+
+    let key = Key {
+        saga: "order-1",
+        step: "charge",
+        is_undo: false,
+    };
+
     assert_eq!(barrier.act_in(&tx, key, async { Ok(7) }).await, Ok(7));
     tx.commit().await?;
     barrier.forget(u64::MAX).await?;
+
     let log = PostgresLog::open(app, "orders")?;
     let engine = Engine::new(Saga::new([step("charge", charge, no_undo)]), (), log.clone())?;
     assert!(matches!(engine.execute("order-1", 0).await?, Ended::Completed(_)));
@@ -92,12 +116,19 @@ fn commands_work(server: &PostgresServer) -> Result<(), Failed> {
     );
 
     let ended = PATTERNS.command(&flags).env("PGUSER", "app").output()?;
-    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    assert!(
+        ended.status.success(),
+        "{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
 
     // The server has no certificate.
     let ended = PATTERNS.command(&flags).env("PGSSLMODE", "require").output()?;
     let message = String::from_utf8_lossy(&ended.stderr);
-    assert!(!ended.status.success() && message.contains("does not support tls"), "{message}");
+    assert!(
+        !ended.status.success() && message.contains("does not support tls"),
+        "{message}"
+    );
     Ok(())
 }
 
@@ -105,12 +136,20 @@ fn commands_work(server: &PostgresServer) -> Result<(), Failed> {
 async fn a_keyword_is_a_schema(server: &PostgresServer) -> Result<(), Failed> {
     server.sql(r#"CREATE ROLE shop LOGIN; CREATE SCHEMA "order" AUTHORIZATION shop"#)?;
     let url = format!("postgres://shop@{}/postgres?schema=order", server.addr());
+
     let postgres = Postgres::connect(&Config::parse(&url)?).await?;
-    postgres.connection().await?.batch_execute(&PATTERNS.run("migration --schema order").stdout).await?;
+    postgres
+        .connection()
+        .await?
+        .batch_execute(&PATTERNS.run("migration --schema order").stdout)
+        .await?;
 
     let orders = PostgresStream::open(postgres, "orders").await?;
     orders.append_one(Record::new("paid")).await?;
-    assert_eq!(server.sql(r#"SELECT count(*) FROM "order".streams1"#)?.trim(), "1");
+    assert_eq!(
+        server.sql(r#"SELECT count(*) FROM "order".streams1"#)?.trim(),
+        "1"
+    );
     Ok(())
 }
 
@@ -127,9 +166,20 @@ async fn prepare(owner: &Client) -> Result<(), Failed> {
     owner
         .batch_execute("CREATE ROLE app LOGIN; CREATE TABLE users (id bigint PRIMARY KEY, name text)")
         .await?;
-    owner.batch_execute(&PostgresSource::<i64, ()>::versions("patterns", "users")).await?;
+    owner
+        .batch_execute(&PostgresSource::<i64, ()>::versions("patterns", "users"))
+        .await?;
+
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/servers.md"))?;
-    let rights = page.split("```sql\n").find(|block| block.starts_with("GRANT")).ok_or("no rights")?;
-    owner.batch_execute(rights.split("```").next().unwrap_or_default()).await?;
-    Ok(owner.batch_execute("GRANT SELECT, INSERT, UPDATE, DELETE ON users TO app").await?)
+    let rights = page
+        .split("```sql\n")
+        .find(|block| block.starts_with("GRANT"))
+        .ok_or("no rights")?;
+
+    owner
+        .batch_execute(rights.split("```").next().unwrap_or_default())
+        .await?;
+    Ok(owner
+        .batch_execute("GRANT SELECT, INSERT, UPDATE, DELETE ON users TO app")
+        .await?)
 }

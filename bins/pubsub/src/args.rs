@@ -25,7 +25,11 @@ pub(crate) struct BusArgs {
     #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
     pub(crate) subscribers: Option<usize>,
     /// Subscription patterns, separated by commas, or a number of generated ones
-    #[arg(long, default_value = "orders.*,orders.>,orders.created,payments.>", value_name = "PATTERNS|N")]
+    #[arg(
+        long,
+        default_value = "orders.*,orders.>,orders.created,payments.>",
+        value_name = "PATTERNS|N"
+    )]
     pub(crate) patterns: Patterns,
     /// Number of topics at most; a message goes to any of them
     #[arg(long, default_value = "32", value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
@@ -36,8 +40,8 @@ pub(crate) struct BusArgs {
     /// Publish this many messages with one call
     #[arg(long, default_value = "1", value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
     pub(crate) batch: usize,
-    /// What happens when the queue of a subscriber is full: block, drop-oldest, drop-newest, conflate or disconnect
-    /// [default: block where publishers can wait, else drop-oldest]
+    /// What happens when the queue of a subscriber is full: block, drop-oldest, drop-newest, conflate or
+    /// disconnect [default: block where publishers can wait, else drop-oldest]
     #[arg(long)]
     pub(crate) overflow: Option<Overflow>,
     /// Length of the queue of a subscriber
@@ -64,19 +68,25 @@ impl crate::Args {
     pub(crate) fn check(&self) -> Result<(), String> {
         /// Bytes.
         const LONGEST: u64 = 1 << 26;
+
         if self.backend == Backend::Scylla {
             let text =
                 "scylla has no subscriptions; run: cargo run --release --bin pubsub -- --backend memory";
             return Err(text.to_owned());
         }
+
         let has = |feature: &str| feature != "kafka" || cfg!(feature = "kafka");
         self.backend.check(self.url.as_deref(), "pubsub", has)?;
         self.run.check()?;
         self.run.require_real_time("subscribers read on a real clock")?;
+
         if !(payload::LEAST as u64..=LONGEST).contains(&self.bus.payload) {
             let least = payload::LEAST;
-            return Err(format!("--payload takes from {least} bytes, which the check needs, to 64 MiB"));
+            return Err(format!(
+                "--payload takes from {least} bytes, which the check needs, to 64 MiB"
+            ));
         }
+
         Ok(())
     }
 
@@ -87,7 +97,11 @@ impl crate::Args {
     /// The number of subscriptions, where a group counts as one.
     pub(crate) fn subscriptions(&self, topics: &Topics) -> usize {
         let subscribers = self.subscribers(topics);
-        if self.bus.queue_group { subscribers.min(topics.patterns.len()) } else { subscribers }
+        if self.bus.queue_group {
+            subscribers.min(topics.patterns.len())
+        } else {
+            subscribers
+        }
     }
 
     pub(crate) fn overflow(&self) -> Overflow {
@@ -99,8 +113,15 @@ impl crate::Args {
     }
 
     pub(crate) fn options(&self) -> Options {
-        let options = Options::new().capacity(self.bus.capacity).overflow(self.overflow());
-        if self.bus.queue_group { options.group("workers") } else { options }
+        let options = Options::new()
+            .capacity(self.bus.capacity)
+            .overflow(self.overflow());
+
+        if self.bus.queue_group {
+            options.group("workers")
+        } else {
+            options
+        }
     }
 
     /// The flags that decide what is measured.

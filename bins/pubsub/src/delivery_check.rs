@@ -28,11 +28,11 @@ pub(crate) struct DeliveryCheck {
     losses: u64,
     /// Whether the subscription ends when its queue is full.
     disconnects: bool,
-    /// The number of messages that were certainly published before the last loss was read. If the subscription ends with
-    /// that loss, at least these are expected.
+    /// The number of messages that were certainly published before the last loss was read. If the
+    /// subscription ends with that loss, at least these are expected.
     least: u64,
-    /// The number of messages that were certainly published when the last event was entered, and so before the next one was
-    /// read.
+    /// The number of messages that were certainly published when the last event was entered, and so before
+    /// the next one was read.
     before: u64,
     /// The messages to expect if the subscription ended before the run.
     end: Option<Bounds>,
@@ -52,8 +52,8 @@ pub(crate) struct Tally {
     pub(crate) wrong: u64,
     /// The number of messages to expect.
     pub(crate) expected: Bounds,
-    /// Whether messages may come twice: if a member leaves a group, another one receives the messages that it has not
-    /// acknowledged.
+    /// Whether messages may come twice: if a member leaves a group, another one receives the messages that it
+    /// has not acknowledged.
     pub(crate) may_repeat: bool,
     /// Whether the subscription ended before the run.
     pub(crate) is_cut: bool,
@@ -84,6 +84,7 @@ impl DeliveryCheck {
         } else {
             Seen::InOrder(vec![LastMessage::default(); streams].into())
         };
+
         let disconnects = overflow == Overflow::Disconnect;
         Self {
             pattern,
@@ -125,23 +126,38 @@ impl DeliveryCheck {
             }
             Event::Closed if is_over => {}
             Event::Closed => {
-                self.end = Some(Bounds { least: self.least, most: self.bounds(published).most });
+                self.end = Some(Bounds {
+                    least: self.least,
+                    most: self.bounds(published).most,
+                });
             }
         }
+
         None
     }
 
     fn message(&mut self, message: &Message, published: &Published) -> Option<(Time, Time)> {
         let topics = &published.topics;
         let stamp = published.payloads.read(message.payload()).filter(|stamp| {
-            topics.names.get(stamp.topic).is_some_and(|topic| topic == message.topic())
+            topics
+                .names
+                .get(stamp.topic)
+                .is_some_and(|topic| topic == message.topic())
                 && stamp.publisher < published.ledger.publishers()
                 && topics.fits(self.pattern, stamp.topic)
         });
-        let Some(Stamp { publisher, topic, number, times }) = stamp else {
+
+        let Some(Stamp {
+            publisher,
+            topic,
+            number,
+            times,
+        }) = stamp
+        else {
             self.tally.wrong += 1;
             return None;
         };
+
         let stream = publisher * topics.names.len() + topic;
         let is_new = match &mut self.seen {
             Seen::Shared(windows) => windows[stream].insert(number),
@@ -152,16 +168,23 @@ impl DeliveryCheck {
                     if self.losses == place.losses {
                         self.tally.silent += number - place.last - 1;
                     }
-                    *place = LastMessage { last: number, losses: self.losses };
+
+                    *place = LastMessage {
+                        last: number,
+                        losses: self.losses,
+                    };
                 }
+
                 is_new
             }
         };
+
         if is_new {
             self.tally.delivered += 1;
         } else {
             self.tally.again += 1;
         }
+
         times
     }
 
@@ -170,13 +193,19 @@ impl DeliveryCheck {
         let is_open = |(publisher, topic): &(usize, usize)| {
             let last = published.ledger.bounds(*publisher, *topic).most;
             let stream = publisher * published.topics.names.len() + topic;
+
             last > 0
                 && match &self.seen {
                     Seen::InOrder(places) => places[stream].last < last,
                     Seen::Shared(windows) => !windows[stream].has(last),
                 }
         };
-        if self.end.is_some() { Vec::new() } else { self.streams(published).filter(is_open).collect() }
+
+        if self.end.is_some() {
+            Vec::new()
+        } else {
+            self.streams(published).filter(is_open).collect()
+        }
     }
 
     /// The final figures. `acks` says whether messages are acknowledged.
@@ -185,6 +214,7 @@ impl DeliveryCheck {
         tally.may_repeat = acks && matches!(self.seen, Seen::Shared(_));
         tally.is_cut = self.end.is_some();
         tally.expected = self.end.unwrap_or_else(|| self.bounds(published));
+
         if let Seen::InOrder(places) = &self.seen {
             for (publisher, topic) in self.open(published) {
                 let place = places[publisher * published.topics.names.len() + topic];
@@ -193,12 +223,15 @@ impl DeliveryCheck {
                 }
             }
         }
+
         tally
     }
 
     /// The number of messages that were published for this account so far.
     fn bounds(&self, published: &Published) -> Bounds {
-        self.streams(published).map(|(publisher, topic)| published.ledger.bounds(publisher, topic)).sum()
+        self.streams(published)
+            .map(|(publisher, topic)| published.ledger.bounds(publisher, topic))
+            .sum()
     }
 
     /// The publishers and topics that match its pattern.
@@ -226,7 +259,8 @@ impl Tally {
         self.again == 0 || self.may_repeat
     }
 
-    /// Whether a loss was reported wherever messages are missing, except for those that may not have been published.
+    /// Whether a loss was reported wherever messages are missing, except for those that may not have been
+    /// published.
     pub(crate) fn are_losses_reported(&self) -> bool {
         self.silent <= self.expected.most - self.expected.least
     }

@@ -30,38 +30,62 @@ const MOST_COUNTS: usize = 1 << 27;
 
 /// Publishes messages, and checks what became of them.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let run = RunArgs { concurrency: args.bus.publishers.or(args.run.concurrency), ..args.run.clone() };
+    let run = RunArgs {
+        concurrency: args.bus.publishers.or(args.run.concurrency),
+        ..args.run.clone()
+    };
     let config = run.config(None).in_batches(args.bus.batch);
     let topics = Topics::new(args.bus.patterns.list(), args.bus.topics, run.seed);
-    let counts =
-        config.concurrency.saturating_mul(topics.names.len()).saturating_mul(args.subscribers(&topics));
+    let counts = config
+        .concurrency
+        .saturating_mul(topics.names.len())
+        .saturating_mul(args.subscribers(&topics));
+
     if counts > MOST_COUNTS {
         let text = "publishers x topics x subscribers is too large";
         return Err(Usage(format!("{text}: use fewer")).into());
     }
+
     // Connections outlive the run.
     let runtime = Runtime::with_threads(1)?;
-    let setting = RunSettings { args, run, config, runtime };
+    let setting = RunSettings {
+        args,
+        run,
+        config,
+        runtime,
+    };
+
     match args.backend {
         Backend::Redis | Backend::RedisCluster => {
             let server = setting.runtime.block_on(servers::redis(args))?;
             let ceilings = server.ceilings(args, setting.config.concurrency);
-            setting.measure(topics, &server.bus, ceilings, || setting.runtime.block_on(server.memory()))
+            setting.measure(topics, &server.bus, ceilings, || {
+                setting.runtime.block_on(server.memory())
+            })
         }
         #[cfg(feature = "kafka")]
         Backend::Kafka | Backend::KafkaCluster => {
             let brokers = setting.runtime.block_on(Brokers::connect(args))?;
-            let ceiling = setting.runtime.block_on(brokers.ceiling(args, setting.config.concurrency));
+            let ceiling = setting
+                .runtime
+                .block_on(brokers.ceiling(args, setting.config.concurrency));
             let status =
                 ceiling.and_then(|ceiling| setting.measure(topics, &brokers.bus, vec![ceiling], Vec::new));
             let removed = setting.runtime.block_on(brokers.remove_topics());
+
             status.and_then(|status| removed.map(|()| status))
         }
         _ => {
             let subscriptions = args.subscriptions(&topics);
             let receivers = (topics.matches(subscriptions).round() as usize).max(1);
-            let ceiling =
-                floor::measure(&setting.config, receivers, args.bus.capacity, args.bus.payload as usize);
+
+            let ceiling = floor::measure(
+                &setting.config,
+                receivers,
+                args.bus.capacity,
+                args.bus.payload as usize,
+            );
+
             let ceilings = vec![ceiling.map_err(anyhow::Error::from_boxed)?];
             setting.measure(topics, &Memory::new(), ceilings, Vec::new)
         }
@@ -89,12 +113,14 @@ impl RunSettings<'_> {
         let buses = (0..self.config.concurrency).map(|_| bus.clone()).collect();
         let shared = Arc::new(self.runtime.block_on(open(args, topics, buses))?);
         let subscribers = shared.subscribers.lock().len();
+
         let complete = |report: &mut Report| {
             args.describe(subscribers, shared.published().topics.names.len(), report);
             report.ceilings.extend(ceilings);
             facts::add(&shared, report);
             report.facts.extend(more());
         };
+
         let workload = PublishWorkload(Arc::clone(&shared));
         binkit::drive("pubsub", &self.run, &self.config, workload, complete)
     }
@@ -104,25 +130,38 @@ impl RunSettings<'_> {
 async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::Result<RunState<B>> {
     let count = args.subscribers(&topics);
     let ledger = Ledger::new(buses.len(), topics.names.len());
-    let published = Published { topics, ledger, payloads: Payloads::new(args.bus.payload as usize) };
-    let (mut subscribers, mut accounts) = (Vec::new(), Vec::new());
+
+    let published = Published {
+        topics,
+        ledger,
+        payloads: Payloads::new(args.bus.payload as usize),
+    };
+
+    let mut subscribers = Vec::new();
+    let mut accounts = Vec::new();
+
     let mut groups = BTreeMap::new();
     for place in 0..count {
         let pattern = place % published.topics.patterns.len();
-        let subscription = buses[0].subscribe(&published.topics.patterns[pattern], args.options()).await;
+        let subscription = buses[0]
+            .subscribe(&published.topics.patterns[pattern], args.options())
+            .await;
         let subscription = subscription.map_err(|error| match error.kind() {
             ErrorKind::Unsupported | ErrorKind::Invalid => Usage(error.to_string()).into(),
             _ => anyhow::Error::from(error),
         })?;
+
         let new = || {
             let account = DeliveryCheck::new(pattern, args.bus.queue_group, args.overflow(), &published);
             let account = Arc::new(Mutex::new(account));
             accounts.push(Arc::clone(&account));
             account
         };
+
         let group = if args.bus.queue_group { pattern } else { place };
         let account = Arc::clone(groups.entry(group).or_insert_with(new));
         let is_first = place == 0;
+
         subscribers.push(Subscriber {
             subscription,
             account,
@@ -130,9 +169,17 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
             lose: args.faults.lose_message.filter(|_| is_first),
         });
     }
+
     let stage = || Stage::new(1).map_err(anyhow::Error::from_boxed);
     let is_over = watch::Sender::new(false);
-    let reading = ReaderState { published, delivery: stage()?, end_to_end: stage()?, is_over };
+
+    let reading = ReaderState {
+        published,
+        delivery: stage()?,
+        end_to_end: stage()?,
+        is_over,
+    };
+
     Ok(RunState {
         buses,
         reading: Arc::new(reading),
@@ -140,7 +187,11 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
         subscribers: Mutex::new(subscribers),
         readers: Mutex::default(),
         batch: args.bus.batch,
-        every: if args.backend == Backend::Memory { EVERY_IN_MEMORY } else { 1 },
+        every: if args.backend == Backend::Memory {
+            EVERY_IN_MEMORY
+        } else {
+            1
+        },
         end: Mutex::default(),
     })
 }

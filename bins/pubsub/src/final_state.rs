@@ -1,4 +1,5 @@
-//! The end of a run: subscribers read the remaining messages, which are then compared with the published ones.
+//! The end of a run: subscribers read the remaining messages, which are then compared with the published
+//! ones.
 
 use std::{collections::BTreeSet, panic::resume_unwind, sync::Arc, time::Duration};
 
@@ -37,6 +38,7 @@ impl<B: Bus> RunState<B> {
         let began = clock.now();
         let capability = self.buses[0].capability();
         self.reading.is_over.send_replace(true);
+
         let took = if capability.shared {
             let _ = timeout(LONGEST, self.settle()).await;
             // Closing connections takes a while, in which nothing is read.
@@ -47,21 +49,27 @@ impl<B: Bus> RunState<B> {
             self.close().await;
             clock.now().since(began)
         };
+
         let published = self.published();
         let tally = |account: &Arc<Mutex<DeliveryCheck>>| {
             let account = account.lock();
             let pattern = published.topics.patterns[account.pattern].to_string();
             (pattern, account.close(published, capability.acks))
         };
-        FinalState { took, tallies: self.accounts.iter().map(tally).collect() }
+
+        FinalState {
+            took,
+            tallies: self.accounts.iter().map(tally).collect(),
+        }
     }
 
-    /// Closes the bus, and waits until all subscribers have read what was left. A subscriber that does not end is left
-    /// behind, and its account does not balance.
+    /// Closes the bus, and waits until all subscribers have read what was left. A subscriber that does not
+    /// end is left behind, and its account does not balance.
     async fn close(&self) {
         for bus in &self.buses {
             let _ = timeout(PATIENCE, bus.close()).await;
         }
+
         let mut readers = std::mem::take(&mut *self.readers.lock());
         let mut known = self.known();
         loop {
@@ -75,8 +83,8 @@ impl<B: Bus> RunState<B> {
         }
     }
 
-    /// Waits until all subscribers have the last message of each publisher. If one is missing, another message shows
-    /// whether it was lost.
+    /// Waits until all subscribers have the last message of each publisher. If one is missing, another
+    /// message shows whether it was lost.
     async fn settle(&self) {
         let mut known = u64::MAX;
         loop {
@@ -84,23 +92,31 @@ impl<B: Bus> RunState<B> {
             if open.is_empty() {
                 return;
             }
+
             if self.known() == known {
                 for (publisher, topic) in open {
                     // A failure is tried again in the next round.
                     let _ = self.publish(publisher, topic, None).await;
                 }
             }
+
             known = self.known();
             sleep(IDLE).await;
         }
     }
 
     fn open(&self) -> BTreeSet<(usize, usize)> {
-        self.accounts.iter().flat_map(|account| account.lock().open(self.published())).collect()
+        self.accounts
+            .iter()
+            .flat_map(|account| account.lock().open(self.published()))
+            .collect()
     }
 
     fn known(&self) -> u64 {
-        self.accounts.iter().map(|account| account.lock().tally.known()).sum()
+        self.accounts
+            .iter()
+            .map(|account| account.lock().tally.known())
+            .sum()
     }
 }
 
@@ -116,6 +132,7 @@ impl FinalState {
                 let (pattern, tally) = &self.tallies[place];
                 let Bounds { least, most } = tally.expected;
                 let expected = if least == most { grouped(most) } else { format!("{least} to {most}") };
+
                 format!(
                     "; the first is subscription {place} to {pattern}: {} delivered, {} lost, {} gaps, of {expected}",
                     grouped(tally.delivered),
@@ -123,8 +140,10 @@ impl FinalState {
                     tally.gaps
                 )
             });
+
             Invariant::new(name, broken.is_none(), detail + &broken.unwrap_or_default())
         };
+
         let [delivered, lost, gaps, silent, again, wrong] = [
             |tally: &Tally| tally.delivered,
             |tally: &Tally| tally.lost,
@@ -134,14 +153,20 @@ impl FinalState {
             |tally: &Tally| tally.wrong,
         ]
         .map(|figure| self.sum(figure));
+
         let expected = self.sum(|tally| tally.expected.most);
         let balance = format!(
             "{} + {} of {}{}",
             grouped(delivered),
             grouped(lost),
             grouped(expected),
-            if gaps > 0 { format!(", with {gaps} gaps of unknown size") } else { String::new() }
+            if gaps > 0 {
+                format!(", with {gaps} gaps of unknown size")
+            } else {
+                String::new()
+            }
         );
+
         vec![
             invariant(
                 "every matching message was delivered or reported as lost",

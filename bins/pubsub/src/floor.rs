@@ -1,5 +1,5 @@
-//! An upper limit for the bus in memory: a broadcast channel of tokio, which sends everything to all receivers, without
-//! topics.
+//! An upper limit for the bus in memory: a broadcast channel of tokio, which sends everything to all
+//! receivers, without topics.
 
 use std::time::Duration;
 
@@ -23,10 +23,18 @@ pub(crate) fn measure(
     payload: usize,
 ) -> Result<Ceiling, BoxError> {
     let config = config.alone(Amount::Duration(Duration::from_millis(300)));
-    let floor = Floor { sender: broadcast::Sender::new(capacity), receivers, payload };
+    let floor = Floor {
+        sender: broadcast::Sender::new(capacity),
+        receivers,
+        payload,
+    };
+
     let run = bench::run(floor, &config)?;
     let name = format!("tokio::sync::broadcast to {receivers}, which may lose any");
-    Ok(Ceiling { name, ops_per_s: run.ops_per_s() })
+    Ok(Ceiling {
+        name,
+        ops_per_s: run.ops_per_s(),
+    })
 }
 
 async fn receive(mut receiver: broadcast::Receiver<Bytes>) {
@@ -39,7 +47,10 @@ impl Workload for Floor {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[Class { name: "sent", kind: ClassKind::Success }]
+        &[Class {
+            name: "sent",
+            kind: ClassKind::Success,
+        }]
     }
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {

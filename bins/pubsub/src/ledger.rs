@@ -26,7 +26,11 @@ pub(crate) struct Bounds {
 
 impl Ledger {
     pub(crate) fn new(publishers: usize, topics: usize) -> Self {
-        Self((0..publishers).map(|_| (0..topics).map(|_| Count::default()).collect()).collect())
+        Self(
+            (0..publishers)
+                .map(|_| (0..topics).map(|_| Count::default()).collect())
+                .collect(),
+        )
     }
 
     /// Counts a message that is about to be published, and returns its number.
@@ -37,8 +41,8 @@ impl Ledger {
         number
     }
 
-    /// Records whether a message was published. The number of one that was surely not published is used again, if it is
-    /// the last.
+    /// Records whether a message was published. The number of one that was surely not published is used
+    /// again, if it is the last.
     pub(crate) fn end(&self, publisher: usize, topic: usize, number: u64, published: &Result<()>) {
         let Count { begun, confirmed } = &self.0[publisher][topic];
         match published {
@@ -54,7 +58,10 @@ impl Ledger {
         let count = &self.0[publisher][topic];
         // In this order, so that `least` is not above `most`.
         let least = count.confirmed.load(Ordering::Acquire);
-        Bounds { least, most: count.begun.load(Ordering::Acquire) }
+        Bounds {
+            least,
+            most: count.begun.load(Ordering::Acquire),
+        }
     }
 
     /// All messages.
@@ -62,7 +69,9 @@ impl Ledger {
         let topics = self.0.first().map_or(0, |row| row.len());
         let streams =
             (0..self.0.len()).flat_map(|publisher| (0..topics).map(move |topic| (publisher, topic)));
-        streams.map(|(publisher, topic)| self.bounds(publisher, topic)).sum()
+        streams
+            .map(|(publisher, topic)| self.bounds(publisher, topic))
+            .sum()
     }
 
     pub(crate) fn publishers(&self) -> usize {
@@ -72,6 +81,9 @@ impl Ledger {
 
 impl std::iter::Sum for Bounds {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| Self { least: sum.least + one.least, most: sum.most + one.most })
+        all.fold(Self::default(), |sum, one| Self {
+            least: sum.least + one.least,
+            most: sum.most + one.most,
+        })
     }
 }

@@ -42,7 +42,9 @@ impl Payloads {
     pub(crate) fn read(&self, bytes: &[u8]) -> Option<Stamp> {
         let (head, rest) = bytes.split_first_chunk::<LEAST>()?;
         let word = |at: usize| head[at..at + 8].try_into().map_or(0, u64::from_be_bytes);
-        let (who, times) = (word(0), (Time::from_nanos(word(16)), Time::from_nanos(word(24))));
+        let who = word(0);
+        let times = (Time::from_nanos(word(16)), Time::from_nanos(word(24)));
+
         (rest == &*self.0).then_some(Stamp {
             publisher: (who >> 32) as usize,
             topic: (who & u64::from(u32::MAX)) as usize,
@@ -61,11 +63,18 @@ mod tests {
         let payloads = Payloads::new(100);
         let times = Some((Time::from_nanos(5), Time::from_nanos(6)));
         for times in [None, times] {
-            let stamp = Stamp { publisher: 3, topic: 70_000, number: 1 << 40, times };
+            let stamp = Stamp {
+                publisher: 3,
+                topic: 70_000,
+                number: 1 << 40,
+                times,
+            };
+
             let bytes = payloads.write(stamp);
             assert_eq!(bytes.len(), 100);
             assert_eq!(payloads.read(&bytes), Some(stamp));
             assert_eq!(payloads.read(&bytes[..99]), None);
+
             let mut damaged = bytes.to_vec();
             damaged[80] ^= 1;
             assert_eq!(payloads.read(&damaged), None);

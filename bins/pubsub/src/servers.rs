@@ -22,8 +22,11 @@ pub(crate) async fn redis(args: &Args) -> anyhow::Result<RedisServer> {
 
 impl RedisServer {
     pub(crate) fn ceilings(&self, args: &Args, publishers: usize) -> Vec<Ceiling> {
-        let (url, batch) = (self.config.to_string(), args.bus.batch);
-        resp::publishes(&url, args.bus.payload as usize, publishers * batch, batch).into_iter().collect()
+        let url = self.config.to_string();
+        let batch = args.bus.batch;
+        resp::publishes(&url, args.bus.payload as usize, publishers * batch, batch)
+            .into_iter()
+            .collect()
     }
 
     /// The memory of each node, as the node reports it.

@@ -41,6 +41,7 @@ impl Subscriber {
                 // The runtime does not notice that there is always another event.
                 tokio::task::yield_now().await;
             }
+
             if let Some(stall) = self.stall.take() {
                 let mut is_over = reading.is_over.subscribe();
                 // The pause must not last longer than the run.
@@ -61,14 +62,17 @@ impl Subscriber {
                     reading.end_to_end.end((due > Time::ZERO).then_some(due));
                 }
             }
+
             if left == 0 || self.stall.is_some() {
                 break;
             }
+
             match self.subscription.try_next() {
                 Some(next) => event = next,
                 None => return false,
             }
         }
+
         true
     }
 
@@ -76,11 +80,13 @@ impl Subscriber {
         let Some(left) = self.lose.as_mut().filter(|_| matches!(event, Event::Message(_))) else {
             return false;
         };
+
         *left -= 1;
         let loses = *left == 0;
         if loses {
             self.lose = None;
         }
+
         loses
     }
 }

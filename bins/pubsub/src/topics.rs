@@ -1,5 +1,5 @@
-//! The topics of a run, and the patterns that match them. The matcher is independent of the one of the bus, which it
-//! checks.
+//! The topics of a run, and the patterns that match them. The matcher is independent of the one of the bus,
+//! which it checks.
 
 use std::{collections::HashSet, fmt, str::FromStr};
 
@@ -21,11 +21,14 @@ impl FromStr for Patterns {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if let Ok(count) = bench::format::parse_count(text) {
-            let fits = usize::try_from(count).ok().filter(|_| (1..=MOST_PATTERNS).contains(&count));
+            let fits = usize::try_from(count)
+                .ok()
+                .filter(|_| (1..=MOST_PATTERNS).contains(&count));
             return fits
                 .map(Self::Count)
                 .ok_or_else(|| format!("{count} patterns: use 1 to {MOST_PATTERNS}"));
         }
+
         let mut patterns = Vec::new();
         for part in text.split(',') {
             let pattern = Pattern::parse(part).map_err(|error| error.to_string())?;
@@ -33,18 +36,21 @@ impl FromStr for Patterns {
                 patterns.push(pattern);
             }
         }
+
         Ok(Self::List(patterns))
     }
 }
 
 impl Patterns {
-    /// The patterns. Generated ones are three for each service: its own events, everything below it, and one event.
+    /// The patterns. Generated ones are three for each service: its own events, everything below it, and one
+    /// event.
     pub(crate) fn list(&self) -> Vec<Pattern> {
         let pattern = |place: usize| {
             let rest = ["*", ">", "created"][place % 3];
             Pattern::parse(&format!("service-{}.{rest}", place / 3))
                 .unwrap_or_else(|error| unreachable!("{error}"))
         };
+
         match self {
             Self::Count(count) => (0..*count).map(pattern).collect(),
             Self::List(patterns) => patterns.clone(),
@@ -75,10 +81,12 @@ pub(crate) struct Topics {
 impl Topics {
     /// Generates at most `count` topics, for each pattern in turn.
     pub(crate) fn new(patterns: Vec<Pattern>, count: usize, seed: u64) -> Self {
-        let (mut names, mut known) = (Vec::new(), HashSet::new());
+        let mut names = Vec::new();
+        let mut known = HashSet::new();
         for place in 0..count.max(patterns.len()) {
             let mut rng = Rng::new(seed, place as u64);
             let name = made_up(&patterns[place % patterns.len()], count, &mut rng);
+
             // A topic can be longer than its pattern, and then too long.
             if let Ok(topic) = Topic::parse(&name)
                 && known.insert(name)
@@ -86,18 +94,28 @@ impl Topics {
                 names.push(topic);
             }
         }
+
         let fits = patterns.iter().flat_map(|pattern| {
             let pattern: Vec<&str> = pattern.as_str().split('.').collect();
-            names.iter().map(move |topic| fits(&pattern, &topic.as_str().split('.').collect::<Vec<_>>()))
+            names
+                .iter()
+                .map(move |topic| fits(&pattern, &topic.as_str().split('.').collect::<Vec<_>>()))
         });
+
         let fits = fits.collect();
-        Self { names, patterns, fits }
+        Self {
+            names,
+            patterns,
+            fits,
+        }
     }
 
     /// The number of subscriptions that match a message on average, if they take the patterns in turn.
     pub(crate) fn matches(&self, subscriptions: usize) -> f64 {
         let fit = |place| {
-            (0..self.names.len()).filter(|topic| self.fits(place % self.patterns.len(), *topic)).count()
+            (0..self.names.len())
+                .filter(|topic| self.fits(place % self.patterns.len(), *topic))
+                .count()
         };
         (0..subscriptions).map(fit).sum::<usize>() as f64 / self.names.len() as f64
     }
@@ -107,16 +125,27 @@ impl Topics {
     }
 }
 
-const WORDS: [&str; 8] =
-    ["created", "paid", "packed", "shipped", "delivered", "returned", "refunded", "closed"];
+const WORDS: [&str; 8] = [
+    "created",
+    "paid",
+    "packed",
+    "shipped",
+    "delivered",
+    "returned",
+    "refunded",
+    "closed",
+];
 const PLACES: [&str; 4] = ["eu", "us", "asia", "africa"];
 
 /// Generates a topic that matches `pattern`, out of about `wanted` different ones.
 fn made_up(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
     let mut word = || {
         let place = rng.below(wanted.max(WORDS.len()) as u64) as usize;
-        WORDS.get(place).map_or_else(|| format!("event-{place}"), ToString::to_string)
+        WORDS
+            .get(place)
+            .map_or_else(|| format!("event-{place}"), ToString::to_string)
     };
+
     let mut tokens = Vec::new();
     for token in pattern.as_str().split('.') {
         match token {
@@ -124,12 +153,18 @@ fn made_up(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
             ">" => {
                 let last = word();
                 // Some topics have one token more.
-                tokens.extend(PLACES.get(last.len() % (2 * PLACES.len())).map(ToString::to_string));
+                tokens.extend(
+                    PLACES
+                        .get(last.len() % (2 * PLACES.len()))
+                        .map(ToString::to_string),
+                );
+
                 tokens.push(last);
             }
             token => tokens.push(token.to_owned()),
         }
     }
+
     tokens.join(".")
 }
 
@@ -150,8 +185,12 @@ mod tests {
     #[test]
     fn a_pattern_fits_what_it_says() {
         let fits = |pattern: &str, topic: &str| {
-            fits(&pattern.split('.').collect::<Vec<_>>(), &topic.split('.').collect::<Vec<_>>())
+            fits(
+                &pattern.split('.').collect::<Vec<_>>(),
+                &topic.split('.').collect::<Vec<_>>(),
+            )
         };
+
         for (pattern, yes, no) in [
             ("a", "a", "a.b"),
             ("a.*", "a.b", "a"),

@@ -16,13 +16,20 @@ pub(crate) struct Window {
 impl Window {
     /// Adds a number; returns whether it is new.
     pub(crate) fn insert(&mut self, number: u64) -> bool {
-        let Some(place) = number.checked_sub(self.low + 1) else { return false };
-        let (word, bit) = ((place / 64) as usize, 1 << (place % 64));
+        let Some(place) = number.checked_sub(self.low + 1) else {
+            return false;
+        };
+
+        let word = (place / 64) as usize;
+        let bit = 1 << (place % 64);
+
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
         }
+
         let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
+
         while self.words.front() == Some(&u64::MAX) || self.words.len() > MOST_WORDS {
             self.words.pop_front();
             self.low += 64;
@@ -32,8 +39,12 @@ impl Window {
 
     /// Whether a number was seen, or is too old to come.
     pub(crate) fn has(&self, number: u64) -> bool {
-        let Some(place) = number.checked_sub(self.low + 1) else { return true };
-        self.words.get((place / 64) as usize).is_some_and(|word| word & (1 << (place % 64)) != 0)
+        let Some(place) = number.checked_sub(self.low + 1) else {
+            return true;
+        };
+        self.words
+            .get((place / 64) as usize)
+            .is_some_and(|word| word & (1 << (place % 64)) != 0)
     }
 }
 
@@ -56,7 +67,12 @@ mod tests {
     #[test]
     fn what_is_missing_does_not_grow_without_end() {
         let mut window = Window::default();
-        assert!((1..10_000_000).filter(|number| number % 3 == 0).all(|number| window.insert(number)));
+        assert!(
+            (1..10_000_000)
+                .filter(|number| number % 3 == 0)
+                .all(|number| window.insert(number))
+        );
+
         assert!(window.words.len() <= MOST_WORDS);
     }
 }

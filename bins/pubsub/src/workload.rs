@@ -51,7 +51,13 @@ impl<B: Bus> RunState<B> {
     fn next(&self, publisher: usize, topic: usize, times: Option<(Time, Time)>) -> (u64, Message) {
         let published = self.published();
         let number = published.ledger.begin(publisher, topic);
-        let payload = published.payloads.write(Stamp { publisher, topic, number, times });
+
+        let payload = published.payloads.write(Stamp {
+            publisher,
+            topic,
+            number,
+            times,
+        });
         (number, Message::new(&published.topics.names[topic], payload))
     }
 
@@ -73,9 +79,12 @@ impl<B: Bus> RunState<B> {
         topics: &[usize],
         times: Option<(Time, Time)>,
     ) -> Result<()> {
-        let (numbers, messages): (Vec<_>, _) =
-            topics.iter().map(|topic| self.next(publisher, *topic, times)).unzip();
+        let (numbers, messages): (Vec<_>, _) = topics
+            .iter()
+            .map(|topic| self.next(publisher, *topic, times))
+            .unzip();
         let results = self.buses[publisher].publish_batch(messages).await;
+
         // In reverse, since only the last number can be used again.
         for ((topic, number), published) in topics.iter().zip(numbers).zip(&results).rev() {
             self.published().ledger.end(publisher, *topic, number, published);
@@ -92,17 +101,31 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "published", kind: ClassKind::Success },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "published",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
     async fn worker(&self, id: usize) -> Result<Publisher, BoxError> {
         // Subscribers share the processors with publishers.
         for subscriber in self.0.subscribers.lock().drain(..) {
-            self.0.readers.lock().spawn(subscriber.run(Arc::clone(&self.0.reading)));
+            self.0
+                .readers
+                .lock()
+                .spawn(subscriber.run(Arc::clone(&self.0.reading)));
         }
-        Ok(Publisher { id, clock: PreciseClock::new(), due: None })
+
+        Ok(Publisher {
+            id,
+            clock: PreciseClock::new(),
+            due: None,
+        })
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> u64 {
@@ -115,14 +138,17 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
 
     async fn op(&self, worker: &mut Publisher, seed: &u64) -> Result<()> {
         let shared = &*self.0;
-        let (topics, mut rng) = (shared.published().topics.names.len() as u64, Rng::new(*seed, 0));
+        let topics = shared.published().topics.names.len() as u64;
+        let mut rng = Rng::new(*seed, 0);
         let times = (rng.below(shared.every) == 0)
             .then(|| worker.clock.now())
             .map(|began| (worker.due.unwrap_or_default(), began));
+
         let mut topic = || rng.below(topics) as usize;
         if shared.batch == 1 {
             return shared.publish(worker.id, topic(), times).await;
         }
+
         let topics: Vec<usize> = (0..shared.batch).map(|_| topic()).collect();
         shared.publish_batch(worker.id, &topics, times).await
     }

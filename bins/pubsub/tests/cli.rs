@@ -22,13 +22,19 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--payload 8", "from 32 bytes"),
         ("--overflow spill", "the choices are block, drop-oldest"),
         ("--batch 0", "use 1 to"),
-        ("--topics 100k --subscribers 10k", "topics x subscribers is too large"),
+        (
+            "--topics 100k --subscribers 10k",
+            "topics x subscribers is too large",
+        ),
         ("--stall-subscriber 5", "with a unit"),
         ("--url redis://127.0.0.1", "does not go with --backend memory"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
         ("--virtual-time", "leave it out"),
         ("--backend mysql", "possible values"),
-        ("--backend scylla", "cargo run --release --bin pubsub -- --backend memory"),
+        (
+            "--backend scylla",
+            "cargo run --release --bin pubsub -- --backend memory",
+        ),
     ] {
         BINARY.refuses(args, 2, why);
     }
@@ -69,11 +75,13 @@ fn every_message_is_accounted_for_whatever_happens_to_a_slow_subscriber() {
             format!("--requests 20k --overflow {overflow} --stall-subscriber 50ms --capacity 100 {more}");
         let (code, report, _) = BINARY.report(&args);
         assert_eq!(code, 0, "{args}: {report:#}");
+
         let invariants = report["invariants"].as_array().unwrap();
         assert!(
             invariants.len() == 4 && invariants.iter().all(|invariant| invariant["held"] == true),
             "{args}"
         );
+
         // Other members of a group read what the slow one does not.
         if !more.contains("group") {
             assert_eq!(
@@ -88,11 +96,18 @@ fn every_message_is_accounted_for_whatever_happens_to_a_slow_subscriber() {
 #[test]
 fn a_message_that_goes_missing_in_silence_is_an_invariant_that_broke() {
     // The first message, one in the middle, and the last.
-    for flags in ["--lose-message 1", "--lose-message 100 --queue-group", "--lose-message 1000"] {
+    for flags in [
+        "--lose-message 1",
+        "--lose-message 100 --queue-group",
+        "--lose-message 1000",
+    ] {
         let output = BINARY.run(&format!("--requests 1k --quiet --patterns > {flags}"));
         let text = output.stdout;
         assert_eq!(output.code, Some(6), "{flags}: {text}");
-        assert!(text.contains("BROKEN  every matching message was delivered or reported as lost"), "{text}");
+        assert!(
+            text.contains("BROKEN  every matching message was delivered or reported as lost"),
+            "{text}"
+        );
         assert!(text.contains("999 delivered, 0 lost, 0 gaps, of 1,000"), "{text}");
     }
 }
@@ -101,20 +116,39 @@ fn a_message_that_goes_missing_in_silence_is_an_invariant_that_broke() {
 fn an_open_loop_tells_three_times() {
     let (code, report, _) = BINARY.report("--requests 2k --rate 20k");
     assert_eq!(code, 0, "{report:#}");
-    let stages: Vec<&str> =
-        report["stages"].as_array().unwrap().iter().map(|stage| stage["name"].as_str().unwrap()).collect();
+
+    let stages: Vec<&str> = report["stages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|stage| stage["name"].as_str().unwrap())
+        .collect();
+
     assert_eq!(stages, ["delivery", "end to end"]);
-    let p50 = |stage: usize| report["stages"][stage]["latency"]["percentiles"][1]["ns"].as_u64().unwrap();
+
+    let p50 = |stage: usize| {
+        report["stages"][stage]["latency"]["percentiles"][1]["ns"]
+            .as_u64()
+            .unwrap()
+    };
+
     assert!(p50(0) <= p50(1), "{report:#}");
 }
 
 #[test]
 fn an_interrupted_run_gives_the_partial_report() {
     for more in ["", "--overflow block --stall-subscriber 1h"] {
-        let ended = BINARY.start(&format!("--duration 1h {more}")).under_way().interrupt();
+        let ended = BINARY
+            .start(&format!("--duration 1h {more}"))
+            .under_way()
+            .interrupt();
         let text = &ended.stdout;
+
         assert_eq!(ended.code, Some(130), "{ended:?}");
         assert!(text.contains("verdict: interrupted"), "{text}");
-        assert!(text.contains("held    every matching message was delivered or reported as lost"), "{text}");
+        assert!(
+            text.contains("held    every matching message was delivered or reported as lost"),
+            "{text}"
+        );
     }
 }

@@ -14,7 +14,10 @@ const SHARED: [Case; 4] = [
     ("messages_one_by_one", "--requests 3k"),
     ("messages_in_batches", "--requests 30k --batch 64"),
     ("many_patterns", "--requests 3k --patterns 60 --topics 200"),
-    (STANDS_STILL, "--requests 20k --batch 16 --stall-subscriber 1h --capacity 100"),
+    (
+        STANDS_STILL,
+        "--requests 20k --batch 16 --stall-subscriber 1h --capacity 100",
+    ),
 ];
 
 const STANDS_STILL: &str = "a_subscriber_that_stands_still";
@@ -34,6 +37,7 @@ fn main() -> ExitCode {
     let groups = Suite::new(GROUPS.to_vec(), |case| case.0)
         .on_servers(Backend::Kafka, has_kafka, run)
         .deadline(Duration::from_secs(120));
+
     let own = Suite::new(OWN.to_vec(), |case| case.0)
         .on_own_redis(|| Setup::compiled(|_: &Case, program: &str| killed(program)));
     all.and(groups).and(own).main()
@@ -44,6 +48,7 @@ fn run(backend: &str, case: &Case, url: &str) -> Result<(), Failed> {
     let flags = format!("--backend {backend} --url {url} --publishers 16 {}", case.1);
     let (code, report, said) = BINARY.report(&flags);
     assert_eq!(code, 0, "{flags}: {said}{report:#}");
+
     // Kafka keeps messages for which a subscriber has no room.
     let loses = case.0 == STANDS_STILL && !backend.starts_with("kafka");
     let lost = report.fact("reported as lost").unwrap_or_default();
@@ -54,13 +59,27 @@ fn run(backend: &str, case: &Case, url: &str) -> Result<(), Failed> {
 /// Kills a server while messages go through it, and starts it again.
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
-    let flags = format!("--backend redis --url {} --publishers 16 --duration 4s", server.url());
+    let flags = format!(
+        "--backend redis --url {} --publishers 16 --duration 4s",
+        server.url()
+    );
     let running = BINARY.start(&flags).under_way();
+
     server.kill()?;
     server.restart()?;
     let ended = running.end();
     assert_eq!(ended.code, Some(0), "{flags}: {}{}", ended.stderr, ended.stdout);
-    let gaps = ended.stdout.lines().find_map(|line| line.trim().strip_prefix("gaps of unknown size"));
-    assert!(gaps.is_some_and(|gaps| !gaps.trim().starts_with('0')), "{flags}: no gap: {}", ended.stdout);
+
+    let gaps = ended
+        .stdout
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("gaps of unknown size"));
+
+    assert!(
+        gaps.is_some_and(|gaps| !gaps.trim().starts_with('0')),
+        "{flags}: no gap: {}",
+        ended.stdout
+    );
+
     Ok(())
 }

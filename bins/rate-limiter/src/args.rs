@@ -10,14 +10,15 @@ use rate_limiter::Limit;
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Servers")]
 pub(crate) struct ServerArgs {
-    /// URL of the server; for scylla with an existing keyspace [default: the one that scripts/backends starts]
+    /// URL of the server; for scylla with an existing keyspace [default: the one that scripts/backends
+    /// starts]
     #[arg(long)]
     url: Option<String>,
     /// Decisions in one round trip [Redis]
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) batch: usize,
-    /// Take permits from the server in batches of up to N, and decide in memory; a batch has at most a hundredth of the
-    /// permits of a second
+    /// Take permits from the server in batches of up to N, and decide in memory; a batch has at most a
+    /// hundredth of the permits of a second
     #[arg(long, value_name = "N", value_parser = count_in::<u32>(0..=u32::MAX.into()))]
     pub(crate) lease: Option<u32>,
     /// Wait until this many replicas have received each decision [Redis]
@@ -38,13 +39,16 @@ impl ServerArgs {
                         run: cargo run --release --bin rate-limiter -- --backend memory";
             return Err(text.to_owned());
         }
+
         let has = |feature: &str| match feature {
             "scylla" => cfg!(feature = "scylla"),
             "postgres" => cfg!(feature = "postgres"),
             _ => true,
         };
+
         backend.check(self.url.as_deref(), "rate-limiter", has)?;
         let is_redis = matches!(backend, Backend::Redis | Backend::RedisCluster);
+
         let given = [
             ("--lease", self.lease.is_some(), backend != Backend::Memory),
             ("--share", self.share.is_some(), backend != Backend::Memory),
@@ -52,14 +56,17 @@ impl ServerArgs {
             ("--batch", self.batch != 1, is_redis || self.lease.is_some()),
             ("--wait", self.wait.is_some(), is_redis),
         ];
+
         for (flag, is_given, is_fit) in given {
             if is_given && !is_fit {
                 return Err(format!("{flag} does not go with --backend {backend}"));
             }
         }
+
         if self.wait.is_some() && (self.lease.is_some() || self.batch > 1) {
             return Err("--wait goes with neither --lease nor --batch".to_owned());
         }
+
         if self.lease == Some(0) || self.batch == 0 || self.batch > 10_000 {
             return Err("--lease takes at least 1, --batch from 1 to 10,000".to_owned());
         }
@@ -67,8 +74,15 @@ impl ServerArgs {
     }
 
     pub(crate) fn url(&self, backend: Backend) -> String {
-        let keyspace = if backend == Backend::Scylla { "/rate_limiter" } else { "" };
-        self.url.clone().unwrap_or_else(|| format!("{}{keyspace}", backend.url()))
+        let keyspace = if backend == Backend::Scylla {
+            "/rate_limiter"
+        } else {
+            ""
+        };
+
+        self.url
+            .clone()
+            .unwrap_or_else(|| format!("{}{keyspace}", backend.url()))
     }
 }
 
@@ -91,6 +105,7 @@ impl crate::Args {
             report.add_flag("algorithm", part.algorithm());
             report.add_flag("quota", part.quota());
         }
+
         report.add_flag("keys", self.keys);
         report.add_flag("distribution", self.distribution);
     }

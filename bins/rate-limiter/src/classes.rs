@@ -9,10 +9,22 @@ pub(crate) const FAILED: u8 = 2;
 pub(crate) const BATCH: u8 = 3;
 
 const ALL: [Class; 4] = [
-    Class { name: "allowed", kind: ClassKind::Success },
-    Class { name: "denied", kind: ClassKind::Rejected },
-    Class { name: "failed", kind: ClassKind::Error },
-    Class { name: "batch", kind: ClassKind::Success },
+    Class {
+        name: "allowed",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "denied",
+        kind: ClassKind::Rejected,
+    },
+    Class {
+        name: "failed",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "batch",
+        kind: ClassKind::Success,
+    },
 ];
 /// The classes of a run with single decisions.
 pub(crate) const SINGLE: &[Class] = ALL.split_at(BATCH as usize).0;

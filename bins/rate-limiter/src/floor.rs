@@ -15,7 +15,11 @@ pub(crate) struct Slots {
 impl Slots {
     pub(crate) fn of(keys: &Keys) -> Self {
         let slots = (0..keys.count()).map(|_| AtomicU64::new(0)).collect();
-        Self { slots, keys: keys.clone(), clock: PreciseClock::new() }
+        Self {
+            slots,
+            keys: keys.clone(),
+            clock: PreciseClock::new(),
+        }
     }
 }
 
@@ -28,7 +32,10 @@ impl Part for Slots {
 
     async fn op(&self, key: &u64) -> bool {
         let now = self.clock.now().as_nanos();
-        let Some(slot) = usize::try_from(*key).ok().and_then(|key| self.slots.get(key)) else { return false };
+        let Some(slot) = usize::try_from(*key).ok().and_then(|key| self.slots.get(key)) else {
+            return false;
+        };
+
         // Retries after lost races are part of the cost.
         let _ = slot.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |old| Some(old.max(now)));
         true

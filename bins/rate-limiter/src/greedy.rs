@@ -1,8 +1,9 @@
-//! Calculates the minimum number of grants for a key with greedy demand, to detect a limiter that denies too often.
+//! Calculates the minimum number of grants for a key with greedy demand, to detect a limiter that denies too
+//! often.
 //!
-//! A denial shows that the bucket is nearly empty. If the next denial comes before the bucket can be full again, no token
-//! has overflowed in between. So from the first to the last of such denials, the key must have been granted all tokens
-//! that have flowed in, except for one.
+//! A denial shows that the bucket is nearly empty. If the next denial comes before the bucket can be full
+//! again, no token has overflowed in between. So from the first to the last of such denials, the key must
+//! have been granted all tokens that have flowed in, except for one.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -55,15 +56,24 @@ impl MinGrants {
     /// Returns `None` for limits without a bucket, and for those that are not counted exactly.
     pub(crate) fn new(limit: &Limit) -> Option<Self> {
         let mut parts = limit.parts();
-        let (part, None) = (parts.next()?, parts.next()) else { return None };
+        let (part, None) = (parts.next()?, parts.next()) else {
+            return None;
+        };
+
         let quota = *part.quota();
         let units = u128::from(quota.burst() + quota.tokens()) * quota.period().as_micros();
         let refill = quota.period().as_nanos() * u128::from(quota.burst() - 1) / u128::from(quota.tokens());
+
         // The limiter rounds times to microseconds.
         let refill =
             Duration::from_nanos(u64::try_from(refill).ok()?).checked_sub(Duration::from_micros(1))?;
+
         let is_exact = !part.algorithm().is_windowed() && units < 1 << 52;
-        is_exact.then_some(Self { quota, refill, least: AtomicU64::new(0) })
+        is_exact.then_some(Self {
+            quota,
+            refill,
+            least: AtomicU64::new(0),
+        })
     }
 
     /// The minimum number of grants; 0 if it is unknown.
@@ -74,17 +84,29 @@ impl MinGrants {
     /// Records a denial between the times of `before` and `after`.
     fn deny(&self, observer: &mut Observer, before: Snapshot, after: Time) {
         let series = match observer.series.take() {
-            Some(series) if after.since(series.last) < self.refill => {
-                DenialSeries { last: before.at, ..series }
-            }
-            _ => DenialSeries { granted: before.granted, began: after, last: before.at },
+            Some(series) if after.since(series.last) < self.refill => DenialSeries {
+                last: before.at,
+                ..series
+            },
+            _ => DenialSeries {
+                granted: before.granted,
+                began: after,
+                last: before.at,
+            },
         };
-        let lasted = series.last.since(series.began).saturating_sub(Duration::from_micros(1));
+
+        let lasted = series
+            .last
+            .since(series.began)
+            .saturating_sub(Duration::from_micros(1));
         let flowed = u128::from(self.quota.tokens()) * lasted.as_nanos() / self.quota.period().as_nanos();
+
         let granted = u64::try_from(flowed).unwrap_or(u64::MAX).saturating_sub(1);
         if granted > 0 {
-            self.least.fetch_max(series.granted.saturating_add(granted), Ordering::Relaxed);
+            self.least
+                .fetch_max(series.granted.saturating_add(granted), Ordering::Relaxed);
         }
+
         observer.series = Some(series);
     }
 }
@@ -94,7 +116,10 @@ impl Observer {
     pub(crate) fn begin(&mut self, at: impl FnOnce() -> Time, granted: impl FnOnce() -> u64) {
         self.asked = self.asked.wrapping_add(1);
         // The grants are read before the time, so that the number does not include later ones.
-        self.before = self.asked.is_multiple_of(EVERY).then(|| Snapshot { granted: granted(), at: at() });
+        self.before = self.asked.is_multiple_of(EVERY).then(|| Snapshot {
+            granted: granted(),
+            at: at(),
+        });
     }
 
     /// Called after the request.

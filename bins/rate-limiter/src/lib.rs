@@ -72,10 +72,12 @@ pub struct Args {
 ///
 /// # Errors
 ///
-/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot be written.
+/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
+/// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     args.server.check(args.backend).map_err(Usage)?;
+
     let keys = binkit::keys(args.keys, args.distribution)?;
     if args.keys > tally::MOST_KEYS {
         bail!(Usage(format!(
@@ -84,14 +86,20 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             tally::MOST_KEYS
         )));
     }
+
     match args.algorithm {
         Algorithms::One(algorithm) => {
             let (report, run, status) = measure(args, &keys, algorithm)?;
-            args.run.output.write(&report, &run).map_err(anyhow::Error::from_boxed)?;
+            args.run
+                .output
+                .write(&report, &run)
+                .map_err(anyhow::Error::from_boxed)?;
             Ok(status)
         }
         Algorithms::All if args.run.output.is_file() => {
-            bail!(Usage("a file holds one report: choose one algorithm, not all".to_owned()))
+            bail!(Usage(
+                "a file holds one report: choose one algorithm, not all".to_owned()
+            ))
         }
         Algorithms::All => table::show(|algorithm| measure(args, &keys, algorithm)),
     }
@@ -105,12 +113,18 @@ fn measure(args: &Args, keys: &Keys, algorithm: Algorithm) -> anyhow::Result<(Re
     let half = || quota::admitting_half(&config, args.keys, args.distribution, algorithm, rate);
     let quota = args.quota.unwrap_or_else(half);
     let limit = Limit::new(algorithm, quota).map_err(|error| Usage(format!("--quota: {error}")))?;
+
     if args.backend != Backend::Memory {
         if virtual_clock.is_some() {
-            bail!(Usage(format!("--virtual-time: the backend {} has a clock of its own", args.backend)));
+            bail!(Usage(format!(
+                "--virtual-time: the backend {} has a clock of its own",
+                args.backend
+            )));
         }
+
         return server::drive(args, &config, keys, &limit);
     }
+
     let clock = virtual_clock.map_or_else(|| RunClock::Real(PreciseClock::new()), RunClock::Virtual);
     measure_in_memory(args, &config, keys, limit, clock)
 }
@@ -122,11 +136,17 @@ fn measure_in_memory(
     limit: Limit,
     clock: RunClock,
 ) -> anyhow::Result<(Report, Run, ExitStatus)> {
-    let ceiling = alone(config, "clock and compare-and-swap in a bare array", Slots::of(keys))?;
+    let ceiling = alone(
+        config,
+        "clock and compare-and-swap in a bare array",
+        Slots::of(keys),
+    )?;
+
     // A fifth more than necessary, because keys are spread over the shards of the store at random.
     let room = usize::try_from(args.keys + args.keys / 5 + 1).context("too many keys for this machine")?;
     let store = Memory::builder().clock(clock.clone()).max_keys(room).build()?;
     let workload = LimitWorkload::new(RateLimiter::new(store, limit), keys.clone(), clock);
+
     let limiter = workload.limiter();
     binkit::measure("rate-limiter", &args.run, config, workload, |report| {
         args.describe(limiter.limit(), report);

@@ -5,18 +5,19 @@ use std::time::Duration;
 use bench::{Amount, Config, KeyDistribution, Pacing};
 use rate_limiter::{Algorithm, Quota};
 
-/// The part of the grants that flows in during the run. It is small, so that slower and faster machines also admit between
-/// 40 and 60 %.
+/// The part of the grants that flows in during the run. It is small, so that slower and faster machines also
+/// admit between 40 and 60 %.
 const INFLOW: f64 = 0.2;
 
 /// The largest burst that all algorithms support.
 const MOST_GRANTS: f64 = 1e9;
 
-/// The length of windows. A run of ten million decisions is shorter, so that slow machines admit as many requests.
+/// The length of windows. A run of ten million decisions is shorter, so that slow machines admit as many
+/// requests.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Returns the quota for `keys` drawn from `distribution`. A closed loop is expected to make `closed_loop_rate` decisions
-/// per second.
+/// Returns the quota for `keys` drawn from `distribution`. A closed loop is expected to make
+/// `closed_loop_rate` decisions per second.
 pub(crate) fn admitting_half(
     config: &Config,
     keys: u64,
@@ -28,10 +29,12 @@ pub(crate) fn admitting_half(
         Pacing::Closed => closed_loop_rate,
         Pacing::Open { plan, .. } | Pacing::Virtual { plan, .. } => plan.rate,
     };
+
     let (requests, seconds) = match config.amount {
         Amount::Requests(requests) => (requests as f64, requests as f64 / rate),
         Amount::Duration(duration) => (duration.as_secs_f64() * rate, duration.as_secs_f64()),
     };
+
     // Larger bursts cannot be counted exactly, and would not be used up.
     let grants = grants_for_half(&expected(keys, distribution), requests).min(MOST_GRANTS);
     if algorithm.is_windowed() {
@@ -40,14 +43,20 @@ pub(crate) fn admitting_half(
         let quota = Quota::new(grants.ceil().max(1.0) as u64, WINDOW);
         return quota.unwrap_or_else(|error| unreachable!("at least one token in a bounded window: {error}"));
     }
+
     let burst = (grants * (1.0 - INFLOW)).ceil().max(1.0) as u64;
     let per_second = (grants * INFLOW / seconds.max(1e-3)).min(1e9);
+
     // Low rates are given per hour, so that they are not rounded to zero.
     let quota = if per_second >= 1.0 {
         Quota::per_second(per_second.round() as u64)
     } else {
-        Quota::new((per_second * 3600.0).ceil().max(1.0) as u64, Duration::from_secs(3600))
+        Quota::new(
+            (per_second * 3600.0).ceil().max(1.0) as u64,
+            Duration::from_secs(3600),
+        )
     };
+
     let valid = quota.and_then(|quota| quota.with_burst(burst));
     valid.unwrap_or_else(|error| unreachable!("rate and burst are at least 1 and bounded: {error}"))
 }
@@ -59,18 +68,25 @@ fn expected(keys: u64, distribution: KeyDistribution) -> Vec<(f64, f64)> {
         KeyDistribution::Uniform => vec![(count, 1.0 / count)],
         KeyDistribution::Hotspot { fraction, share } => {
             let hot = (count * fraction).ceil().clamp(1.0, count);
-            vec![(hot, share / hot), (count - hot, (1.0 - share) / (count - hot).max(1.0))]
+            vec![
+                (hot, share / hot),
+                (count - hot, (1.0 - share) / (count - hot).max(1.0)),
+            ]
         }
         KeyDistribution::Zipf { exponent } => {
             let groups = rank_groups(keys);
             let weight = |(first, keys): (f64, f64)| (first + keys / 2.0).powf(-exponent);
             let sum: f64 = groups.iter().map(|group| group.1 * weight(*group)).sum();
-            groups.iter().map(|group| (group.1, weight(*group) / sum)).collect()
+            groups
+                .iter()
+                .map(|group| (group.1, weight(*group) / sum))
+                .collect()
         }
     }
 }
 
-/// Divides the ranks into groups whose size grows with the rank. Returns the first rank minus 0.5, and the size.
+/// Divides the ranks into groups whose size grows with the rank. Returns the first rank minus 0.5, and the
+/// size.
 fn rank_groups(keys: u64) -> Vec<(f64, f64)> {
     let mut groups = Vec::new();
     let mut first = 1;
@@ -79,18 +95,29 @@ fn rank_groups(keys: u64) -> Vec<(f64, f64)> {
         groups.push((first as f64 - 0.5, size as f64));
         first += size;
     }
+
     groups
 }
 
 /// The number of grants per key with which half of `requests` are admitted in total.
 fn grants_for_half(groups: &[(f64, f64)], requests: f64) -> f64 {
     let granted = |grants: f64| -> f64 {
-        groups.iter().map(|(keys, share)| keys * (share * requests).min(grants)).sum()
+        groups
+            .iter()
+            .map(|(keys, share)| keys * (share * requests).min(grants))
+            .sum()
     };
-    let (mut low, mut high) = (0.0, requests);
+
+    let mut low = 0.0;
+    let mut high = requests;
     for _ in 0..100 {
         let middle = f64::midpoint(low, high);
-        if granted(middle) < requests / 2.0 { low = middle } else { high = middle }
+        if granted(middle) < requests / 2.0 {
+            low = middle;
+        } else {
+            high = middle;
+        }
     }
+
     high
 }

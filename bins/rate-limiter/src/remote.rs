@@ -58,10 +58,24 @@ impl RemoteWorkload {
     pub(crate) fn new(strategy: Strategy, limit: Limit, keys: Keys, batch: usize, is_shared: bool) -> Self {
         let clock = PreciseClock::new();
         let tally = Tally::new(keys.count());
-        let (start, under_acknowledged) = (clock.now(), AtomicU64::new(0));
-        let shared =
-            RunState { strategy, limit, keys, batch, is_shared, tally, under_acknowledged, clock, start };
-        Self { shared: Arc::new(shared) }
+        let start = clock.now();
+        let under_acknowledged = AtomicU64::new(0);
+
+        let shared = RunState {
+            strategy,
+            limit,
+            keys,
+            batch,
+            is_shared,
+            tally,
+            under_acknowledged,
+            clock,
+            start,
+        };
+
+        Self {
+            shared: Arc::new(shared),
+        }
     }
 
     pub(crate) fn shared(&self) -> Arc<RunState> {
@@ -74,25 +88,41 @@ impl RunState {
     pub(crate) fn add_facts(&self, report: &mut Report) {
         let (allowed, denied) = self.tally.sum();
         report.add_fact("decisions", allowed + denied);
+
         report.add_fact(
             "admitted",
-            format!("{allowed} ({:.1} %)", 100.0 * allowed as f64 / (allowed + denied).max(1) as f64),
+            format!(
+                "{allowed} ({:.1} %)",
+                100.0 * allowed as f64 / (allowed + denied).max(1) as f64
+            ),
         );
+
         match &self.strategy {
             Strategy::Leased(leased) => {
                 let stats = leased.stats();
-                report.add_fact("requests for permits", format!("{}, {} failed", stats.trips, stats.failed));
+                report.add_fact(
+                    "requests for permits",
+                    format!("{}, {} failed", stats.trips, stats.failed),
+                );
+
                 report.add_fact(
                     "permits leased",
-                    format!("{}, {} given back, {} lost", stats.leased, stats.given_back, stats.lost),
+                    format!(
+                        "{}, {} given back, {} lost",
+                        stats.leased, stats.given_back, stats.lost
+                    ),
                 );
             }
             Strategy::Acknowledged(_, replicas) => {
                 let under = self.under_acknowledged.load(Ordering::Relaxed);
-                report.add_fact(&format!("grants that fewer than {replicas} replicas acknowledged"), under);
+                report.add_fact(
+                    &format!("grants that fewer than {replicas} replicas acknowledged"),
+                    under,
+                );
             }
             Strategy::Each(_) | Strategy::Many(_) => {}
         }
+
         if self.batch > 1 {
             let seconds = report.summary.elapsed_s;
             let decisions = report.summary.operations as f64 * self.batch as f64;
@@ -121,18 +151,25 @@ impl Workload for RemoteWorkload {
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Vec<u64> {
-        (0..self.shared.batch).map(|_| self.shared.keys.choose(rng)).collect()
+        (0..self.shared.batch)
+            .map(|_| self.shared.keys.choose(rng))
+            .collect()
     }
 
     async fn op(&self, (): &mut (), keys: &Vec<u64>) -> Vec<Result<bool>> {
         let shared = &*self.shared;
         let limit = &shared.limit;
+
         if let Strategy::Many(store) = &shared.strategy {
             let names: Vec<[u8; 8]> = keys.iter().map(|key| key.to_be_bytes()).collect();
             let asks: Vec<_> = names.iter().map(|name| (&name[..], Ask::Take(1))).collect();
             let answers = store.ask_many(limit, &asks).await;
-            return answers.into_iter().map(|answer| Ok(answer?.decision.is_allowed())).collect();
+            return answers
+                .into_iter()
+                .map(|answer| Ok(answer?.decision.is_allowed()))
+                .collect();
         }
+
         let mut decisions = Vec::with_capacity(keys.len());
         for key in keys {
             let key = key.to_be_bytes();
@@ -150,8 +187,10 @@ impl Workload for RemoteWorkload {
                     Err(error) => Err(error),
                 },
                 Strategy::Acknowledged(store, replicas) => {
-                    let answer =
-                        store.ask_acknowledged(&key, limit, Ask::Take(1), *replicas, ACK_TIMEOUT).await;
+                    let answer = store
+                        .ask_acknowledged(&key, limit, Ask::Take(1), *replicas, ACK_TIMEOUT)
+                        .await;
+
                     answer.map(|acknowledged| {
                         let allowed = matches!(acknowledged.answer.decision, Decision::Allowed { .. });
                         if allowed && acknowledged.replicas < *replicas {
@@ -163,6 +202,7 @@ impl Workload for RemoteWorkload {
                 Strategy::Many(_) => continue,
             });
         }
+
         decisions
     }
 
@@ -181,6 +221,7 @@ impl Workload for RemoteWorkload {
                 }
             }
         }
+
         match failure {
             Some(message) => Outcome::Error(FAILED, message),
             None if keys.len() > 1 => Outcome::Class(BATCH),
@@ -191,15 +232,22 @@ impl Workload for RemoteWorkload {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let shared = &*self.shared;
         let elapsed = shared.clock.now().since(shared.start);
-        let run = RunFacts { operations: run.operations * shared.batch as u64, ..*run };
-        // A denial before the burst is used up is correct if other processes have taken tokens, or if leased permits are
-        // on their way to another worker.
+        let run = RunFacts {
+            operations: run.operations * shared.batch as u64,
+            ..*run
+        };
+
+        // A denial before the burst is used up is correct if other processes have taken tokens, or if leased
+        // permits are on their way to another worker.
         let denied_early = shared.is_shared || matches!(shared.strategy, Strategy::Leased(_));
         shared.tally.check(
             &shared.limit,
             elapsed,
             &run,
-            Expectations { denied_early, ..Expectations::default() },
+            Expectations {
+                denied_early,
+                ..Expectations::default()
+            },
         )
     }
 }
@@ -215,16 +263,33 @@ mod tests {
     fn broken(is_shared: bool) -> Vec<String> {
         let limit = Limit::token_bucket("1/h burst 5".parse().unwrap()).unwrap();
         let store = Memory::builder().build::<Vec<u8>, Limit>().unwrap();
-        assert!(store.try_acquire(&0_u64.to_be_bytes()[..], &limit, 4).unwrap().is_allowed());
+
+        assert!(
+            store
+                .try_acquire(&0_u64.to_be_bytes()[..], &limit, 4)
+                .unwrap()
+                .is_allowed()
+        );
+
         let keys = Keys::new(1, KeyDistribution::Uniform).unwrap();
         let workload = RemoteWorkload::new(Strategy::Each(Arc::new(store)), limit, keys, 1, is_shared);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+
         for _ in 0..3 {
             let decisions = runtime.block_on(workload.op(&mut (), &vec![0]));
             workload.settle(&mut (), vec![0], decisions);
         }
-        let run = RunFacts { operations: 3, elapsed: Duration::from_secs(1), interrupted: false };
-        let broken = workload.verify(&run).into_iter().filter(|invariant| !invariant.held);
+
+        let run = RunFacts {
+            operations: 3,
+            elapsed: Duration::from_secs(1),
+            interrupted: false,
+        };
+
+        let broken = workload
+            .verify(&run)
+            .into_iter()
+            .filter(|invariant| !invariant.held);
         broken.map(|invariant| invariant.name).collect()
     }
 

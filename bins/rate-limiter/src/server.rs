@@ -23,9 +23,11 @@ pub(crate) fn drive(
     let runtime = Runtime::with_threads(1)?;
     let server = servers::config("--url", &args.server.url(args.backend))?;
     let strategy = runtime.block_on(connect(args, &server))?;
-    let (batch, is_shared) = (args.server.batch, args.server.share.is_some());
+    let batch = args.server.batch;
+    let is_shared = args.server.share.is_some();
     let workload = RemoteWorkload::new(strategy, limit.clone(), keys.clone(), batch, is_shared);
     let shared = workload.shared();
+
     let config = config.in_batches(batch);
     let measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
         args.describe(limit, report);
@@ -33,10 +35,12 @@ pub(crate) fn drive(
         report.add_optional_flag("lease", args.server.lease);
         report.add_optional_flag("wait", args.server.wait);
         shared.add_facts(report);
+
         if matches!(args.backend, Backend::Redis | Backend::RedisCluster) {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
         }
     });
+
     if let Some(path) = &args.server.tally {
         shared.write_tally(path)?;
     }
@@ -49,11 +53,15 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
         Some(name) => format!("rate-limiter:{name}"),
         None => servers::run_name("rate-limiter"),
     };
+
     let store: Arc<dyn DynStore> = match args.backend {
         Backend::Scylla => scylla(config).await?,
         Backend::Postgres => postgres(config, &name).await?,
         _ => {
-            let store = RedisStore::builder().prefix(format!("{name}:")).build(Redis::connect(config).await?);
+            let store = RedisStore::builder()
+                .prefix(format!("{name}:"))
+                .build(Redis::connect(config).await?);
+
             match (args.server.wait, args.server.batch, args.server.lease) {
                 (Some(replicas), ..) => return Ok(Strategy::Acknowledged(Arc::new(store), replicas)),
                 (_, 2.., None) => return Ok(Strategy::Many(Arc::new(store))),
@@ -61,6 +69,7 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
             }
         }
     };
+
     Ok(match args.server.lease {
         Some(permits) => Strategy::Leased(Arc::new(Leased::builder().most(permits).build(store)?)),
         None => Strategy::Each(store),
@@ -81,7 +90,9 @@ async fn postgres(_: &Config, _: &str) -> anyhow::Result<Arc<dyn DynStore>> {
 #[cfg(feature = "scylla")]
 async fn scylla(config: &Config) -> anyhow::Result<Arc<dyn DynStore>> {
     let cql = backends::Cql::connect(config).await?;
-    Ok(Arc::new(rate_limiter::CqlStore::create(cql, "rate_limits").await?))
+    Ok(Arc::new(
+        rate_limiter::CqlStore::create(cql, "rate_limits").await?,
+    ))
 }
 
 #[cfg(not(feature = "scylla"))]

@@ -19,7 +19,11 @@ impl FromStr for Algorithms {
     type Err = UnknownAlgorithm;
 
     fn from_str(name: &str) -> Result<Self, UnknownAlgorithm> {
-        if name == "all" { Ok(Self::All) } else { name.parse().map(Self::One) }
+        if name == "all" {
+            Ok(Self::All)
+        } else {
+            name.parse().map(Self::One)
+        }
     }
 }
 
@@ -39,6 +43,7 @@ pub(crate) fn show(
         "deny p99",
         "quota"
     ))?;
+
     let mut worst = ExitStatus::Ok;
     for algorithm in Algorithm::ALL {
         let (report, _, status) = measure(algorithm)?;
@@ -48,16 +53,27 @@ pub(crate) fn show(
             break;
         }
     }
+
     Ok(worst)
 }
 
 fn row(algorithm: Algorithm, report: &Report) -> String {
     let operations = report.summary.operations;
     let class = |name: &str| report.classes.iter().find(|class| class.name == name);
-    let at =
-        |name, quantile| class(name).and_then(|class| latency(class, quantile)).map_or("-".to_owned(), nanos);
+
+    let at = |name, quantile| {
+        class(name)
+            .and_then(|class| latency(class, quantile))
+            .map_or("-".to_owned(), nanos)
+    };
+
     let admitted = class("allowed").map_or(0, |class| class.count) as f64 / operations.max(1) as f64;
-    let verdict = if report.verdict.exit_code == 0 { "held" } else { &report.verdict.text };
+    let verdict = if report.verdict.exit_code == 0 {
+        "held"
+    } else {
+        &report.verdict.text
+    };
+
     format!(
         "{:<24}{:>14}{:>10}{:>8.1} %{:>12}{:>12}{:>12}{:>12}  {:<24}  {verdict}\n",
         algorithm,

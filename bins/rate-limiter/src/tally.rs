@@ -39,7 +39,10 @@ struct Counts {
 
 impl Tally {
     pub(crate) fn new(keys: u64) -> Self {
-        Self { keys: (0..keys).map(|_| Counts::default()).collect(), failed: AtomicU64::new(0) }
+        Self {
+            keys: (0..keys).map(|_| Counts::default()).collect(),
+            failed: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn fail(&self) {
@@ -48,13 +51,16 @@ impl Tally {
 
     /// The total numbers of grants and denials.
     pub(crate) fn sum(&self) -> (u64, u64) {
-        self.counts().fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
+        self.counts()
+            .fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
     }
 
     /// Lines with a key and the number of its grants.
     pub(crate) fn to_csv(&self) -> String {
         let granted = self.counts().enumerate().filter(|(_, (allowed, _))| *allowed > 0);
-        granted.map(|(key, (allowed, _))| format!("{key},{allowed}\n")).collect()
+        granted
+            .map(|(key, (allowed, _))| format!("{key},{allowed}\n"))
+            .collect()
     }
 
     /// The number of grants of `key` so far.
@@ -64,9 +70,12 @@ impl Tally {
     }
 
     fn counts(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.keys
-            .iter()
-            .map(|counts| (counts.allowed.load(Ordering::Relaxed), counts.denied.load(Ordering::Relaxed)))
+        self.keys.iter().map(|counts| {
+            (
+                counts.allowed.load(Ordering::Relaxed),
+                counts.denied.load(Ordering::Relaxed),
+            )
+        })
     }
 
     pub(crate) fn count(&self, key: u64, allowed: bool) {
@@ -85,16 +94,31 @@ impl Tally {
         run: &RunFacts,
         expected: Expectations,
     ) -> Vec<Invariant> {
-        let Expectations { crowded_out, denied_early, least } = expected;
+        let Expectations {
+            crowded_out,
+            denied_early,
+            least,
+        } = expected;
+
         let most = limit.most_within(elapsed);
         let quotas: Vec<String> = limit.parts().map(|part| part.quota().to_string()).collect();
         let quotas = quotas.join(", ");
         let burst = limit.parts().map(|part| part.quota().burst()).min().unwrap_or(0);
         let counts: Vec<(u64, u64)> = self.counts().collect();
-        let over = counts.iter().filter(|(allowed, _)| u128::from(*allowed) > most).count();
+        let over = counts
+            .iter()
+            .filter(|(allowed, _)| u128::from(*allowed) > most)
+            .count();
+
         let highest = counts.iter().map(|(allowed, _)| *allowed).max().unwrap_or(0);
         let failed = self.failed.load(Ordering::Relaxed);
-        let counted = counts.iter().map(|(allowed, denied)| allowed + denied).sum::<u64>() + failed;
+
+        let counted = counts
+            .iter()
+            .map(|(allowed, denied)| allowed + denied)
+            .sum::<u64>()
+            + failed;
+
         let mut invariants = vec![Invariant {
             name: "no key was admitted more than its quota".to_owned(),
             held: over == 0,
@@ -104,16 +128,22 @@ impl Tally {
                 elapsed.as_secs_f64()
             ),
         }];
+
         // An interrupted operation may have taken tokens without being counted.
         if !run.interrupted {
             if !denied_early {
-                let early = counts.iter().filter(|(allowed, denied)| *denied > 0 && *allowed < burst).count();
+                let early = counts
+                    .iter()
+                    .filter(|(allowed, denied)| *denied > 0 && *allowed < burst)
+                    .count();
+
                 invariants.push(Invariant {
                     name: "no key was denied before its burst was used".to_owned(),
                     held: early == 0,
                     detail: format!("{early} of {} keys denied below {burst}", counts.len()),
                 });
             }
+
             if let Some(least) = least {
                 let granted = self.granted(greedy::KEY);
                 invariants.push(Invariant {
@@ -122,17 +152,20 @@ impl Tally {
                     detail: format!("{granted} granted, of at least {least}"),
                 });
             }
+
             invariants.push(Invariant {
                 name: "no key was crowded out of the store".to_owned(),
                 held: crowded_out == 0,
                 detail: format!("{crowded_out} requests of new keys found no place"),
             });
+
             invariants.push(Invariant {
                 name: "every operation was counted once".to_owned(),
                 held: counted == run.operations,
                 detail: format!("{counted} counted, {} run", run.operations),
             });
         }
+
         invariants
     }
 }
@@ -145,8 +178,14 @@ mod tests {
         let tally = Tally::new(2);
         (0..allowed).for_each(|_| tally.count(1, true));
         (0..denied).for_each(|_| tally.count(1, false));
+
         let elapsed = Duration::from_secs(2);
-        let run = RunFacts { operations: allowed + denied, elapsed, interrupted: false };
+        let run = RunFacts {
+            operations: allowed + denied,
+            elapsed,
+            interrupted: false,
+        };
+
         let limit = Limit::token_bucket("10/s burst 5".parse().unwrap()).unwrap();
         tally
             .check(&limit, elapsed, &run, Expectations::default())

@@ -27,7 +27,15 @@ impl<C: Clock> LimitWorkload<C> {
         let start = clock.now();
         let tally = Tally::new(keys.count());
         let min_grants = MinGrants::new(limiter.limit());
-        Self { limiter: Arc::new(limiter), keys, tally, min_grants, clock, start }
+
+        Self {
+            limiter: Arc::new(limiter),
+            keys,
+            tally,
+            min_grants,
+            clock,
+            start,
+        }
     }
 
     pub(crate) fn limiter(&self) -> Arc<RateLimiter<Memory<u64, Limit, C>>> {
@@ -77,7 +85,12 @@ impl<C: Clock> Workload for LimitWorkload<C> {
         let elapsed = self.clock.now().since(self.start);
         let crowded_out = self.limiter.store().stats().crowded_out;
         let least = self.min_grants.as_ref().map(MinGrants::get);
-        let expected = Expectations { crowded_out, least, ..Expectations::default() };
+
+        let expected = Expectations {
+            crowded_out,
+            least,
+            ..Expectations::default()
+        };
         self.tally.check(self.limiter.limit(), elapsed, run, expected)
     }
 }
@@ -99,14 +112,24 @@ mod tests {
         let workload = LimitWorkload::new(RateLimiter::new(store, limit), keys, clock.clone());
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let mut observer = Observer::default();
+
         let operations = 10_000;
         for _ in 0..operations {
             clock.advance(Duration::from_millis(1));
             let decision = runtime.block_on(workload.op(&mut observer, &0));
             workload.settle(&mut observer, 0, decision);
         }
-        let run = RunFacts { operations, elapsed: Duration::from_secs(10), interrupted: false };
-        let broken = workload.verify(&run).into_iter().filter(|invariant| !invariant.held);
+
+        let run = RunFacts {
+            operations,
+            elapsed: Duration::from_secs(10),
+            interrupted: false,
+        };
+
+        let broken = workload
+            .verify(&run)
+            .into_iter()
+            .filter(|invariant| !invariant.held);
         broken.map(|invariant| invariant.name).collect()
     }
 

@@ -25,7 +25,10 @@ fn main() -> ExitCode {
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
     suite
-        .and(on_postgres.on(Backend::Postgres, Test::setup_if(cfg!(feature = "postgres"), "postgres")))
+        .and(on_postgres.on(
+            Backend::Postgres,
+            Test::setup_if(cfg!(feature = "postgres"), "postgres"),
+        ))
         .main()
 }
 
@@ -43,7 +46,10 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--fail-on rate>=0.9", "add --rate"),
         ("--virtual-time --rate 10 --drop-late", "cannot be used with"),
         ("--json same --report same", "two reports cannot both go to same"),
-        ("--requests 99999999999999999999", "too large; the maximum is 2^53"),
+        (
+            "--requests 99999999999999999999",
+            "too large; the maximum is 2^53",
+        ),
         ("--requests many", "write it like 1000, 250k or 10M"),
         ("--keys 0", "0 keys"),
         ("--keys 999999999999", "the maximum is"),
@@ -51,17 +57,29 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--concurrency 9999999", "too many"),
         ("--distribution zipf:-1", "use uniform, zipf"),
         ("--algorithm leaky", "known: token-bucket, gcra"),
-        ("--algorithm fixed-window --quota '10/s burst 5'", "leave the burst out"),
+        (
+            "--algorithm fixed-window --quota '10/s burst 5'",
+            "leave the burst out",
+        ),
         ("--algorithm all --json out.json", "choose one algorithm"),
-        ("--backend mysql", "possible values: memory, redis, redis-cluster, scylla, postgres"),
-        ("--backend kafka", "cargo run --release --bin rate-limiter -- --backend memory"),
+        (
+            "--backend mysql",
+            "possible values: memory, redis, redis-cluster, scylla, postgres",
+        ),
+        (
+            "--backend kafka",
+            "cargo run --release --bin rate-limiter -- --backend memory",
+        ),
         ("--batch 8", "--batch does not go with --backend memory"),
         ("--lease 8", "--lease does not go with --backend memory"),
         ("--backend redis --wait 1 --batch 8", "--wait goes with neither"),
         ("--backend redis --batch 0", "from 1 to 10,000"),
         ("--backend redis --lease many", "not a number"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
-        ("--backend redis --virtual-time --rate 10", "has a clock of its own"),
+        (
+            "--backend redis --virtual-time --rate 10",
+            "has a clock of its own",
+        ),
         ("--rate 0", "not a rate"),
         ("--rate nan", "not a rate"),
         ("--arrivals poisson", "--rate"),
@@ -88,11 +106,16 @@ fn a_server_that_is_not_there_is_said_in_a_line() {
 
 fn limits_in_postgres_are_checked_too(url: &str) {
     for more in ["", "--lease 10 --quota 1000/s"] {
-        let (code, report, said) =
-            BINARY.report(&format!("--backend postgres --url {url} --requests 2k --keys 50 {more}"));
+        let (code, report, said) = BINARY.report(&format!(
+            "--backend postgres --url {url} --requests 2k --keys 50 {more}"
+        ));
         assert_eq!(code, 0, "{more}: {said}{report:#}");
+
         let invariants = report["invariants"].as_array().unwrap();
-        assert!(invariants.iter().all(|invariant| invariant["held"] == true), "{report:#}");
+        assert!(
+            invariants.iter().all(|invariant| invariant["held"] == true),
+            "{report:#}"
+        );
     }
 }
 
@@ -100,8 +123,14 @@ fn a_run_reports_and_checks_every_admission() {
     let (code, report, _) = BINARY.report("--requests 200k --keys 1k");
     assert_eq!(code, 0, "{report:#}");
     assert_eq!(report["summary"]["operations"], 200_000);
-    let names: Vec<&str> =
-        report["invariants"].as_array().unwrap().iter().map(|i| i["name"].as_str().unwrap()).collect();
+
+    let names: Vec<&str> = report["invariants"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|i| i["name"].as_str().unwrap())
+        .collect();
+
     assert_eq!(names.len(), 5, "{names:?}");
     let allowed = report["classes"][0]["count"].as_u64().unwrap();
     let denied = report["classes"][1]["count"].as_u64().unwrap();
@@ -116,6 +145,7 @@ fn every_algorithm_keeps_its_bound() {
     assert_eq!(output.code, Some(0), "{table}{}", output.stderr);
     assert_eq!(table.lines().count(), 8, "{table}");
     assert!(table.lines().skip(1).all(|row| row.ends_with("held")), "{table}");
+
     // With a short period, windows end and log entries expire during the run.
     let output = BINARY.run("--algorithm all --duration 1s --keys 100 --quiet --quota 500/10ms");
     assert_eq!(output.code, Some(0), "{}", output.stdout);
@@ -125,32 +155,65 @@ fn virtual_time_gives_the_same_outcome_at_any_concurrency() {
     let of = |args: &str| {
         let (code, report, _) = BINARY.report(&format!("--virtual-time --requests 100k --keys 500 {args}"));
         assert_eq!(code, 0);
-        let counts: Vec<Value> = (0..2).map(|class| report["classes"][class]["count"].clone()).collect();
+        let counts: Vec<Value> = (0..2)
+            .map(|class| report["classes"][class]["count"].clone())
+            .collect();
         (counts, report["summary"]["input_digest"].clone())
     };
+
     let one = of("--concurrency 1");
     assert_eq!(of("--concurrency 8"), one);
     assert_ne!(of("--concurrency 1 --seed 2"), one);
+
     let quota = "--quota '100/s burst 10' --rate 5k --arrivals poisson";
-    assert_eq!(of(&format!("{quota} --concurrency 1")), of(&format!("{quota} --concurrency 8")));
+    assert_eq!(
+        of(&format!("{quota} --concurrency 1")),
+        of(&format!("{quota} --concurrency 8"))
+    );
 }
 
 fn thresholds_and_rates_have_exit_codes() {
-    assert_eq!(BINARY.run("--requests 10k --quiet --fail-on p50<1ns").code, Some(3));
-    assert_eq!(BINARY.run("--requests 10k --quiet --fail-on error_rate<=0,p50<1h").code, Some(0));
+    assert_eq!(
+        BINARY.run("--requests 10k --quiet --fail-on p50<1ns").code,
+        Some(3)
+    );
+
+    assert_eq!(
+        BINARY
+            .run("--requests 10k --quiet --fail-on error_rate<=0,p50<1h")
+            .code,
+        Some(0)
+    );
+
     // No machine reaches this rate.
-    assert_eq!(BINARY.run("--requests 200k --rate 900M --hold-rate --quiet --fail-on p50<1h").code, Some(5));
+    assert_eq!(
+        BINARY
+            .run("--requests 200k --rate 900M --hold-rate --quiet --fail-on p50<1h")
+            .code,
+        Some(5)
+    );
 }
 
 fn a_report_that_cannot_be_written_is_a_failure_that_names_the_file() {
     let output = BINARY.run("--requests 1k --quiet --json /proc/nowhere/report.json");
     assert_eq!(output.code, Some(1));
-    assert!(output.stderr.contains("/proc/nowhere/report.json"), "{}", output.stderr);
+
+    assert!(
+        output.stderr.contains("/proc/nowhere/report.json"),
+        "{}",
+        output.stderr
+    );
+
     assert!(output.stdout.contains("verdict: ok"), "the run is lost");
 }
 
 fn a_reader_that_leaves_early_is_not_an_error() {
-    let mut child = BINARY.command("--requests 1k --quiet").stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = BINARY
+        .command("--requests 1k --quiet")
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+
     drop(child.stdout.take());
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
@@ -167,7 +230,14 @@ fn an_interrupt_at_any_moment_is_not_lost() {
     for delay in [0, 10, 30, 60, 100, 200] {
         let run = BINARY.start("--duration 1h --keys 1M --quiet");
         // The signal arrives at another point on each machine. The assertions hold at every point.
-        assert!(Command::new("sleep").arg(format!("0.{delay:03}")).status().unwrap().success());
+        assert!(
+            Command::new("sleep")
+                .arg(format!("0.{delay:03}"))
+                .status()
+                .unwrap()
+                .success()
+        );
+
         let ended = run.interrupt();
         // A signal before the first line of `main` has its default effect, and ends the process.
         let killed = ended.code.is_none() && ended.stdout.is_empty();

@@ -89,21 +89,28 @@ const EVER: Duration = Duration::from_secs(30 * 24 * 3600);
 impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.backend.check(self.url.as_deref(), "realtime-dashboard", |feature| {
-            feature != "kafka" || cfg!(feature = "kafka")
-        })?;
-        self.run.require_real_time("the board is sampled on a real clock")?;
+        self.backend
+            .check(self.url.as_deref(), "realtime-dashboard", |feature| {
+                feature != "kafka" || cfg!(feature = "kafka")
+            })?;
+        self.run
+            .require_real_time("the board is sampled on a real clock")?;
         self.run.check()
     }
 
-    /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit it.
+    /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit
+    /// it.
     pub(crate) fn run(&self) -> RunArgs {
         let is_open = self.serve.is_some() && self.run.requests == REQUESTS;
-        RunArgs { duration: self.run.duration.or(is_open.then_some(EVER)), ..self.run.clone() }
+        RunArgs {
+            duration: self.run.duration.or(is_open.then_some(EVER)),
+            ..self.run.clone()
+        }
     }
 
     pub(crate) fn batch(&self) -> usize {
-        self.batch.unwrap_or(if self.backend == Backend::Memory { 1 } else { 512 })
+        self.batch
+            .unwrap_or(if self.backend == Backend::Memory { 1 } else { 512 })
     }
 
     /// The flags that decide what is measured.
@@ -115,6 +122,7 @@ impl Args {
         report.add_flag("reads", self.reads);
         report.add_flag("distribution", self.distribution);
         report.add_flag("every", seconds(self.every));
+
         if self.pages > 0 {
             report.add_flag("pages", self.pages);
         }

@@ -26,11 +26,26 @@ impl Target {
         let Some(host) = url.origin().strip_prefix("http://") else {
             return Err(Usage("--url: only http:// is measured".to_owned()).into());
         };
-        let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-        let address = if has_port { host.to_owned() } else { format!("{host}:80") };
-        let authorization =
-            token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
-        Ok(Self { address, path: url.path().to_owned(), authorization })
+
+        let has_port = host
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| !port.ends_with(']'));
+
+        let address = if has_port {
+            host.to_owned()
+        } else {
+            format!("{host}:80")
+        };
+
+        let authorization = token
+            .map(|token| format!("authorization: Bearer {token}\r\n"))
+            .unwrap_or_default();
+
+        Ok(Self {
+            address,
+            path: url.path().to_owned(),
+            authorization,
+        })
     }
 
     /// Sends a request over a connection of its own; fails for a response other than 2xx.
@@ -42,6 +57,7 @@ impl Target {
                 self.address
             )
         })?;
+
         // Errors of the service are JSON, and have one line for the user.
         let answer: Option<Value> = serde_json::from_slice(&text).ok();
         match answer {
@@ -69,8 +85,8 @@ impl Client {
         Self { target, stream: None }
     }
 
-    /// Sends a request such as `GET /path`; returns the status and the body of the response. `headers` end with a line
-    /// break.
+    /// Sends a request such as `GET /path`; returns the status and the body of the response. `headers` end
+    /// with a line break.
     pub(crate) async fn send(
         &mut self,
         what: &str,
@@ -85,12 +101,19 @@ impl Client {
                 BufReader::new(stream)
             }
         };
-        let Target { address, path, authorization } = &self.target;
+
+        let Target {
+            address,
+            path,
+            authorization,
+        } = &self.target;
+
         let (method, own) = what.split_once(' ').unwrap_or(("GET", what));
         let len = body.len();
         let head = format!(
             "{method} {path}{own} HTTP/1.1\r\nhost: {address}\r\n{authorization}{headers}content-length: {len}\r\n\r\n"
         );
+
         stream.write_all(head.as_bytes()).await?;
         stream.write_all(body).await?;
         let (status, body) = receive(&mut stream).await?;
@@ -101,24 +124,36 @@ impl Client {
 
 async fn receive(stream: &mut BufReader<TcpStream>) -> io::Result<(u16, Vec<u8>)> {
     let unknown = || io::Error::new(ErrorKind::InvalidData, "the response is not from this service");
-    let (mut line, mut status, mut len) = (String::new(), None, 0);
+    let mut line = String::new();
+    let mut status = None;
+
+    let mut len = 0;
     loop {
         line.clear();
         if stream.read_line(&mut line).await? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         if status.is_none() {
-            status = Some(line.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(unknown)?);
+            status = Some(
+                line.split(' ')
+                    .nth(1)
+                    .and_then(|status| status.parse().ok())
+                    .ok_or_else(unknown)?,
+            );
         }
+
         if line.trim_end().is_empty() {
             break;
         }
+
         if let Some((name, value)) = line.split_once(':')
             && name.eq_ignore_ascii_case("content-length")
         {
             len = value.trim().parse().map_err(|_| unknown())?;
         }
     }
+
     let mut body = vec![0; len];
     stream.read_exact(&mut body).await?;
     Ok((status.ok_or_else(unknown)?, body))

@@ -35,12 +35,25 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Some(Command::Load(args)) => return load::load(args),
         None => args.check().map_err(Usage)?,
     }
+
     let run = args.run();
     let config = run.config(None).in_batches(args.batch());
+
     // Connections and pages outlive the run.
     let runtime = Runtime::with_threads(1)?;
-    let setting = RunSettings { args, run, config, runtime };
-    let shape = Shape { participants: args.participants, highest: HIGHEST, leaders: args.k };
+    let setting = RunSettings {
+        args,
+        run,
+        config,
+        runtime,
+    };
+
+    let shape = Shape {
+        participants: args.participants,
+        highest: HIGHEST,
+        leaders: args.k,
+    };
+
     let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
     match args.backend {
         Backend::Memory => {
@@ -62,7 +75,13 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             let bus = setting.runtime.block_on(binkit::kafka::bus(url, "dashboard"))?;
             let join = leaderboard::BusBoard::join(bus.clone(), "reports".parse()?, shape);
             let (board, replica) = setting.runtime.block_on(join)?;
-            let log = BusReplica { replica, points: vec![0; args.participants as usize], scores: 0 };
+
+            let log = BusReplica {
+                replica,
+                points: vec![0; args.participants as usize],
+                scores: 0,
+            };
+
             let status = setting.measure(&board, Some(log), Vec::new(), Vec::new);
             let removed = setting.runtime.block_on(bus.remove_topics());
             status.and_then(|status| Ok(removed.map(|()| status)?))
@@ -89,6 +108,7 @@ impl RunSettings<'_> {
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
         let seen = Arc::new(WatcherState::new().map_err(anyhow::Error::from_boxed)?);
+
         let shared = Arc::new(RunState {
             board: board.clone(),
             game: Game::new(args.participants),
@@ -102,29 +122,43 @@ impl RunSettings<'_> {
             seen: Arc::clone(&seen),
             pages: Mutex::default(),
         });
+
         let page = Page::new(names::name);
         let _stalled = self.serve(board, &page, &shared)?;
-        let watcher = Watcher { shared: Arc::clone(&shared), page, every: args.every, leaders: args.k, log };
+
+        let watcher = Watcher {
+            shared: Arc::clone(&shared),
+            page,
+            every: args.every,
+            leaders: args.k,
+            log,
+        };
+
         *shared.watching.lock() = Some(self.runtime.spawn(watcher.watch()));
+
         let complete = |report: &mut Report| {
             args.describe(report);
             report.ceilings.extend(ceilings);
             let watched = seen.watched.lock();
             report.add_fact("updates on the board", grouped(shared.gate.updates()));
+
             let shown = format!("{}, {} changed", grouped(watched.shown), grouped(watched.changed));
             report.add_fact("boards shown", shown);
+
             if watched.skipped > 0 {
                 report.add_fact("looks while reports were open", grouped(watched.skipped));
             }
+
             report.stages.extend(seen.to_page.report("to open page"));
             report.facts.extend(more());
         };
+
         let workload = ScoreWorkload(Arc::clone(&shared));
         binkit::drive("realtime-dashboard", &self.run, &self.config, workload, complete)
     }
 
-    /// Serves the page if it is needed, and opens the pages that were asked for. Returns the connection of the page
-    /// that reads nothing.
+    /// Serves the page if it is needed, and opens the pages that were asked for. Returns the connection of
+    /// the page that reads nothing.
     fn serve<B: Board + Clone + 'static>(
         &self,
         board: &B,
@@ -133,19 +167,29 @@ impl RunSettings<'_> {
     ) -> anyhow::Result<Option<tokio::net::TcpStream>> {
         let args = self.args;
         let own = (args.pages > 0 || args.stall_page).then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        let Some(address) = args.serve.or(own) else { return Ok(None) };
+        let Some(address) = args.serve.or(own) else {
+            return Ok(None);
+        };
+
         let listener = self.runtime.block_on(http::listen("--serve", address))?;
         let address = listener.local_addr()?;
+
         if args.serve.is_some() {
             bench::complain(&format!("the page is at http://{address}"));
         }
+
         let mut is_over = shared.seen.last.subscribe();
         let ended = async move { drop(is_over.wait_for(Option::is_some).await) };
-        self.runtime.spawn(http::serve(listener, page.router(board.clone()), Box::pin(ended)));
+        self.runtime
+            .spawn(http::serve(listener, page.router(board.clone()), Box::pin(ended)));
+
         let pages =
             (0..args.pages).map(|_| self.runtime.spawn(pages::read(address, Arc::clone(&shared.seen))));
         shared.pages.lock().extend(pages);
-        let stalled = args.stall_page.then(|| self.runtime.block_on(pages::ask(address)));
+
+        let stalled = args
+            .stall_page
+            .then(|| self.runtime.block_on(pages::ask(address)));
         stalled.transpose()
     }
 }
@@ -157,7 +201,10 @@ impl Part for Points {
     type Input = (u32, u32);
 
     fn input(&self, rng: &mut Rng) -> (u32, u32) {
-        (rng.below(self.0.len() as u64) as u32, rng.below(HIGHEST.into()) as u32)
+        (
+            rng.below(self.0.len() as u64) as u32,
+            rng.below(HIGHEST.into()) as u32,
+        )
     }
 
     async fn op(&self, (participant, points): &(u32, u32)) -> bool {

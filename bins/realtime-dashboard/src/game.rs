@@ -43,13 +43,18 @@ pub(crate) fn leaders(points: impl Iterator<Item = u32>, count: usize) -> Vec<Sc
         if points == 0 || best.len() == count && score < least {
             continue;
         }
+
         best.push(Reverse(score));
         if best.len() > count {
             best.pop();
         }
         least = best.peek().map_or(least, |Reverse(score)| *score);
     }
-    best.into_sorted_vec().into_iter().map(|Reverse(score)| score).collect()
+
+    best.into_sorted_vec()
+        .into_iter()
+        .map(|Reverse(score)| score)
+        .collect()
 }
 
 #[cfg(test)]
@@ -60,8 +65,12 @@ mod tests {
     fn the_best_are_those_of_a_sort() {
         let points = [3, 0, 9, 9, 1, 4];
         let best = |count| {
-            leaders(points.into_iter(), count).into_iter().map(|score| score.participant).collect::<Vec<_>>()
+            leaders(points.into_iter(), count)
+                .into_iter()
+                .map(|score| score.participant)
+                .collect::<Vec<_>>()
         };
+
         assert_eq!(best(3), [3, 2, 5]);
         assert_eq!(best(9), [3, 2, 5, 0, 4]);
     }

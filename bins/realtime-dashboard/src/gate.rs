@@ -33,7 +33,11 @@ pub(crate) struct ClosedGate<'a>(&'a Gate);
 impl Gate {
     pub(crate) fn new(count: usize) -> Self {
         let workers = (0..count).map(|_| WorkerState::default()).collect();
-        Self { is_closed: AtomicBool::new(false), opened: Notify::new(), workers }
+        Self {
+            is_closed: AtomicBool::new(false),
+            opened: Notify::new(),
+            workers,
+        }
     }
 
     /// Waits while the gate is closed. Cancel safe.
@@ -44,11 +48,14 @@ impl Gate {
             // Both sides write before they read, so at least one of them sees the other.
             state.is_inside.store(true, Ordering::SeqCst);
             let inside = GatePass(state);
+
             if !self.is_closed.load(Ordering::SeqCst) {
                 return inside;
             }
+
             drop(inside);
             let opened = self.opened.notified();
+
             if self.is_closed.load(Ordering::SeqCst) {
                 opened.await;
             }
@@ -59,11 +66,17 @@ impl Gate {
     pub(crate) async fn close(&self) -> ClosedGate<'_> {
         self.is_closed.store(true, Ordering::SeqCst);
         let closed = ClosedGate(self);
-        while self.workers.iter().any(|state| state.is_inside.load(Ordering::SeqCst)) {
+
+        while self
+            .workers
+            .iter()
+            .any(|state| state.is_inside.load(Ordering::SeqCst))
+        {
             // The workers need the processor, and their connections need this runtime.
             std::thread::yield_now();
             tokio::task::yield_now().await;
         }
+
         closed
     }
 
@@ -73,7 +86,10 @@ impl Gate {
     }
 
     pub(crate) fn updates(&self) -> u64 {
-        self.workers.iter().map(|state| state.updates.load(Ordering::Relaxed)).sum()
+        self.workers
+            .iter()
+            .map(|state| state.updates.load(Ordering::Relaxed))
+            .sum()
     }
 }
 

@@ -1,6 +1,6 @@
-//! A load test of a leaderboard with millions of participants: concurrent score updates, ranks, and leaders that
-//! change. Each list of leaders that is shown is compared with a count of all points. `--serve` shows the leaders in a
-//! browser.
+//! A load test of a leaderboard with millions of participants: concurrent score updates, ranks, and leaders
+//! that change. Each list of leaders that is shown is compared with a count of all points. `--serve` shows
+//! the leaders in a browser.
 //!
 //! `serve` runs a leaderboard service, and `load` reports points to it over HTTP.
 

@@ -55,9 +55,11 @@ impl LoadArgs {
         if !(1..=10_000_000).contains(&self.participants) {
             return Err("--participants: use from 1 to 10,000,000".to_owned());
         }
+
         if !(1..=10_000).contains(&self.batch) {
             return Err("--batch: use from 1 to 10,000".to_owned());
         }
+
         self.run.require_real_time("a service has a real clock")?;
         self.run.check()
     }
@@ -69,8 +71,10 @@ pub(crate) fn load(args: &LoadArgs) -> anyhow::Result<ExitStatus> {
     let board = format!("/boards/{}", servers::run_name("load").replace(':', "-"));
     let runtime = Runtime::new()?;
     runtime.block_on(target.ask(&format!("PUT {board}"), r#"{"scoring": "sum"}"#))?;
+
     let config = args.run.config(None).in_batches(args.batch as usize);
     let counts = || (0..args.participants).map(|_| AtomicI64::new(0)).collect();
+
     let workload = Points {
         target: target.clone(),
         board: board.clone(),
@@ -80,15 +84,22 @@ pub(crate) fn load(args: &LoadArgs) -> anyhow::Result<ExitStatus> {
         open: counts(),
         in_flight: (0..config.concurrency).map(|_| Mutex::default()).collect(),
     };
+
     let status = binkit::drive("realtime-dashboard", &args.run, &config, workload, |report| {
         report.add_flag("command", "load");
         report.add_flag("participants", args.participants);
         report.add_flag("batch", args.batch);
         report.add_flag("distribution", args.distribution);
+
         let points = (report.summary.operations * args.batch) as f64;
-        let value = format!("{}/s", quantity(points / report.summary.elapsed_s.max(f64::MIN_POSITIVE)));
+        let value = format!(
+            "{}/s",
+            quantity(points / report.summary.elapsed_s.max(f64::MIN_POSITIVE))
+        );
+
         report.add_fact("points", value);
     });
+
     let _ = runtime.block_on(Client::new(target).send(&format!("DELETE {board}"), "", b""));
     status
 }
@@ -156,20 +167,31 @@ impl Points {
                 self.add(&self.open, seed);
             }
         }
+
         let mut wrong = None;
         let mut found = vec![0; self.counted.len()];
+
         let mut after = Some(0);
         while let Some(place) = after {
-            let page = self.target.ask(&format!("GET {}?limit={ROWS}&after={place}", self.board), "").await?;
+            let page = self
+                .target
+                .ask(&format!("GET {}?limit={ROWS}&after={place}", self.board), "")
+                .await?;
+
             for row in page["leaders"].as_array().into_iter().flatten() {
-                let number = row["id"].as_str().and_then(|id| id.strip_prefix('p')?.parse::<usize>().ok());
+                let number = row["id"]
+                    .as_str()
+                    .and_then(|id| id.strip_prefix('p')?.parse::<usize>().ok());
+
                 match number.and_then(|number| found.get_mut(number)) {
                     Some(found) => *found = row["points"].as_i64().unwrap_or_default(),
                     None => wrong = Some(format!("; {} is not a participant", row["id"])),
                 }
             }
+
             after = page["next"].as_u64();
         }
+
         let mut points = 0;
         for (number, found) in found.iter().enumerate() {
             let least = self.counted[number].load(Ordering::Relaxed);
@@ -179,10 +201,15 @@ impl Points {
             }
             points += least;
         }
+
         Ok(Invariant {
             name: "each acknowledged point is on the board once".to_owned(),
             held: wrong.is_none(),
-            detail: format!("{} compared{}", grouped(points.unsigned_abs()), wrong.unwrap_or_default()),
+            detail: format!(
+                "{} compared{}",
+                grouped(points.unsigned_abs()),
+                wrong.unwrap_or_default()
+            ),
         })
     }
 }
@@ -194,14 +221,26 @@ impl Workload for Points {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "counted", kind: ClassKind::Success },
-            Class { name: "refused", kind: ClassKind::Error },
-            Class { name: "unanswered", kind: ClassKind::Error },
+            Class {
+                name: "counted",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "refused",
+                kind: ClassKind::Error,
+            },
+            Class {
+                name: "unanswered",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
     async fn worker(&self, id: usize) -> Result<Worker, BoxError> {
-        Ok(Worker { id, client: Client::new(self.target.clone()) })
+        Ok(Worker {
+            id,
+            client: Client::new(self.target.clone()),
+        })
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Request {
@@ -214,9 +253,11 @@ impl Workload for Points {
     }
 
     async fn op(&self, Worker { id, client }: &mut Worker, Request { seed, body }: &Request) -> Self::Output {
-        let (what, began) = (format!("POST {}/points", self.board), Instant::now());
+        let what = format!("POST {}/points", self.board);
+        let began = Instant::now();
         let headers = format!("content-type: text/csv\r\nidempotency-key: {seed:016x}\r\n");
         *self.in_flight[*id].lock() = Some(*seed);
+
         loop {
             let why = match client.send(&what, &headers, body.as_bytes()).await {
                 Ok((200, _)) => return Ok(()),
@@ -224,6 +265,7 @@ impl Workload for Points {
                 Ok((_, text)) => return Err((REFUSED, String::from_utf8_lossy(&text).into())),
                 Err(error) => error.to_string().into(),
             };
+
             if began.elapsed() > PATIENCE {
                 return Err((UNANSWERED, why));
             }
@@ -233,6 +275,7 @@ impl Workload for Points {
 
     fn settle(&self, worker: &mut Worker, request: Request, done: Self::Output) -> Outcome {
         *self.in_flight[worker.id].lock() = None;
+
         match done {
             Ok(()) => {
                 self.add(&self.counted, request.seed);

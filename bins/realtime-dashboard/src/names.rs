@@ -15,5 +15,9 @@ const LAST: [&str; 32] = [
 pub(crate) fn name(participant: u32) -> String {
     // Participants with similar numbers get different names.
     let mixed = participant.wrapping_mul(0x9e37_79b1) >> 22;
-    format!("{} {} {participant}", FIRST[(mixed / 32) as usize], LAST[(mixed % 32) as usize])
+    format!(
+        "{} {} {participant}",
+        FIRST[(mixed / 32) as usize],
+        LAST[(mixed % 32) as usize]
+    )
 }

@@ -15,7 +15,10 @@ use crate::watch::WatcherState;
 /// Follows the feed of the page until it has the last board; returns the leaders that the page shows then.
 pub(crate) async fn read(address: SocketAddr, seen: Arc<WatcherState>) -> anyhow::Result<Vec<Score>> {
     let mut lines = BufReader::new(ask(address).await?).lines();
-    let (mut leaders, mut is_change, mut number) = (Vec::new(), false, None);
+    let mut leaders = Vec::new();
+    let mut is_change = false;
+    let mut number = None;
+
     let mut last = seen.last.subscribe();
     loop {
         let line = tokio::select! {
@@ -25,22 +28,33 @@ pub(crate) async fn read(address: SocketAddr, seen: Arc<WatcherState>) -> anyhow
                 return Ok(leaders);
             }
         };
+
         if let Some(event) = line.strip_prefix("event: ") {
             is_change = event == "change";
         }
-        let Some(data) = line.strip_prefix("data: ") else { continue };
+
+        let Some(data) = line.strip_prefix("data: ") else {
+            continue;
+        };
+
         let shown: Value = serde_json::from_str(data)?;
         if !std::mem::take(&mut is_change) {
             leaders.clear();
         }
+
         for entry in shown["entries"].as_array().into_iter().flatten() {
             let number = |name: &str| entry[name].as_u64().unwrap_or_default();
-            let score = Score { points: number("points") as u32, participant: number("participant") as u32 };
+            let score = Score {
+                points: number("points") as u32,
+                participant: number("participant") as u32,
+            };
+
             match leaders.get_mut(number("place") as usize) {
                 Some(place) => *place = score,
                 None => leaders.push(score),
             }
         }
+
         number = seen.arrived(&shown["figures"]);
     }
 }
@@ -48,6 +62,8 @@ pub(crate) async fn read(address: SocketAddr, seen: Arc<WatcherState>) -> anyhow
 /// Opens the feed. If the connection is not read, the page is a stalled one.
 pub(crate) async fn ask(address: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(format!("GET /events HTTP/1.0\r\nhost: {address}\r\n\r\n").as_bytes()).await?;
+    stream
+        .write_all(format!("GET /events HTTP/1.0\r\nhost: {address}\r\n\r\n").as_bytes())
+        .await?;
     Ok(stream)
 }

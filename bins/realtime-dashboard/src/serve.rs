@@ -50,14 +50,23 @@ pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<ExitStatus> {
 async fn run(args: &ServiceArgs) -> anyhow::Result<()> {
     let name = args.checked_name(&SERVICE, "boards")?;
     let server = Server::start(args, &SERVICE).await?;
-    let Some(boards) = server.unless_asked(Box::pin(open(args, name, &server))).await.transpose()? else {
+    let Some(boards) = server
+        .unless_asked(Box::pin(open(args, name, &server)))
+        .await
+        .transpose()?
+    else {
         return server.close().await;
     };
+
     let health = boards.clone();
-    server.serve(Service::new(boards.clone(), server.access().clone()).router(), move || {
-        let boards = health.clone();
-        async move { boards.health().await }
-    });
+    server.serve(
+        Service::new(boards.clone(), server.access().clone()).router(),
+        move || {
+            let boards = health.clone();
+            async move { boards.health().await }
+        },
+    );
+
     server.until_asked().await?;
     Ok(boards.close().await?)
 }
@@ -71,6 +80,7 @@ async fn open(
     let backend = args.open(&SERVICE).await?;
     let opening = leaderboard::open(&backend, name);
     pin!(opening);
+
     let boards = match timeout(STANDBY, &mut opening).await {
         Ok(boards) => boards,
         Err(_) => {
@@ -78,5 +88,6 @@ async fn open(
             opening.await
         }
     };
+
     boards.context("the boards cannot be opened")
 }

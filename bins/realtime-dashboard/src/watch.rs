@@ -63,8 +63,8 @@ pub(crate) struct Watched {
 /// What pages and the report need from the watcher.
 pub(crate) struct WatcherState {
     pub(crate) watched: Mutex<Watched>,
-    /// For the latest boards, by number, when the read before each was over. Everything that is new on a board happened
-    /// after that.
+    /// For the latest boards, by number, when the read before each was over. Everything that is new on a
+    /// board happened after that.
     since: Mutex<VecDeque<(u64, Time)>>,
     /// The longest possible time from an update until an open page has it.
     pub(crate) to_page: Stage,
@@ -90,13 +90,19 @@ impl WatcherState {
 
     /// Records that a page got a board with these figures; returns the number of the board.
     pub(crate) fn arrived(&self, figures: &serde_json::Value) -> Option<u64> {
-        let figure = figures.as_array().into_iter().flatten().find(|figure| figure[0] == BOARDS);
+        let figure = figures
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|figure| figure[0] == BOARDS);
+
         let number = figure.and_then(|figure| figure[1].as_str()?.replace(',', "").parse::<u64>().ok());
         let since = self.since.lock();
         let newest = since.back().map_or(0, |(number, _)| *number);
         let place =
             number.and_then(|number| since.len().checked_sub(1 + newest.checked_sub(number)? as usize));
         let time = place.and_then(|place| since.get(place)).map(|(_, time)| *time);
+
         drop(since);
         self.to_page.end(time);
         number
@@ -108,7 +114,10 @@ impl<B: Board + 'static> Watcher<B> {
     pub(crate) async fn watch(mut self) -> Watched {
         let shared = Arc::clone(&self.shared);
         let mut is_over = shared.is_over.subscribe();
-        let (mut watched, mut pace, mut due) = (Watched::default(), Rates::begin(), Instant::now());
+        let mut watched = Watched::default();
+        let mut pace = Rates::begin();
+
+        let mut due = Instant::now();
         loop {
             // Workers have half of the time, however long the reads take.
             due = (due + self.every).max(Instant::now() + self.every / 2);
@@ -116,29 +125,46 @@ impl<B: Board + 'static> Watcher<B> {
                 () = async { drop(is_over.wait_for(|is_over| *is_over).await) } => true,
                 () = self.wait(due) => false,
             };
+
             if has_ended {
                 self.finish().await;
             }
-            // A board that is made from messages of a bus is changed by this task alone, so the gate can stay open.
-            let closed = if self.log.is_none() { Some(shared.gate.close().await) } else { None };
+
+            // A board that is made from messages of a bus is changed by this task alone, so the gate can stay
+            // open.
+            let closed = if self.log.is_none() {
+                Some(shared.gate.close().await)
+            } else {
+                None
+            };
+
             let moment = pace.clock.now();
             match self.look().await {
                 Ok(Some(leaders)) => {
                     watched.shown += 1;
                     watched.changed += u64::from(watched.leaders != leaders);
                     self.show(&leaders, watched.shown, &mut pace);
+
                     // The board is on its way to the pages during the count.
                     let expected = block_in_place(|| self.count());
                     watched.compare(&leaders, &expected);
                     watched.leaders = leaders;
-                    pace.before = if closed.is_some() { pace.clock.now() } else { moment };
+
+                    pace.before = if closed.is_some() {
+                        pace.clock.now()
+                    } else {
+                        moment
+                    };
                 }
                 Ok(None) => watched.skipped += 1,
                 Err(error) => {
                     watched.skipped += 1;
-                    watched.wrong.get_or_insert_with(|| format!("; looking failed: {error}"));
+                    watched
+                        .wrong
+                        .get_or_insert_with(|| format!("; looking failed: {error}"));
                 }
             }
+
             drop(closed);
             if has_ended {
                 return watched;
@@ -149,7 +175,9 @@ impl<B: Board + 'static> Watcher<B> {
     /// Shows the leaders, with the figures above them.
     fn show(&self, leaders: &[Score], number: u64, pace: &mut Rates) {
         let RunState { gate, keys, seen, .. } = &*self.shared;
-        let (updates, behind) = (gate.updates(), pace.clock.now().since(pace.before).as_secs_f64() * 1e3);
+        let updates = gate.updates();
+        let behind = pace.clock.now().since(pace.before).as_secs_f64() * 1e3;
+
         let figures = [
             ("Updates a second", quantity(pace.rate(updates))),
             ("Updates", grouped(updates)),
@@ -157,6 +185,7 @@ impl<B: Board + 'static> Watcher<B> {
             ("Maximum lag", format!("{behind:.0} ms")),
             (BOARDS, grouped(number)),
         ];
+
         {
             let mut since = seen.since.lock();
             since.push_back((number, pace.before));
@@ -164,6 +193,7 @@ impl<B: Board + 'static> Watcher<B> {
                 since.pop_front();
             }
         }
+
         // Numbers and names can always be serialized.
         let _ = self.page.show(leaders.to_vec(), &figures);
     }
@@ -177,15 +207,17 @@ impl<B: Board + 'static> Watcher<B> {
                 }
             }
         }
+
         sleep_until(due).await;
     }
 
-    /// Reads the leaders from the board. `None` while a report is open or the server is unreachable: there will be
-    /// other reads.
+    /// Reads the leaders from the board. `None` while a report is open or the server is unreachable: there
+    /// will be other reads.
     async fn look(&self) -> Result<Option<Vec<Score>>> {
         if self.log.is_none() && !self.shared.gate.is_settled() {
             return Ok(None);
         }
+
         match self.shared.board.leaders().await {
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => Ok(None),
             looked => looked.map(Some),
@@ -221,6 +253,7 @@ impl BusReplica {
                 *points = score.points.max(*points);
             }
         }
+
         Ok(())
     }
 }
@@ -229,7 +262,14 @@ impl Rates {
     fn begin() -> Self {
         let clock = PreciseClock::new();
         let now = clock.now();
-        Self { clock, before: now, second: now, updates: 0, rate: 0.0 }
+
+        Self {
+            clock,
+            before: now,
+            second: now,
+            updates: 0,
+            rate: 0.0,
+        }
     }
 
     /// The updates per second, as of the last second.
@@ -239,8 +279,10 @@ impl Rates {
         if passed >= 1.0 || self.rate == 0.0 {
             self.rate = (updates - self.updates) as f64 / passed;
         }
+
         if passed >= 1.0 {
-            (self.second, self.updates) = (now, updates);
+            self.second = now;
+            self.updates = updates;
         }
         self.rate
     }
@@ -252,9 +294,20 @@ impl Watched {
         if leaders == expected || self.wrong.is_some() {
             return;
         }
-        let place = leaders.iter().zip(expected).take_while(|(ours, theirs)| ours == theirs).count();
-        let (ours, theirs, number) = (leaders.get(place), expected.get(place), self.shown);
-        self.wrong = Some(format!("; board {number} has {ours:?} at place {}, not {theirs:?}", place + 1));
+
+        let place = leaders
+            .iter()
+            .zip(expected)
+            .take_while(|(ours, theirs)| ours == theirs)
+            .count();
+
+        let ours = leaders.get(place);
+        let theirs = expected.get(place);
+        let number = self.shown;
+        self.wrong = Some(format!(
+            "; board {number} has {ours:?} at place {}, not {theirs:?}",
+            place + 1
+        ));
     }
 
     pub(crate) fn invariants(&self) -> Vec<Invariant> {

@@ -52,10 +52,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 impl<B: Board> RunState<B> {
     fn win(&self, rng: &mut Rng) -> Score {
-        self.game.win(self.keys.choose(rng) as u32, 1 + rng.below(100) as u32)
+        self.game
+            .win(self.keys.choose(rng) as u32, 1 + rng.below(100) as u32)
     }
 
-    /// Reports new updates, together with those of earlier reports that failed. The board counts each of them once.
+    /// Reports new updates, together with those of earlier reports that failed. The board counts each of them
+    /// once.
     async fn pay(&self, worker: usize, wins: Vec<Score>) -> Result<()> {
         let state = &self.gate.workers[worker];
         let owed = {
@@ -63,12 +65,16 @@ impl<B: Board> RunState<B> {
             owed.extend(wins);
             owed.clone()
         };
+
         if owed.is_empty() {
             return Ok(());
         }
+
         self.board.report(&owed).await?;
         state.owed.lock().clear();
-        state.updates.fetch_add(owed.len() as u64, std::sync::atomic::Ordering::Relaxed);
+        state
+            .updates
+            .fetch_add(owed.len() as u64, std::sync::atomic::Ordering::Relaxed);
         Ok(())
     }
 
@@ -81,22 +87,27 @@ impl<B: Board> RunState<B> {
                 }
             }
         };
+
         if timeout(PATIENCE, settle).await.is_err() {
             for worker in 0..self.gate.workers.len() {
                 self.pay(worker, Vec::new()).await?;
             }
         }
+
         Ok(())
     }
 
     /// Whether all pages show the last board.
     async fn pages(&self, leaders: &[Score]) -> Option<Invariant> {
         let pages = std::mem::take(&mut *self.pages.lock());
-        let (open, mut complete) = (pages.len(), 0);
+        let open = pages.len();
+
+        let mut complete = 0;
         for page in pages {
             let shown = timeout(PATIENCE, page).await;
             complete += usize::from(matches!(shown, Ok(Ok(Ok(shown))) if shown == leaders));
         }
+
         (open > 0).then(|| Invariant {
             name: "each page shows the last board in the end".to_owned(),
             held: complete == open,
@@ -110,6 +121,7 @@ impl<B: Board> RunState<B> {
         let points: Vec<u32> = self.game.points().collect();
         let step = (participants / RANKS).max(1) as usize;
         let mut wrong = None;
+
         let mut compared = 0;
         for participant in (0..participants).step_by(step) {
             let own = points[participant as usize];
@@ -117,15 +129,20 @@ impl<B: Board> RunState<B> {
             let expected = (own > 0).then_some(Standing { rank, points: own });
             let found = self.board.standing(participant).await?;
             compared += 1;
+
             if found != expected && wrong.is_none() {
-                wrong = Some(format!("; participant {participant} has {found:?}, not {expected:?}"));
+                wrong = Some(format!(
+                    "; participant {participant} has {found:?}, not {expected:?}"
+                ));
             }
         }
-        let (ranked, expected) =
-            (self.board.ranked().await?, points.iter().filter(|points| **points > 0).count());
+
+        let ranked = self.board.ranked().await?;
+        let expected = points.iter().filter(|points| **points > 0).count();
         if ranked != expected as u64 && wrong.is_none() {
             wrong = Some(format!("; {} are on the board", grouped(ranked)));
         }
+
         Ok(Invariant {
             name: "the final ranks and points equal a recount".to_owned(),
             held: wrong.is_none(),
@@ -146,9 +163,18 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "updated", kind: ClassKind::Success },
-            Class { name: "ranked", kind: ClassKind::Success },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "updated",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "ranked",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
@@ -164,16 +190,26 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         let shared = &*self.0;
         let mut rng = Rng::new(*seed, 0);
         if shared.reads > 0.0 && rng.unit() < shared.reads {
-            return shared.board.standing(shared.keys.choose(&mut rng) as u32).await.map(|_| RANKED);
+            return shared
+                .board
+                .standing(shared.keys.choose(&mut rng) as u32)
+                .await
+                .map(|_| RANKED);
         }
+
         let _inside = shared.gate.enter(*worker).await;
         if shared.is_remote {
             let wins = (0..shared.batch).map(|_| shared.win(&mut rng)).collect();
             return shared.pay(*worker, wins).await.map(|()| UPDATED);
         }
+
         for _ in 0..shared.batch {
-            shared.board.report(slice::from_ref(&shared.win(&mut rng))).await?;
+            shared
+                .board
+                .report(slice::from_ref(&shared.win(&mut rng)))
+                .await?;
         }
+
         let updates = &shared.gate.workers[*worker].updates;
         updates.fetch_add(shared.batch as u64, std::sync::atomic::Ordering::Relaxed);
         Ok(UPDATED)
@@ -191,26 +227,35 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         let ended = async {
             let settled = shared.settle().await;
             shared.is_over.send_replace(true);
+
             let watching = shared.watching.lock().take();
             let watched = match watching {
                 Some(watching) => watching.await.unwrap_or_default(),
                 None => Watched::default(),
             };
+
             shared.seen.last.send_replace(Some(watched.shown));
             let mut invariants = watched.invariants();
             invariants.extend(shared.pages(&watched.leaders).await);
             shared.seen.watched.lock().clone_from(&watched);
+
             let broken = |error: String| Invariant {
                 name: "in the end, everything that was won is on the board".to_owned(),
                 held: false,
                 detail: error,
             };
+
             invariants.push(match settled {
-                Ok(()) => shared.ranks().await.unwrap_or_else(|error| broken(error.to_string())),
+                Ok(()) => shared
+                    .ranks()
+                    .await
+                    .unwrap_or_else(|error| broken(error.to_string())),
                 Err(error) => broken(error.to_string()),
             });
+
             invariants
         };
+
         binkit::wait(ended)
     }
 }

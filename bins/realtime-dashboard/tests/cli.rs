@@ -44,17 +44,34 @@ fn a_backend_that_is_not_built_in_is_named_with_the_command() {
 #[test]
 fn a_server_that_is_not_there_is_said_in_a_line() {
     // No server listens on port 1.
-    BINARY.refuses("--backend redis --url redis://127.0.0.1:1 --requests 10", 1, "unavailable");
+    BINARY.refuses(
+        "--backend redis --url redis://127.0.0.1:1 --requests 10",
+        1,
+        "unavailable",
+    );
 }
 
 #[test]
 fn boards_ranks_and_open_pages_are_those_of_a_count() {
-    for flags in ["--distribution zipf", "--batch 16 --reads 20% --pages 5 --stall-page"] {
+    for flags in [
+        "--distribution zipf",
+        "--batch 16 --reads 20% --pages 5 --stall-page",
+    ] {
         let (code, report, said) = BINARY.report(&format!("--participants 20k --duration 500ms {flags}"));
         assert_eq!(code, 0, "{flags}: {said}{report:#}");
+
         let invariants = report["invariants"].as_array().unwrap();
-        assert_eq!(invariants.len(), if flags.contains("pages") { 3 } else { 2 }, "{report:#}");
-        assert!(report.count("updated") > 0 && report.count("ranked") > 0, "{report:#}");
+        assert_eq!(
+            invariants.len(),
+            if flags.contains("pages") { 3 } else { 2 },
+            "{report:#}"
+        );
+
+        assert!(
+            report.count("updated") > 0 && report.count("ranked") > 0,
+            "{report:#}"
+        );
+
         let stages = report["stages"].as_array().unwrap();
         assert_eq!(stages.len(), usize::from(flags.contains("pages")), "{report:#}");
     }
@@ -62,30 +79,51 @@ fn boards_ranks_and_open_pages_are_those_of_a_count() {
 
 #[test]
 fn an_interrupted_run_gives_the_partial_report() {
-    let ended = BINARY.start("--participants 10k --serve 127.0.0.1:0").under_way().interrupt();
+    let ended = BINARY
+        .start("--participants 10k --serve 127.0.0.1:0")
+        .under_way()
+        .interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
-    assert!(ended.stderr.contains("the page is at http://127.0.0.1:"), "{ended:?}");
-    assert!(ended.stdout.contains("held    each board that was shown"), "{ended:?}");
+    assert!(
+        ended.stderr.contains("the page is at http://127.0.0.1:"),
+        "{ended:?}"
+    );
+    assert!(
+        ended.stdout.contains("held    each board that was shown"),
+        "{ended:?}"
+    );
 }
 
 /// Starts the service with its own port, and with its own folder unless one is given.
 fn serve(folder: Option<&Path>, ready: fn(SocketAddr) -> io::Result<()>) -> io::Result<Server> {
     let flags = |port: u16, own: &Path| {
-        let (listen, data) = (format!("127.0.0.1:{port}"), folder.unwrap_or(own));
-        ["serve", "--listen", &listen, "--data", &data.to_string_lossy()].map(str::to_owned).to_vec()
+        let listen = format!("127.0.0.1:{port}");
+        let data = folder.unwrap_or(own);
+        ["serve", "--listen", &listen, "--data", &data.to_string_lossy()]
+            .map(str::to_owned)
+            .to_vec()
     };
+
     Server::start(env!("CARGO_BIN_EXE_realtime-dashboard"), flags, ready)
 }
 
 /// Whether the service has its boards.
 fn is_ready(address: SocketAddr) -> io::Result<()> {
     let answer = get(address, "/readyz")?;
-    if answer.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(io::Error::other(answer)) }
+    if answer.starts_with("HTTP/1.1 200") {
+        Ok(())
+    } else {
+        Err(io::Error::other(answer))
+    }
 }
 
 fn get(address: SocketAddr, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
-    write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n")?;
+    write!(
+        stream,
+        "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
+    )?;
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)
@@ -94,7 +132,9 @@ fn get(address: SocketAddr, path: &str) -> io::Result<String> {
 /// The number of successful responses since the start of the service.
 fn answered(address: SocketAddr) -> u64 {
     let metrics = get(address, "/metrics").unwrap_or_default();
-    let line = metrics.lines().find_map(|line| line.strip_prefix("patterns_http_requests{status=\"2xx\"} "));
+    let line = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("patterns_http_requests{status=\"2xx\"} "));
     line.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
@@ -102,22 +142,33 @@ fn answered(address: SocketAddr) -> u64 {
 #[test]
 fn acknowledged_points_survive_kills_and_count_once() {
     let kills = env::var("LEADERBOARD_KILLS").map_or(20, |kills| kills.parse().unwrap());
-    let (mut server, mut random) = (serve(None, is_ready).unwrap(), SplitMix64(35));
+    let mut server = serve(None, is_ready).unwrap();
+    let mut random = SplitMix64(35);
     let address = server.addr();
     let flags =
         format!("load --url http://{address} --batch 50 --participants 500 --concurrency 8 --duration 1h");
     let running = BINARY.start(&flags).under_way();
+
     for _ in 0..kills {
         let enough = 1 + random.below(200);
-        eventually(Duration::from_secs(60), "points are counted", || answered(address) >= enough);
+        eventually(Duration::from_secs(60), "points are counted", || {
+            answered(address) >= enough
+        });
         server.kill().unwrap();
         server.restart().unwrap();
     }
-    eventually(Duration::from_secs(60), "points are counted", || answered(address) >= 10);
+
+    eventually(Duration::from_secs(60), "points are counted", || {
+        answered(address) >= 10
+    });
+
     let ended = running.interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
+
     assert!(
-        ended.stdout.contains("held    each acknowledged point is on the board once"),
+        ended
+            .stdout
+            .contains("held    each acknowledged point is on the board once"),
         "{}",
         ended.stdout
     );
@@ -128,10 +179,12 @@ fn a_second_service_stands_by_and_takes_over() {
     let mut first = serve(None, is_ready).unwrap();
     let folder = first.log().with_file_name("data");
     let second = serve(Some(&folder), |address| get(address, "/healthz").map(drop)).unwrap();
+
     let says = |text: &str| {
         let is_said = || get(second.addr(), "/readyz").is_ok_and(|answer| answer.contains(text));
         eventually(Duration::from_secs(60), text, is_said);
     };
+
     says("standing by: another process has the boards");
     first.kill().unwrap();
     says("HTTP/1.1 200");

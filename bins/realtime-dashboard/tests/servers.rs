@@ -25,12 +25,17 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Kills a server while reports go to it, and restarts it from its disk, which has all reports that it acknowledged.
+/// Kills a server while reports go to it, and restarts it from its disk, which has all reports that it
+/// acknowledged.
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     server.ask(&["CONFIG", "SET", "appendfsync", "always"])?;
-    let flags = format!("--backend redis --url {} --participants 5k --duration 3s", server.url());
+    let flags = format!(
+        "--backend redis --url {} --participants 5k --duration 3s",
+        server.url()
+    );
     let running = BINARY.start(&flags).under_way();
+
     server.kill()?;
     server.restart()?;
     let ended = running.end();

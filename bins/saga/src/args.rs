@@ -56,15 +56,19 @@ impl crate::Args {
     pub(crate) fn check(&self) -> Result<(), String> {
         /// With fewer writes, hardly any saga would reach its end.
         const LEAST: u64 = 100;
+
         self.run.check()?;
         self.run.require_real_time("attempts pause on a real clock")?;
+
         if self.faults.crash_every.is_some_and(|writes| writes < LEAST) {
             return Err(format!("--crash-every: use at least {LEAST}"));
         }
+
         self.backend.check(self.url.as_deref(), "saga", has)?;
         if self.folder.is_some() && self.backend != Backend::Memory {
             return Err(format!("--folder does not go with --backend {}", self.backend));
         }
+
         if self.shop.pieces > 1 << 40 {
             return Err("--pieces: the number is too large".to_owned());
         }
@@ -73,9 +77,15 @@ impl crate::Args {
 
     /// The flags that decide what is measured.
     pub(crate) fn describe(&self, report: &mut Report) {
-        let log = if self.folder.is_some() { "disk".to_owned() } else { self.backend.to_string() };
+        let log = if self.folder.is_some() {
+            "disk".to_owned()
+        } else {
+            self.backend.to_string()
+        };
+
         report.add_flag("log", log);
-        let (shop, faults) = (&self.shop, &self.faults);
+        let shop = &self.shop;
+        let faults = &self.faults;
         report.add_flag("customers", shop.customers);
         report.add_flag("items", shop.items);
         report.add_flag("pieces", shop.pieces);

@@ -26,11 +26,21 @@ pub(crate) async fn end<L: SagaLog + Clone>(shared: &RunState<L>) -> Result<Fina
     let coordinator = &shared.coordinator;
     let recovered = coordinator.finish().await?;
     let unfinished = coordinator.log().list(Which::Due(FAR), None, 1_000).await?.len();
-    Ok(FinalState { sums: coordinator.books().sums().await?, recovered, unfinished })
+
+    Ok(FinalState {
+        sums: coordinator.books().sums().await?,
+        recovered,
+        unfinished,
+    })
 }
 
 pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrupted: bool) -> Vec<Invariant> {
-    let FinalState { sums, recovered, unfinished } = end;
+    let FinalState {
+        sums,
+        recovered,
+        unfinished,
+    } = end;
+
     let there = (shared.shop.customers * PURSE).cast_signed();
     let mut invariants = vec![
         Invariant::new(
@@ -46,7 +56,12 @@ pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrup
         Invariant::new(
             "what was paid is what was taken from the stock",
             sums.till == sums.worth && !sums.is_overdrawn,
-            format!("{} for {} pieces that cost {}", money(sums.till), sums.sold, money(sums.worth)),
+            format!(
+                "{} for {} pieces that cost {}",
+                money(sums.till),
+                sums.sold,
+                money(sums.worth)
+            ),
         ),
         Invariant::new(
             "every saga is completed, undone or parked",
@@ -54,17 +69,20 @@ pub(crate) fn invariants<L>(shared: &RunState<L>, end: &FinalState, was_interrup
             format!("{unfinished} are unfinished"),
         ),
     ];
+
     // Sagas that were interrupted have taken effect, but were not counted.
     if !was_interrupted {
         let completed = shared.completed.load(Ordering::Relaxed) + recovered.completed;
         let parked = shared.parked.load(Ordering::Relaxed) + recovered.parked;
         let sold = sums.sold - shared.before.sold;
+
         invariants.push(Invariant::new(
             "each completed saga has one piece, and no undone one has any",
             sold == (completed + parked).cast_signed(),
             format!("{sold} pieces for {completed} completed and {parked} parked sagas"),
         ));
     }
+
     invariants
 }
 
@@ -77,5 +95,8 @@ pub(crate) fn money(cents: i64) -> String {
 
 #[test]
 fn money_has_two_decimals() {
-    assert_eq!([0, 5, 123_456_789, -101].map(money), ["0.00", "0.05", "1,234,567.89", "-1.01"]);
+    assert_eq!(
+        [0, 5, 123_456_789, -101].map(money),
+        ["0.00", "0.05", "1,234,567.89", "-1.01"]
+    );
 }

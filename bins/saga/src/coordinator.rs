@@ -1,5 +1,5 @@
-//! The coordinator that runs the sagas. It crashes after a number of writes: its log refuses further ones, and the next
-//! coordinator takes over.
+//! The coordinator that runs the sagas. It crashes after a number of writes: its log refuses further ones,
+//! and the next coordinator takes over.
 
 use std::sync::{
     Arc,
@@ -42,7 +42,14 @@ impl<L: SagaLog + Clone> Coordinator<L> {
     pub(crate) fn new(books: Arc<Books>, log: L, life: Option<u64>) -> Result<Self> {
         let engine = process(&books, &log, life)?;
         let now = Mutex::new(RunningCoordinator { engine, number: 0 });
-        Ok(Self { books, log, life, now, takeovers: Mutex::default() })
+
+        Ok(Self {
+            books,
+            log,
+            life,
+            now,
+            takeovers: Mutex::default(),
+        })
     }
 
     /// Runs a saga. `None` if its coordinator has crashed, and the next one finishes it.
@@ -51,6 +58,7 @@ impl<L: SagaLog + Clone> Coordinator<L> {
             let now = self.now.lock();
             (now.engine.clone(), now.number)
         };
+
         match engine.execute(id, order).await {
             Err(error) if error.kind() == ErrorKind::Closed && engine.log().is_dead() => {
                 self.replace(number)?;
@@ -67,8 +75,12 @@ impl<L: SagaLog + Clone> Coordinator<L> {
             let engine = process(&self.books, &self.log, self.life)?;
             let next = engine.clone();
             self.takeovers.lock().spawn(async move { next.take_over().await });
-            *now = RunningCoordinator { engine, number: number + 1 };
+            *now = RunningCoordinator {
+                engine,
+                number: number + 1,
+            };
         }
+
         Ok(())
     }
 
@@ -93,7 +105,9 @@ impl<L: SagaLog + Clone> Coordinator<L> {
             // A coordinator that crashed while it took over has no result.
             total += taken.ok().and_then(Result::ok).unwrap_or_default();
         }
-        // A busy server answers some requests too late. A coordinator does not take over its own sagas, so each round has a new one.
+
+        // A busy server answers some requests too late. A coordinator does not take over its own sagas, so
+        // each round has a new one.
         for _ in 0..LAST_ROUNDS {
             let round = process(&self.books, &self.log, None)?.take_over().await?;
             total += round;
@@ -101,13 +115,21 @@ impl<L: SagaLog + Clone> Coordinator<L> {
                 break;
             }
         }
+
         Ok(total)
     }
 }
 
 fn process<L: SagaLog + Clone>(books: &Arc<Books>, log: &L, life: Option<u64>) -> Result<Process<L>> {
-    let shop = Shop { books: Arc::clone(books), log: Arc::new(log.clone()) };
-    let mortal = LimitedLog { log: log.clone(), left: life.map(AtomicU64::new) };
+    let shop = Shop {
+        books: Arc::clone(books),
+        log: Arc::new(log.clone()),
+    };
+    let mortal = LimitedLog {
+        log: log.clone(),
+        left: life.map(AtomicU64::new),
+    };
+
     Engine::builder(saga(), shop, mortal).most(u64::MAX).build()
 }
 
@@ -120,7 +142,9 @@ pub(crate) struct LimitedLog<L> {
 
 impl<L> LimitedLog<L> {
     fn is_dead(&self) -> bool {
-        self.left.as_ref().is_some_and(|left| left.load(Ordering::Relaxed) == 0)
+        self.left
+            .as_ref()
+            .is_some_and(|left| left.load(Ordering::Relaxed) == 0)
     }
 
     fn write(&self) -> Result<()> {

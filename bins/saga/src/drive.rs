@@ -32,16 +32,27 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     if args.backend != Backend::Memory {
         return server::drive(args, &runtime);
     }
+
     let Some(folder) = &args.folder else {
         let books = Arc::new(Books::Memory(InMemory::new(&args.shop)));
-        return measure(args, &runtime, books, [Memory::new(), Memory::new()], String::from("order-"), None);
+        return measure(
+            args,
+            &runtime,
+            books,
+            [Memory::new(), Memory::new()],
+            String::from("order-"),
+            None,
+        );
     };
+
     let _taken = binkit::folder::take(folder)?;
     let disk = runtime.block_on(Disk::open(folder))?;
     let backend = backends::Backend::from(disk.clone());
     let open = |name| saga::open(&backend, name);
-    let (log, floor) = (runtime.block_on(open(LOG))?, runtime.block_on(open("floor"))?);
+    let log = runtime.block_on(open(LOG))?;
+    let floor = runtime.block_on(open("floor"))?;
     let books = Arc::new(Books::Disk(runtime.block_on(OnDisk::open(&disk, &args.shop))?));
+
     // The ids of a run are new, since each can be used once in a folder.
     let prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
     let status = measure(args, &runtime, books, [log, floor], prefix, None);
@@ -49,8 +60,8 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     status
 }
 
-/// Runs the load on the first log, and measures the writes of the second one alone. `server` has the flags with which
-/// an operator reaches the first log after the run.
+/// Runs the load on the first log, and measures the writes of the second one alone. `server` has the flags
+/// with which an operator reaches the first log after the run.
 pub(crate) fn measure<L: SagaLog + Clone>(
     args: &Args,
     runtime: &Runtime,
@@ -60,11 +71,17 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     server: Option<String>,
 ) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None);
-    let ceiling = binkit::alone(&config, "the four writes of a saga, without a saga", Writes(floor))?;
+    let ceiling = binkit::alone(
+        &config,
+        "the four writes of a saga, without a saga",
+        Writes(floor),
+    )?;
+
     let coordinator = Coordinator::new(books, log, args.faults.crash_every)?;
     // These sagas are left from an earlier run that was killed.
     let left = runtime.block_on(coordinator.finish())?;
     let before = runtime.block_on(coordinator.books().sums())?;
+
     let shared = Arc::new(RunState {
         coordinator,
         shop: args.shop.clone(),
@@ -76,34 +93,47 @@ pub(crate) fn measure<L: SagaLog + Clone>(
         sample: Mutex::default(),
         end: Mutex::default(),
     });
+
     let workload = OrderWorkload(Arc::clone(&shared));
     let complete = |report: &mut Report| {
         args.describe(report);
         report.ceilings.push(ceiling);
         let FinalState { recovered, .. } = *shared.end.lock();
+
         let finished = left.completed + left.undone + left.parked;
         if finished > 0 {
             report.add_fact("finished first, for an earlier run", grouped(finished));
         }
+
         if args.faults.crash_every.is_some() {
             report.add_fact("coordinators that died", grouped(shared.coordinator.deaths()));
             let finished = recovered.completed + recovered.undone + recovered.parked;
             report.add_fact("sagas that the next one finished", grouped(finished));
         }
+
         if let Some(server) = server.filter(|_| shared.parked.load(Ordering::Relaxed) + recovered.parked > 0)
         {
-            report.add_fact("parked sagas wait for an operator", format!("saga list {server} --parked"));
+            report.add_fact(
+                "parked sagas wait for an operator",
+                format!("saga list {server} --parked"),
+            );
         }
     };
+
     let status = binkit::drive("saga", &args.run, &config, workload, complete)?;
     if let Some(page) = &args.run.output.report {
         let sample = shared.sample.lock().clone();
         let log = shared.coordinator.log();
-        let stored = sample.map(|id| runtime.block_on(log.load(&id))).transpose()?.flatten();
+        let stored = sample
+            .map(|id| runtime.block_on(log.load(&id)))
+            .transpose()?
+            .flatten();
+
         if let Some(stored) = stored {
             add_timeline(page, &stored, log.capability().backend)?;
         }
     }
+
     Ok(status)
 }
 

@@ -17,13 +17,27 @@ impl<L: SagaLog> Part for Writes<L> {
     }
 
     async fn op(&self, id: &u64) -> bool {
-        let (id, lease) = (SagaId::from(*id), Lease { owner: "floor".into(), until: 1 });
+        let id = SagaId::from(*id);
+        let lease = Lease {
+            owner: "floor".into(),
+            until: 1,
+        };
+
         let mut is_done = self.0.begin(&id, &lease, &RECORD, 1).await.unwrap_or_default();
         for place in 1..=3 {
             let phase = if place == 3 { Phase::Ended } else { Phase::Running };
-            let append = Append { epoch: 1, place, record: Some(&RECORD), phase, until: None, at: 1 };
+            let append = Append {
+                epoch: 1,
+                place,
+                record: Some(&RECORD),
+                phase,
+                until: None,
+                at: 1,
+            };
+
             is_done &= self.0.append(&id, append).await.is_ok();
         }
+
         is_done
     }
 }

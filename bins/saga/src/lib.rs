@@ -52,7 +52,8 @@ pub struct Args {
     /// Where the saga log is stored during the run; balances and stock are in memory
     #[arg(long, default_value = "memory", value_enum)]
     backend: Backend,
-    /// URL of the server; without a keyspace, the run creates one [default: the one that scripts/backends starts]
+    /// URL of the server; without a keyspace, the run creates one [default: the one that scripts/backends
+    /// starts]
     #[arg(long)]
     url: Option<String>,
     #[command(flatten)]

@@ -80,7 +80,12 @@ pub(crate) enum Command {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArgs {
     /// Folder with the sagas
-    #[arg(long, value_name = "FOLDER", required_unless_present = "backend", conflicts_with = "backend")]
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        required_unless_present = "backend",
+        conflicts_with = "backend"
+    )]
     folder: Option<PathBuf>,
     /// Kind of server with the sagas, instead of a folder
     #[arg(long, value_parser = Backend::among(server::KINDS))]
@@ -97,19 +102,31 @@ impl LogArgs {
     async fn open(&self) -> anyhow::Result<Operator<Log>> {
         if let Some(backend) = self.backend {
             backend.check(self.url.as_deref(), "saga", has).map_err(Usage)?;
-            return Ok(Operator::new(server::existing(backend, self.url.as_deref(), &self.log).await?));
+            return Ok(Operator::new(
+                server::existing(backend, self.url.as_deref(), &self.log).await?,
+            ));
         }
+
         // Opening the folder would create it.
         let folder = self.folder.as_deref().unwrap_or(Path::new(""));
         if !folder.is_dir() {
-            bail!(Usage(format!("--folder: there is no folder {}", folder.display())));
+            bail!(Usage(format!(
+                "--folder: there is no folder {}",
+                folder.display()
+            )));
         }
+
         let disk = Disk::open(folder).await?;
         let names = DiskLog::names(&disk).await?;
         if !names.contains(&self.log) {
-            let known = if names.is_empty() { "no saga".to_owned() } else { names.join(", ") };
+            let known = if names.is_empty() {
+                "no saga".to_owned()
+            } else {
+                names.join(", ")
+            };
             bail!(Usage(format!("--log {}: the folder has {known}", self.log)));
         }
+
         Ok(Operator::new(saga::open(&disk.into(), &self.log).await?))
     }
 }
@@ -127,7 +144,9 @@ async fn answer(command: &Command) -> anyhow::Result<String> {
         Command::List { log, parked, most } => list(&log.open().await?, *parked, *most).await,
         Command::Show { id, log } => {
             let history = log.open().await?.show(&id.as_str().into()).await?;
-            Ok(timeline::text(&history.with_context(|| format!("there is no saga {id}"))?))
+            Ok(timeline::text(
+                &history.with_context(|| format!("there is no saga {id}"))?,
+            ))
         }
         Command::Retry { id, log } => {
             log.open().await?.retry(&id.as_str().into()).await?;
@@ -145,9 +164,11 @@ async fn answer(command: &Command) -> anyhow::Result<String> {
 }
 
 async fn list(operator: &Operator<Log>, parked: bool, most: u64) -> anyhow::Result<String> {
-    let (which, now) = (if parked { Which::Parked } else { Which::All }, WallClock.now().as_micros());
+    let which = if parked { Which::Parked } else { Which::All };
+    let now = WallClock.now().as_micros();
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     let heads = operator.list(which, None, most).await?;
+
     let mut text = format!("{:<40} {:<9} {:>7}  last record\n", "saga", "", "records");
     for head in &heads {
         let phase = match head.phase {
@@ -156,10 +177,17 @@ async fn list(operator: &Operator<Log>, parked: bool, most: u64) -> anyhow::Resu
             Phase::Parked => "parked",
             Phase::Ended => "ended",
         };
+
         let age = nanos(now.saturating_sub(head.changed) as f64 * 1e3);
         let id = shown(head.saga.as_str());
         text += &format!("{id:<40} {phase:<9} {:>7}  {age} ago\n", head.length);
     }
-    let more = if heads.len() == most { ", and perhaps more: see --most" } else { "" };
+
+    let more = if heads.len() == most {
+        ", and perhaps more: see --most"
+    } else {
+        ""
+    };
+
     Ok(text + &format!("{} sagas{more}\n", grouped(heads.len() as u64)))
 }

@@ -44,6 +44,7 @@ impl Order {
     pub(crate) fn draw(rng: &mut Rng, shop: &ShopArgs, faults: &FaultArgs) -> Self {
         let item = rng.below(shop.items);
         let mut left = rng.unit();
+
         let plots = [
             (Scenario::Refused, faults.refused),
             (Scenario::LostStock, faults.lost / 2.0),
@@ -51,12 +52,20 @@ impl Order {
             (Scenario::Cancelled, faults.cancelled),
             (Scenario::Stuck, faults.stuck),
         ];
+
         let plot = plots.into_iter().find(|(_, share)| {
             left -= share;
             left < 0.0
         });
         let plot = plot.map_or(Scenario::Nothing, |(plot, _)| plot);
-        Self { customer: rng.below(shop.customers), item, cents: price(item), plot, payment: None }
+
+        Self {
+            customer: rng.below(shop.customers),
+            item,
+            cents: price(item),
+            plot,
+            payment: None,
+        }
     }
 }
 
@@ -107,7 +116,11 @@ async fn refund(order: &mut Order, shop: &Call<Shop>) -> StepResult {
 
 async fn confirm(order: &mut Order, _: &Call<Shop>) -> StepResult {
     let is_refused = async { matches!(order.plot, Scenario::Refused | Scenario::Stuck) };
-    if is_refused.await { Err(Fail::refused("no courier")) } else { Ok(()) }
+    if is_refused.await {
+        Err(Fail::refused("no courier"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Loses the first answer, after the effect, if that is the fault of the order.

@@ -21,8 +21,15 @@ mod cql;
 mod kafka;
 
 /// The names of the backends that are servers.
-pub(crate) const KINDS: [&str; 7] =
-    ["redis", "redis-cluster", "kafka", "kafka-cluster", "scylla", "scylla-cluster", "postgres"];
+pub(crate) const KINDS: [&str; 7] = [
+    "redis",
+    "redis-cluster",
+    "kafka",
+    "kafka-cluster",
+    "scylla",
+    "scylla-cluster",
+    "postgres",
+];
 
 /// The default number of concurrent sagas. Each waits for the server most of the time.
 const CONCURRENCY: usize = 256;
@@ -57,10 +64,12 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     let floor = runtime.block_on(server.open(&format!("{name}.floor")))?;
     let books = Arc::new(Books::Memory(InMemory::new(&args.shop)));
     let flags = format!("--backend {}{} --log {name}", args.backend, server.url(&args));
+
     let logs = [Arc::clone(&log.log), floor.log];
     let forgetting = runtime.spawn(forget(Arc::clone(&log.log)));
     let status = measure(&args, runtime, books, logs, String::from("order-"), Some(flags));
     forgetting.abort();
+
     let tidied = runtime.block_on(async {
         // The log stays if parked sagas wait for an operator.
         if SagaLog::list(&log.log, Which::Parked, None, 1).await?.is_empty() {
@@ -69,6 +78,7 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
             Ok(floor.remove.await?)
         }
     });
+
     let status = status?;
     tidied?;
     Ok(status)
@@ -83,15 +93,17 @@ impl Server {
             #[cfg(feature = "kafka")]
             Backend::Kafka | Backend::KafkaCluster => Ok(Self::Kafka(kafka::connect(url).await?)),
             #[cfg(feature = "scylla")]
-            Backend::Scylla | Backend::ScyllaCluster => {
-                Ok(Self::Cql(Box::new(cql::Keyspace::connect(backend, url, is_own).await?)))
-            }
+            Backend::Scylla | Backend::ScyllaCluster => Ok(Self::Cql(Box::new(
+                cql::Keyspace::connect(backend, url, is_own).await?,
+            ))),
             #[cfg(feature = "postgres")]
             Backend::Postgres => {
                 let postgres = backends::Postgres::connect(&servers::config("--url", url)?).await?;
                 Ok(Self::Postgres(Box::new(postgres)))
             }
-            _ => Ok(Self::Redis(Arc::new(Redis::connect(&servers::config("--url", url)?).await?))),
+            _ => Ok(Self::Redis(Arc::new(
+                Redis::connect(&servers::config("--url", url)?).await?,
+            ))),
         }
     }
 
@@ -100,9 +112,13 @@ impl Server {
             ($log:expr) => {{
                 let log = $log;
                 let all = log.clone();
-                Opened { log: Arc::new(log), remove: Box::pin(async move { all.remove().await }) }
+                Opened {
+                    log: Arc::new(log),
+                    remove: Box::pin(async move { all.remove().await }),
+                }
             }};
         }
+
         Ok(match self {
             Self::Redis(redis) => opened!(RedisLog::open(Arc::clone(redis), name)?),
             #[cfg(feature = "kafka")]
@@ -133,7 +149,10 @@ impl Server {
             #[cfg(feature = "postgres")]
             Self::Postgres(postgres) => {
                 // The error of a missing table is permanent.
-                let found = postgres.query("list", "SELECT FROM patterns.saga_heads1 LIMIT 0", &[]).await;
+                let found = postgres
+                    .query("list", "SELECT FROM patterns.saga_heads1 LIMIT 0", &[])
+                    .await;
+
                 match found {
                     Err(error) if error.retry() == saga::Retry::Never => Ok(false),
                     found => Ok(found.map(|_| true)?),
@@ -149,8 +168,13 @@ impl Server {
         if let Self::Cql(keyspace) = self {
             return keyspace.url(args.backend, args.url.is_some());
         }
+
         // The URL may have a password.
-        if args.url.is_some() { " --url URL".to_owned() } else { String::new() }
+        if args.url.is_some() {
+            " --url URL".to_owned()
+        } else {
+            String::new()
+        }
     }
 
     /// Removes everything that the run has left.
@@ -161,6 +185,7 @@ impl Server {
         {
             return Ok(());
         }
+
         for remove in logs {
             remove.await?;
         }
@@ -168,14 +193,19 @@ impl Server {
     }
 }
 
-/// Removes sagas that have ended, as services do by `Engine::watch`. Millions of them would fill the memory of the
-/// server.
+/// Removes sagas that have ended, as services do by `Engine::watch`. Millions of them would fill the memory
+/// of the server.
 async fn forget(log: Log) {
     const PAGE: usize = 1_000;
+
     let mut every = interval(Duration::from_secs(1));
     loop {
         every.tick().await;
-        let before = WallClock.now().as_micros().saturating_sub(KEEP.as_micros() as u64);
+        let before = WallClock
+            .now()
+            .as_micros()
+            .saturating_sub(KEEP.as_micros() as u64);
+
         // What fails now is tried again the next time.
         while let Ok(PAGE) = SagaLog::forget(&log, before, PAGE).await {}
     }
@@ -190,5 +220,8 @@ pub(crate) async fn existing(backend: Backend, url: Option<&str>, name: &str) ->
             return Ok(log);
         }
     }
-    anyhow::bail!(Usage(format!("--log {name}: the server has no sagas in this log")))
+
+    anyhow::bail!(Usage(format!(
+        "--log {name}: the server has no sagas in this log"
+    )))
 }

@@ -87,6 +87,7 @@ impl InMemory {
     pub(crate) fn new(args: &ShopArgs) -> Self {
         let pieces = i64::try_from(args.pieces).unwrap_or(i64::MAX);
         let purse = i64::try_from(PURSE).unwrap_or(i64::MAX);
+
         // Calls are in flight for moments, so each barrier remembers only a few.
         Self {
             stock: (0..args.items).map(|_| AtomicI64::new(pieces)).collect(),
@@ -144,18 +145,24 @@ impl InMemory {
     }
 
     fn sums(&self) -> Sums {
-        let mut sums = Sums { till: self.till.load(Ordering::Relaxed), ..Sums::default() };
+        let mut sums = Sums {
+            till: self.till.load(Ordering::Relaxed),
+            ..Sums::default()
+        };
+
         for purse in &self.purses {
             let cents = purse.load(Ordering::Relaxed);
             sums.purses += cents;
             sums.is_overdrawn |= cents < 0;
         }
+
         for (item, left) in (0..).zip(&self.stock) {
             let left = left.load(Ordering::Relaxed);
             sums.sold += self.pieces - left;
             sums.worth += (self.pieces - left) * price(item).cast_signed();
             sums.is_overdrawn |= left < 0;
         }
+
         sums
     }
 }

@@ -12,9 +12,19 @@ pub(crate) fn text(history: &History) -> String {
         // Writing to a text cannot fail.
         let _ = writeln!(text, "{:>12}  {}", format!("+{}", time(after)), said(entry));
     }
-    let steps: Vec<_> =
-        history.steps.iter().map(|(name, state)| format!("{name} {}", state.as_str())).collect();
-    let _ = writeln!(text, "steps: {}\nvalue: {}", steps.join(", "), shown(&history.value));
+
+    let steps: Vec<_> = history
+        .steps
+        .iter()
+        .map(|(name, state)| format!("{name} {}", state.as_str()))
+        .collect();
+
+    let _ = writeln!(
+        text,
+        "steps: {}\nvalue: {}",
+        steps.join(", "),
+        shown(&history.value)
+    );
     text
 }
 
@@ -23,7 +33,9 @@ pub(crate) fn html(history: &History) -> String {
     let whole = entries(history).last().map_or(0, |(after, ..)| after).max(1) as f64;
     let mut rows = String::new();
     for (after, before, entry) in entries(history) {
-        let (from, to) = (100.0 * before as f64 / whole, 100.0 * after as f64 / whole);
+        let from = 100.0 * before as f64 / whole;
+        let to = 100.0 * after as f64 / whole;
+
         let _ = writeln!(
             rows,
             "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"bar\"><svg viewBox=\"0 0 100 8\" \
@@ -33,6 +45,7 @@ pub(crate) fn html(history: &History) -> String {
             time(after)
         );
     }
+
     format!(
         "<section>\n<h2>One saga</h2>\n<p>{} was {}{}. Each record of its log, when it was written, and how long after \
          the one before.</p>\n<div class=\"scroll\" role=\"region\" aria-label=\"One saga\" tabindex=\"0\">\n\
@@ -55,24 +68,45 @@ fn entries(history: &History) -> impl Iterator<Item = (u64, u64, &Entry)> {
 }
 
 fn said(entry: &Entry) -> String {
-    let step = entry.step.as_ref().map_or_else(String::new, |step| format!("{step} "));
-    let why = if entry.why.is_empty() { String::new() } else { format!(": {}", shown(&entry.why)) };
+    let step = entry
+        .step
+        .as_ref()
+        .map_or_else(String::new, |step| format!("{step} "));
+
+    let why = if entry.why.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", shown(&entry.why))
+    };
+
     format!("{step}{}{why}", entry.what.as_str())
 }
 
 fn cause(history: &History) -> String {
-    history.cause.as_ref().map_or_else(String::new, |cause| format!(", as {}", shown(&cause.to_string())))
+    history
+        .cause
+        .as_ref()
+        .map_or_else(String::new, |cause| format!(", as {}", shown(&cause.to_string())))
 }
 
 fn time(micros: u64) -> String {
-    if micros == 0 { "0".to_owned() } else { nanos(micros as f64 * 1e3) }
+    if micros == 0 {
+        "0".to_owned()
+    } else {
+        nanos(micros as f64 * 1e3)
+    }
 }
 
 /// Replaces control characters, so that text from outside cannot move the cursor of a terminal.
 pub(crate) fn shown(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    text.chars()
+        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
+        .collect()
 }
 
 fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
 }

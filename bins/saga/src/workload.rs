@@ -48,11 +48,26 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "completed", kind: ClassKind::Success },
-            Class { name: "undone", kind: ClassKind::Rejected },
-            Class { name: "parked", kind: ClassKind::Rejected },
-            Class { name: "left to the next coordinator", kind: ClassKind::Rejected },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "completed",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "undone",
+                kind: ClassKind::Rejected,
+            },
+            Class {
+                name: "parked",
+                kind: ClassKind::Rejected,
+            },
+            Class {
+                name: "left to the next coordinator",
+                kind: ClassKind::Rejected,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 

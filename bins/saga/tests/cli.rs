@@ -21,11 +21,18 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--url redis://127.0.0.1", "does not go with"),
         ("--backend kafkaesque", "possible values"),
         ("--backend redsi://127.0.0.1", "does not begin with one of"),
-        ("--backend redis://127.0.0.1 --url redis://127.0.0.1", "cannot be used multiple times"),
+        (
+            "--backend redis://127.0.0.1 --url redis://127.0.0.1",
+            "cannot be used multiple times",
+        ),
     ] {
         BINARY.refuses(args, 2, why);
     }
-    for (feature, is_there) in [("kafka", cfg!(feature = "kafka")), ("scylla", cfg!(feature = "scylla"))] {
+
+    for (feature, is_there) in [
+        ("kafka", cfg!(feature = "kafka")),
+        ("scylla", cfg!(feature = "scylla")),
+    ] {
         if !is_there {
             let why = format!("--features {feature}");
             BINARY.refuses(&format!("--backend {feature}"), 2, &why);
@@ -44,10 +51,21 @@ fn money_and_stock_add_up_whatever_happens() {
     ] {
         let (code, report, said) = BINARY.report(flags);
         assert_eq!(code, 0, "{flags}: {said}{report:#}");
-        assert!(report.count("completed") > 0 && report.count("undone") > 0, "{flags}: {report:#}");
+        assert!(
+            report.count("completed") > 0 && report.count("undone") > 0,
+            "{flags}: {report:#}"
+        );
         assert_eq!(report.count("failed"), 0, "{flags}: {report:#}");
-        assert_eq!(report.count("parked") > 0, flags.contains("stuck"), "{flags}: {report:#}");
-        let died = report.fact("coordinators that died").is_some_and(|died| died != "0");
+
+        assert_eq!(
+            report.count("parked") > 0,
+            flags.contains("stuck"),
+            "{flags}: {report:#}"
+        );
+
+        let died = report
+            .fact("coordinators that died")
+            .is_some_and(|died| died != "0");
         assert_eq!(died, flags.contains("crash"), "{flags}: {report:#}");
     }
 }
@@ -56,6 +74,7 @@ fn money_and_stock_add_up_whatever_happens() {
 fn runs_that_begin_together_in_a_new_folder_both_hold() {
     let scratch = Scratch::new().unwrap();
     let flags = format!("--folder {} --requests 30", scratch.path().join("new").display());
+
     thread::scope(|scope| {
         for run in [(); 2].map(|()| scope.spawn(|| BINARY.report(&flags))) {
             let (code, report, said) = run.join().unwrap();
@@ -68,8 +87,12 @@ fn runs_that_begin_together_in_a_new_folder_both_hold() {
 fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest() {
     let scratch = Scratch::new().unwrap();
     let folder = format!("--folder {}", scratch.path().display());
-    let mut child = BINARY.command(&format!("{folder} --requests 1M --concurrency 32")).spawn().unwrap();
+    let mut child = BINARY
+        .command(&format!("{folder} --requests 1M --concurrency 32"))
+        .spawn()
+        .unwrap();
     let listed = || BINARY.run(&format!("list {folder} --most 1000"));
+
     testkit::eventually(std::time::Duration::from_secs(30), "some sagas", || {
         listed().stdout.lines().count() > 100
     });
@@ -77,10 +100,14 @@ fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest()
     child.wait().unwrap();
 
     let page = scratch.path().join("saga.html");
-    let flags = format!("{folder} --requests 300 --concurrency 32 --stuck 10% --report {}", page.display());
+    let flags = format!(
+        "{folder} --requests 300 --concurrency 32 --stuck 10% --report {}",
+        page.display()
+    );
     let (code, report, said) = BINARY.report(&flags);
     assert_eq!(code, 0, "{said}{report:#}");
     assert!(report.count("parked") > 0, "{report:#}");
+
     let page = std::fs::read_to_string(page).unwrap();
     assert!(page.contains("<h2>One saga</h2>") && page.contains("confirm refused: no courier"));
 
@@ -88,6 +115,7 @@ fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest()
     let ids: Vec<&str> = parked.lines().filter(|line| line.contains(" parked ")).collect();
     let [one, two] = [0, 1].map(|place| ids[place].split(' ').next().unwrap());
     let shown = BINARY.run(&format!("show {one} {folder}")).stdout;
+
     for part in [
         "parked, as confirm refused",
         "charge parked: the bank does not answer",
@@ -95,13 +123,18 @@ fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest()
     ] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
+
     assert_eq!(BINARY.run(&format!("retry {one} {folder}")).code, Some(0));
+
     BINARY.refuses(
         &format!("resolve {two} --step reserve --why 'no' {folder}"),
         1,
         "parked at charge, not at reserve",
     );
-    let resolved = BINARY.run(&format!("resolve {two} --step charge --why 'sent a cheque' {folder}"));
+
+    let resolved = BINARY.run(&format!(
+        "resolve {two} --step charge --why 'sent a cheque' {folder}"
+    ));
     assert_eq!(resolved.code, Some(0), "{resolved:?}");
     BINARY.refuses(&format!("show nobody {folder}"), 1, "there is no saga nobody");
 }

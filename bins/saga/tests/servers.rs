@@ -29,12 +29,26 @@ fn main() -> ExitCode {
 }
 
 fn sells(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
-    let requests = if matches!(backend, "scylla" | "scylla-cluster" | "postgres") { 200 } else { 1_000 };
-    let flags =
-        format!("--backend {backend} --url {url} --requests {requests} --crash-every {}", requests / 2);
+    let requests = if matches!(backend, "scylla" | "scylla-cluster" | "postgres") {
+        200
+    } else {
+        1_000
+    };
+
+    let flags = format!(
+        "--backend {backend} --url {url} --requests {requests} --crash-every {}",
+        requests / 2
+    );
     let (code, report, said) = BINARY.report(&flags);
     assert_eq!(code, 0, "{flags}: {said}{report:#}");
-    assert!(report.fact("coordinators that died").is_some_and(|died| died != "0"), "{report:#}");
+
+    assert!(
+        report
+            .fact("coordinators that died")
+            .is_some_and(|died| died != "0"),
+        "{report:#}"
+    );
+
     Ok(())
 }
 
@@ -49,7 +63,10 @@ fn decides_on_kafka() -> Setup<&'static str> {
         let (_, name) = decides("kafka", url)?;
         let kafka = backends::Kafka::connect(&backends::Config::parse(url)?).await?;
         let topics = async || kafka.topic_names("test").await;
-        assert!(!topics().await?.contains(&"saga.nobody".to_owned()), "an operator made a log");
+        assert!(
+            !topics().await?.contains(&"saga.nobody".to_owned()),
+            "an operator made a log"
+        );
         Ok(saga::KafkaLog::open(kafka.clone(), &name).await?.remove().await?)
     })
 }
@@ -78,9 +95,22 @@ fn decides_in_cql() -> Setup<&'static str> {
     Setup::asynchronous(async |_: &&str, url: &str| {
         let (keyspace, _) = decides("scylla", url)?;
         let cql = backends::Cql::connect(&backends::Config::parse(url)?).await?;
-        cql.session()?.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
-        BINARY.refuses(&format!("list --backend scylla --url {url}"), 2, "names no keyspace");
-        BINARY.refuses(&format!("list --backend scylla --url {url}/system"), 2, "has no table of sagas");
+        cql.session()?
+            .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+            .await?;
+
+        BINARY.refuses(
+            &format!("list --backend scylla --url {url}"),
+            2,
+            "names no keyspace",
+        );
+
+        BINARY.refuses(
+            &format!("list --backend scylla --url {url}/system"),
+            2,
+            "has no table of sagas",
+        );
+
         Ok(())
     })
 }
@@ -90,22 +120,39 @@ fn decides(backend: &str, url: &str) -> Result<(String, String), Failed> {
     let flags = format!("--backend {backend} --url {url} --requests 200 --stuck 20%");
     let (code, report, said) = BINARY.report(&flags);
     assert_eq!(code, 0, "{said}{report:#}");
+
     // The hint has all flags to type, except for the address, which may have a password.
-    let hint = report.fact("parked sagas wait for an operator").ok_or("no hint")?;
-    let flags = hint.strip_prefix("saga list ").and_then(|hint| hint.strip_suffix(" --parked"));
+    let hint = report
+        .fact("parked sagas wait for an operator")
+        .ok_or("no hint")?;
+    let flags = hint
+        .strip_prefix("saga list ")
+        .and_then(|hint| hint.strip_suffix(" --parked"));
     let log = flags.ok_or("no flags")?.replace("URL", url);
     let list = || BINARY.run(&format!("list {log} --parked")).stdout;
     let parked = list();
     let ids: Vec<&str> = parked.lines().filter(|line| line.contains(" parked ")).collect();
     let [one, two] = [0, 1].map(|place| ids[place].split(' ').next().unwrap_or_default());
     let shown = BINARY.run(&format!("show {one} {log}")).stdout;
-    assert!(shown.contains("charge parked: the bank does not answer"), "{shown}");
-    for decision in [format!("retry {one}"), format!("resolve {two} --step charge --why 'sent a cheque'")] {
+
+    assert!(
+        shown.contains("charge parked: the bank does not answer"),
+        "{shown}"
+    );
+
+    for decision in [
+        format!("retry {one}"),
+        format!("resolve {two} --step charge --why 'sent a cheque'"),
+    ] {
         let decided = BINARY.run(&format!("{decision} {log}"));
         assert_eq!(decided.code, Some(0), "{decided:?}");
     }
+
     assert_eq!(list().lines().count(), parked.lines().count() - 2);
     let (there, name) = log.split_once(" --log ").ok_or("no name")?;
     BINARY.refuses(&format!("list {there} --log nobody"), 2, "has no saga");
-    Ok((there.rsplit('/').next().unwrap_or_default().to_owned(), name.to_owned()))
+    Ok((
+        there.rsplit('/').next().unwrap_or_default().to_owned(),
+        name.to_owned(),
+    ))
 }

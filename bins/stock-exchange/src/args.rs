@@ -114,17 +114,20 @@ const EVER: Duration = Duration::from_secs(30 * 24 * 3600);
 impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.backend.check(self.url.as_deref(), "stock-exchange", |feature| {
-            feature != "kafka" || cfg!(feature = "kafka")
-        })?;
+        self.backend
+            .check(self.url.as_deref(), "stock-exchange", |feature| {
+                feature != "kafka" || cfg!(feature = "kafka")
+            })?;
         self.run.require_real_time("orders are sent on a real clock")?;
+
         if self.run.concurrency.is_some() {
             return Err("--concurrency: it is the number of traders; use --traders".to_owned());
         }
         self.run.check()
     }
 
-    /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit it.
+    /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit
+    /// it.
     pub(crate) fn run(&self) -> RunArgs {
         let is_open = self.serve.is_some() && self.run.requests == REQUESTS;
         RunArgs {

@@ -59,9 +59,12 @@ impl<B: Bus + Clone> ExchangeTask<B> {
     pub(crate) async fn run(mut self) -> FinalExchange {
         let clock = PreciseClock::new();
         let began = clock.now();
-        let (mut quotes, mut frames) = (every(QUOTES), every(FRAMES));
-        let (mut told, mut trades) = (0_u64, Vec::new());
+        let mut quotes = every(QUOTES);
+        let mut frames = every(FRAMES);
+        let mut told = 0_u64;
+        let mut trades = Vec::new();
         let mut second = (clock.now(), Tally::default(), Tally::default());
+
         let mut is_over = self.is_over.clone();
         loop {
             tokio::select! {
@@ -87,14 +90,17 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                 () = async { drop(is_over.wait_for(|is_over| *is_over).await) } => break,
             }
         }
+
         // Prices are final once they have been sent.
         let _ = self.venue.quote(true).await;
         let last: Arc<[Quote]> = self.venue.quotes().collect();
         self.close.send_replace(Some(last));
+
         while !*self.is_delivered.borrow() {
             let _ = self.venue.quote(true).await;
             quotes.tick().await;
         }
+
         self.show(&mut trades, &mut second, clock.now());
         Ok((self.venue.into_exchange(), self.journal))
     }
@@ -111,6 +117,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
     fn count(&self, events: &[Event], repeated: u64, trades: &mut Vec<Trade>) {
         let mut tally = self.tally.lock();
         tally.repeated += repeated;
+
         for event in events {
             match event {
                 Event::Trade(trade) => {
@@ -123,19 +130,30 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                 }
             }
         }
+
         trades.drain(..trades.len().saturating_sub(KEPT));
     }
 
     fn show(&self, trades: &mut Vec<Trade>, second: &mut (Time, Tally, Tally), now: Time) {
         let tally = *self.tally.lock();
         let (since, before, rate) = second;
+
         let passed = now.since(*since).as_secs_f64();
         if passed >= 1.0 {
             let per_s = |now: u64, before: u64| ((now - before) as f64 / passed) as u64;
-            let (orders, trades) = (per_s(tally.orders, before.orders), per_s(tally.trades, before.trades));
-            *rate = Tally { orders, trades, ..tally };
-            (*since, *before) = (now, tally);
+            let orders = per_s(tally.orders, before.orders);
+            let trades = per_s(tally.trades, before.trades);
+
+            *rate = Tally {
+                orders,
+                trades,
+                ..tally
+            };
+
+            *since = now;
+            *before = tally;
         }
+
         let figures = [
             ("Orders a second", quantity(rate.orders as f64)),
             ("Trades a second", quantity(rate.trades as f64)),
@@ -143,8 +161,11 @@ impl<B: Bus + Clone> ExchangeTask<B> {
             ("Trades", grouped(tally.trades)),
             ("Traders", grouped(self.venue.exchange().setup().traders.into())),
         ];
+
         // Numbers and names can always be serialized.
-        let _ = self.page.show(self.venue.exchange(), self.venue.quotes(), trades, &figures);
+        let _ = self
+            .page
+            .show(self.venue.exchange(), self.venue.quotes(), trades, &figures);
         trades.clear();
     }
 }

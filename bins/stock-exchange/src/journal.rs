@@ -49,29 +49,40 @@ impl Digest {
 }
 
 impl Journal {
-    /// Opens the journal at `path` and restores its exchange, or creates it. Without a path, the journal is a temporary file that
-    /// disappears with this process.
+    /// Opens the journal at `path` and restores its exchange, or creates it. Without a path, the journal is a
+    /// temporary file that disappears with this process.
     pub(crate) fn open(path: Option<&Path>, setup: &Setup) -> anyhow::Result<(Self, Exchange)> {
         let is_kept = path.is_some();
         let path = path.map_or_else(temporary, Path::to_owned);
         let mut events = Digest::default();
         let (file, market) =
             JournalFile::open(&path, setup, |event| events.add(&[event])).context("--journal")?;
+
         if !is_kept {
             // The file exists as long as it is open.
             remove_file(&path)?;
         }
+
         let exchange = market.into_exchange();
         let own = exchange.setup();
         if own != setup {
-            let (traders, symbols) = (own.traders, own.symbols.join(","));
+            let traders = own.traders;
+            let symbols = own.symbols.join(",");
             let path = path.display();
             return Err(Usage(format!(
                 "--journal: {path} belongs to another exchange; continue it with --traders {traders} --symbols {symbols}"
             ))
             .into());
         }
-        Ok((Self { file, is_kept, events }, exchange))
+
+        Ok((
+            Self {
+                file,
+                is_kept,
+                events,
+            },
+            exchange,
+        ))
     }
 
     pub(crate) fn write(&mut self, commands: &[u8]) -> anyhow::Result<()> {
@@ -81,6 +92,7 @@ impl Journal {
                 self.file.sync()?;
             }
         }
+
         Ok(())
     }
 
@@ -99,6 +111,13 @@ impl Journal {
 
 fn temporary() -> PathBuf {
     #[expect(clippy::disallowed_methods, reason = "the time makes the name unique")]
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    env::temp_dir().join(format!("stock-exchange-{}-{}.journal", process::id(), now.as_nanos()))
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or(Duration::ZERO);
+
+    env::temp_dir().join(format!(
+        "stock-exchange-{}-{}.journal",
+        process::id(),
+        now.as_nanos()
+    ))
 }

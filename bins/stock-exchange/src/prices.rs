@@ -31,8 +31,8 @@ pub(crate) type Close = watch::Sender<Option<Arc<[Quote]>>>;
 const SLOWLY: Duration = Duration::from_millis(20);
 /// How often values change.
 const NEWS: Duration = Duration::from_millis(50);
-/// The least number of decisions on a symbol between two changes of its value. So its book keeps up with the value,
-/// however few orders there are.
+/// The least number of decisions on a symbol between two changes of its value. So its book keeps up with the
+/// value, however few orders there are.
 const FOLLOWED: u32 = 1_000;
 
 impl Values {
@@ -55,6 +55,7 @@ impl Values {
     pub(crate) async fn drift(self: Arc<Self>, seed: u64) {
         let mut news = interval(NEWS);
         news.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut rng = Rng::new(seed, u64::MAX);
         loop {
             news.tick().await;
@@ -64,17 +65,24 @@ impl Values {
 
     /// Changes the values that traders have followed, by up to two thousandths.
     fn change(&self, rng: &mut Rng) {
-        for value in self.0.iter().filter(|value| value.decisions.load(Ordering::Relaxed) >= FOLLOWED) {
+        for value in self
+            .0
+            .iter()
+            .filter(|value| value.decisions.load(Ordering::Relaxed) >= FOLLOWED)
+        {
             value.decisions.store(0, Ordering::Relaxed);
             let now = u64::from(value.ticks.load(Ordering::Relaxed));
             let most = now / 500 + 2;
             let next = now + rng.below(2 * most + 1) - most;
-            value.ticks.store(next.clamp(1_000, 200_000) as u32, Ordering::Relaxed);
+            value
+                .ticks
+                .store(next.clamp(1_000, 200_000) as u32, Ordering::Relaxed);
         }
     }
 }
 
-/// Reads prices until it has those of the close. Returns how many it read, and how many it skipped for newer ones.
+/// Reads prices until it has those of the close. Returns how many it read, and how many it skipped for newer
+/// ones.
 pub(crate) async fn follow(
     mut prices: Prices,
     symbols: usize,
@@ -82,19 +90,24 @@ pub(crate) async fn follow(
     close: Arc<Close>,
 ) -> (u64, u64) {
     let mut last = vec![Quote::default(); symbols];
-    let (mut read, close) = (0, close.subscribe());
+    let mut read = 0;
+    let close = close.subscribe();
+
     while let Some(quote) = prices.next().await {
         read += 1;
         if let Some(last) = last.get_mut(quote.symbol as usize) {
             *last = quote;
         }
+
         if close.borrow().as_deref() == Some(&last[..]) {
             break;
         }
+
         if is_slow {
             sleep(SLOWLY).await;
         }
     }
+
     (read, prices.skipped())
 }
 
@@ -104,10 +117,12 @@ mod tests {
 
     #[test]
     fn a_symbol_without_trades_keeps_its_value_and_the_others_move_once_until_followed() {
-        let (values, mut rng) = (Values::new(2), Rng::new(1, 0));
+        let values = Values::new(2);
+        let mut rng = Rng::new(1, 0);
         let ticks = |symbol: usize| values.0[symbol].ticks.load(Ordering::Relaxed);
         (0..FOLLOWED).for_each(|_| _ = values.get(1));
         values.change(&mut rng);
+
         let moved = ticks(1);
         assert!(moved != 5_700 && moved.abs_diff(5_700) <= 13, "{moved}");
         (0..100).for_each(|_| values.change(&mut rng));

@@ -15,11 +15,12 @@ use crate::args::Symbols;
 #[derive(Clone, Debug, clap::Args)]
 #[command(mut_args(|arg| SERVICE.explain(arg)))]
 pub(crate) struct Args {
-    /// Symbols to trade, separated by commas, or their number; new ones are added to an existing exchange [default: 8, or those of the
-    /// journal]
+    /// Symbols to trade, separated by commas, or their number; new ones are added to an existing exchange
+    /// [default: 8, or those of the journal]
     #[arg(long, value_name = "NAMES|N")]
     symbols: Option<Symbols>,
-    /// Cash that each trader begins with, in ticks, of which the page shows 100 as 1.00 [default: 10000000000]
+    /// Cash that each trader begins with, in ticks, of which the page shows 100 as 1.00 [default:
+    /// 10000000000]
     #[arg(long, value_name = "TICKS")]
     cash: Option<u64>,
     /// Shares of each symbol that each trader begins with [default: 100000]
@@ -28,7 +29,8 @@ pub(crate) struct Args {
     /// Highest price of an order, in ticks [default: 1048576]
     #[arg(long, value_name = "TICKS")]
     highest_price: Option<u32>,
-    /// Replace the journal by a snapshot when it has grown by this many bytes, or by the length of the last snapshot if that is longer
+    /// Replace the journal by a snapshot when it has grown by this many bytes, or by the length of the last
+    /// snapshot if that is longer
     #[arg(long, value_name = "BYTES", default_value = "64M", value_parser = parse_count)]
     snapshot_after: u64,
     #[command(flatten)]
@@ -55,14 +57,18 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     Market::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
     let path = args.journal()?;
     let server = Server::start(&args.service, &SERVICE).await?;
+
     let (market, journal) = match path {
         None => (Market::new(setup)?, None),
         Some(path) => {
             server.wait_for(format!("the journal {} is replayed", path.display()));
+
             let open = async || {
-                let (args, path) = (args.clone(), path.clone());
+                let args = args.clone();
+                let path = path.clone();
                 spawn_blocking(move || args.open(path)).await?
             };
+
             let Some((market, journal)) = server.unless_asked(server.stand_by(open)).await.transpose()?
             else {
                 return server.close().await;
@@ -70,12 +76,14 @@ async fn run(args: &Args) -> anyhow::Result<()> {
             (market, Some(journal))
         }
     };
+
     let exchange = Exchange::start(market, journal, server.access().clone())?;
     let health = exchange.clone();
     server.serve(exchange.router(), move || {
         let exchange = health.clone();
         async move { exchange.health().await }
     });
+
     tokio::select! {
         ended = server.until_asked() => {
             exchange.close().await;
@@ -116,6 +124,7 @@ impl Args {
             None if service.memory => return Ok(None),
             None => service.folder(&SERVICE),
         };
+
         let name = service.checked_name(&SERVICE, "an exchange")?;
         Ok(Some(folder.join(format!("{name}.journal"))))
     }
@@ -125,20 +134,25 @@ impl Args {
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder).with_context(|| format!("--data {}", folder.display()))?;
         }
+
         let (mut journal, mut market) = JournalFile::open(path, &self.setup(), |_| {})?;
         journal.set_growth(self.snapshot_after);
+
         if journal.cut() > 0 {
             tracing::warn!(
                 "cut off an incomplete record of {} bytes, which was not acknowledged",
                 journal.cut()
             );
         }
+
         self.check(market.exchange().setup())?;
+
         for symbol in self.symbols.iter().flat_map(|symbols| &symbols.0) {
             if market.symbol(symbol).is_none() {
                 journal.add_symbol(&mut market, symbol)?;
             }
         }
+
         Ok((market, journal))
     }
 
@@ -147,7 +161,11 @@ impl Args {
         for (flag, value, own) in [
             ("--cash", self.cash, setup.cash),
             ("--shares", self.shares, setup.shares),
-            ("--highest-price", self.highest_price.map(u64::from), setup.highest.into()),
+            (
+                "--highest-price",
+                self.highest_price.map(u64::from),
+                setup.highest.into(),
+            ),
         ] {
             if value.is_some_and(|value| value != own) {
                 return Err(Usage(format!(
@@ -156,6 +174,7 @@ impl Args {
                 .into());
             }
         }
+
         Ok(())
     }
 }

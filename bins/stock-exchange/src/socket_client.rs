@@ -109,7 +109,11 @@ impl SocketClient {
             Some(waiting) => waiting.insert(order.id.clone(), sender),
             None => bail!("the service has closed the connection"),
         };
-        self.orders.send(order).await.context("the connection has ended")?;
+
+        self.orders
+            .send(order)
+            .await
+            .context("the connection has ended")?;
         answer.await.context("the service has closed the connection")
     }
 }
@@ -125,9 +129,13 @@ pub(crate) async fn symbols(service: &Url, name: &str, token: Option<&str>) -> a
                 return Ok(update.books.iter().map(|book| book.symbol.into()).collect());
             }
         }
+
         bail!("the service has closed the connection")
     };
-    timeout(PATIENCE, find).await.context("the service sends no books")?
+
+    timeout(PATIENCE, find)
+        .await
+        .context("the service sends no books")?
 }
 
 async fn open(
@@ -136,30 +144,48 @@ async fn open(
     token: Option<&str>,
     symbols: Option<&str>,
 ) -> anyhow::Result<Socket> {
-    ensure!(service.scheme() == "http", "--url {service}: write it like http://127.0.0.1:8090");
+    ensure!(
+        service.scheme() == "http",
+        "--url {service}: write it like http://127.0.0.1:8090"
+    );
+
     let mut url = service.clone();
     // A URL of http can become one of ws.
     let _ = url.set_scheme("ws");
     url.set_path(&format!("{}/ws", service.path().trim_end_matches('/')));
+
     if token.is_none() {
         url.query_pairs_mut().append_pair("trader", name);
     }
+
     if let Some(symbols) = symbols {
         url.query_pairs_mut().append_pair("symbols", symbols);
     }
+
     let mut request = url.as_str().into_client_request()?;
     if let Some(token) = token {
-        request.headers_mut().insert(AUTHORIZATION, format!("Bearer {token}").parse()?);
+        request
+            .headers_mut()
+            .insert(AUTHORIZATION, format!("Bearer {token}").parse()?);
     }
+
     let connect = async {
-        let address = (service.host_str().unwrap_or_default(), service.port_or_known_default().unwrap_or(80));
+        let address = (
+            service.host_str().unwrap_or_default(),
+            service.port_or_known_default().unwrap_or(80),
+        );
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         anyhow::Ok(client_async(request, stream).await?.0)
     };
-    timeout(PATIENCE, connect).await.map_err(Into::into).and_then(|connected| connected).with_context(|| {
-        format!("--url: no exchange answers at {service}; `stock-exchange serve` starts one")
-    })
+
+    timeout(PATIENCE, connect)
+        .await
+        .map_err(Into::into)
+        .and_then(|connected| connected)
+        .with_context(|| {
+            format!("--url: no exchange answers at {service}; `stock-exchange serve` starts one")
+        })
 }
 
 async fn send(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<Socket, Message>) {
@@ -172,20 +198,29 @@ async fn send(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<Socket, M
             return;
         }
     }
+
     let _ = sink.close().await;
 }
 
 async fn receive(mut stream: SplitStream<Socket>, waiting: Arc<Mutex<Waiting>>) {
     while let Some(Ok(message)) = stream.next().await {
         let Message::Text(text) = message else { continue };
-        let Ok(update) = serde_json::from_str::<Update<'_>>(&text) else { break };
-        let placed = update.orders.iter().map(|order| (order.id, Answer::Placed(order.number)));
+        let Ok(update) = serde_json::from_str::<Update<'_>>(&text) else {
+            break;
+        };
+
+        let placed = update
+            .orders
+            .iter()
+            .map(|order| (order.id, Answer::Placed(order.number)));
         let refused = update
             .errors
             .iter()
             .filter_map(|error| Some((error.id?, Answer::Refused((*error.detail).into()))));
+
         let mut waiting = waiting.lock();
         let Some(waiting) = &mut *waiting else { break };
+
         for (id, answer) in placed.chain(refused) {
             // An order that changes later has its answer already.
             if let Some(sender) = waiting.remove(id) {
@@ -193,6 +228,7 @@ async fn receive(mut stream: SplitStream<Socket>, waiting: Arc<Mutex<Waiting>>) 
             }
         }
     }
+
     // Ends all waits.
     *waiting.lock() = None;
 }

@@ -25,7 +25,8 @@ pub(crate) struct Args {
     /// URL of the service
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]
     url: Url,
-    /// File with the names and tokens of the traders, as the service has it [default: 8 traders without tokens]
+    /// File with the names and tokens of the traders, as the service has it [default: 8 traders without
+    /// tokens]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
     /// How to run.
@@ -39,55 +40,91 @@ const TRADERS: usize = 8;
 const IN_FLIGHT: usize = 1_024;
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    args.run.require_real_time("orders are sent on a real clock").map_err(Usage)?;
+    args.run
+        .require_real_time("orders are sent on a real clock")
+        .map_err(Usage)?;
     args.run.check().map_err(Usage)?;
+
     let traders = args.traders()?;
     // The connections outlive the run.
     let runtime = Runtime::new()?;
+
     let connect = async {
         let (name, token) = &traders[0];
         let symbols = symbols(&args.url, name, token.as_deref()).await?;
+
         let mut accounts = Vec::new();
         for (name, token) in &traders {
             let client = SocketClient::connect(&args.url, name, token.as_deref()).await?;
-            accounts.push(Account { client, numbers: Mutex::default() });
+            accounts.push(Account {
+                client,
+                numbers: Mutex::default(),
+            });
         }
+
         anyhow::Ok((symbols, accounts))
     };
+
     let (symbols, accounts) = runtime.block_on(connect)?;
     #[expect(clippy::disallowed_methods, reason = "the time makes the ids unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let workload = Orders { accounts, symbols, run: format!("{:x}", now.as_micros()) };
-    let run = RunArgs { concurrency: args.run.concurrency.or(Some(IN_FLIGHT)), ..args.run.clone() };
+
+    let workload = Orders {
+        accounts,
+        symbols,
+        run: format!("{:x}", now.as_micros()),
+    };
+
+    let run = RunArgs {
+        concurrency: args.run.concurrency.or(Some(IN_FLIGHT)),
+        ..args.run.clone()
+    };
+
     let complete = |report: &mut bench::Report| {
         report.add_flag("traders", traders.len());
     };
-    binkit::drive("stock-exchange-service", &run, &run.config(None), workload, complete)
+
+    binkit::drive(
+        "stock-exchange-service",
+        &run,
+        &run.config(None),
+        workload,
+        complete,
+    )
 }
 
 impl Args {
     /// The names and the tokens of the traders.
     fn traders(&self) -> anyhow::Result<Vec<(String, Option<String>)>> {
         let Some(path) = &self.tokens else {
-            return Ok((0..TRADERS).map(|trader| (format!("bench-{trader}"), None)).collect());
+            return Ok((0..TRADERS)
+                .map(|trader| (format!("bench-{trader}"), None))
+                .collect());
         };
+
         let text = fs::read_to_string(path).with_context(|| format!("--tokens: {}", path.display()))?;
         let mut traders = Vec::new();
         for line in text.lines() {
             let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-            let (name, token) = (words.next(), words.next());
+            let name = words.next();
+            let token = words.next();
             let roles: Vec<Role> = words.filter_map(|role| role.parse().ok()).collect();
+
             let may_trade =
                 roles.is_empty() || [Role::Read, Role::Write].iter().all(|role| roles.contains(role));
             if let (Some(name), Some(token), true) = (name, token, may_trade) {
                 traders.push((name.to_owned(), Some(token.to_owned())));
             }
         }
+
         if traders.is_empty() {
-            return Err(
-                Usage(format!("--tokens: {} has no trader who may read and write", path.display())).into()
-            );
+            return Err(Usage(format!(
+                "--tokens: {} has no trader who may read and write",
+                path.display()
+            ))
+            .into());
         }
+
         Ok(traders)
     }
 }
@@ -141,6 +178,7 @@ impl Orders {
             let again = account.client.place(order).await?;
             alike += usize::from(matches!(again, Answer::Placed(again) if again == number));
         }
+
         Ok(alike)
     }
 }
@@ -153,14 +191,27 @@ impl Workload for Orders {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "placed", kind: ClassKind::Success },
-            Class { name: "refused", kind: ClassKind::Rejected },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "placed",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "refused",
+                kind: ClassKind::Rejected,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
     async fn worker(&self, id: usize) -> Result<Worker, BoxError> {
-        Ok(Worker { id, orders: 0, last: None })
+        Ok(Worker {
+            id,
+            orders: 0,
+            last: None,
+        })
     }
 
     /// Every buyer pays what every seller asks for, so the books remain small.
@@ -168,7 +219,13 @@ impl Workload for Orders {
         let is_buy = rng.below(2) == 0;
         let away = rng.below(3) as u32;
         let price = if is_buy { 10_000 + away } else { 10_000 - away };
-        (rng.below(self.symbols.len() as u64) as usize, is_buy, price, 1 + rng.below(100) as u32)
+
+        (
+            rng.below(self.symbols.len() as u64) as usize,
+            is_buy,
+            price,
+            1 + rng.below(100) as u32,
+        )
     }
 
     async fn op(
@@ -177,6 +234,7 @@ impl Workload for Orders {
         &(symbol, is_buy, price, quantity): &Self::Input,
     ) -> Self::Output {
         worker.orders += 1;
+
         let order = NewOrder {
             id: format!("{}-{}-{}", self.run, worker.id, worker.orders).into(),
             symbol: Arc::clone(&self.symbols[symbol]),
@@ -184,6 +242,7 @@ impl Workload for Orders {
             price,
             quantity,
         };
+
         worker.last = Some(order.clone());
         self.account(worker.id).client.place(order).await
     }
@@ -192,9 +251,15 @@ impl Workload for Orders {
         match answer {
             Ok(Answer::Placed(number)) => {
                 let mut numbers = self.account(worker.id).numbers.lock();
-                numbers.lowest = if numbers.orders == 0 { number } else { numbers.lowest.min(number) };
+                numbers.lowest = if numbers.orders == 0 {
+                    number
+                } else {
+                    numbers.lowest.min(number)
+                };
+
                 numbers.highest = numbers.highest.max(number);
                 numbers.orders += 1;
+
                 if numbers.highest == number {
                     numbers.last = worker.last.take().map(|order| (order, number));
                 }
@@ -209,16 +274,23 @@ impl Workload for Orders {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let all: Vec<_> = self.accounts.iter().map(|account| account.numbers.lock().clone()).collect();
+        let all: Vec<_> = self
+            .accounts
+            .iter()
+            .map(|account| account.numbers.lock().clone())
+            .collect();
+
         let answered: u64 = all.iter().map(|numbers| numbers.orders).sum();
         let counted: u64 = all
             .iter()
             .filter(|numbers| numbers.orders > 0)
             .map(|numbers| numbers.highest - numbers.lowest + 1)
             .sum();
+
         let refused: u64 = all.iter().map(|numbers| numbers.refused).sum();
         let again = binkit::wait(self.repeat());
         let traders = all.iter().filter(|numbers| numbers.last.is_some()).count();
+
         vec![
             Invariant::new(
                 "each order was carried out once",

@@ -63,23 +63,35 @@ const PATIENCE: Duration = Duration::from_secs(30);
 impl RunState {
     /// The next command of a trader.
     fn decide(&self, trader_state: &mut TraderState, rng: &mut Rng) -> (u32, Action) {
-        let (symbol, choice) = (rng.below(self.symbols.into()) as u32, rng.below(100));
+        let symbol = rng.below(self.symbols.into()) as u32;
+        let choice = rng.below(100);
         let value = self.values.get(symbol);
         let side = if rng.below(2) == 0 { Side::Buy } else { Side::Sell };
+
         // The price is mostly a little off the value, and sometimes crosses it.
         let away = |rng: &mut Rng, value: u32| (rng.below(20) * rng.below(20)) as u32 * value / 100_000;
         let price = |rng: &mut Rng, value: u32, side| match side {
             Side::Buy => value + value / 5_000 - away(rng, value),
             Side::Sell => value - value / 5_000 + away(rng, value),
         };
+
         if !trader_state.resting.is_empty() && (choice < 25 || trader_state.resting.len() > RESTING) {
             let (symbol, order) = trader_state.resting.remove(0);
             return (symbol, Action::Cancel(order));
         }
+
         if let Some(&(symbol, order)) = trader_state.resting.last().filter(|_| choice < 30) {
             let price = price(rng, self.values.get(symbol), side);
-            return (symbol, Action::Replace { order, price, quantity: 1 + rng.below(100) as u32 });
+            return (
+                symbol,
+                Action::Replace {
+                    order,
+                    price,
+                    quantity: 1 + rng.below(100) as u32,
+                },
+            );
         }
+
         let kind = match choice {
             30..37 => Kind::Market,
             37..42 => Kind::ImmediateOrCancel,
@@ -87,29 +99,50 @@ impl RunState {
             45..52 => Kind::PostOnly,
             _ => Kind::Limit,
         };
-        let (price, quantity) = (price(rng, value, side), 1 + rng.below(100) as u32);
-        (symbol, Action::Place(Order { side, kind, price, quantity }))
+
+        let price = price(rng, value, side);
+        let quantity = 1 + rng.below(100) as u32;
+
+        (
+            symbol,
+            Action::Place(Order {
+                side,
+                kind,
+                price,
+                quantity,
+            }),
+        )
     }
 
     async fn end(&self, is_interrupted: bool) -> anyhow::Result<Vec<Invariant>> {
         self.is_over.send_replace(true);
         let followers = std::mem::take(&mut *self.followers.lock());
-        let (all, mut up_to_date) = (followers.len(), 0);
+        let all = followers.len();
+
+        let mut up_to_date = 0;
         for follower in followers {
             if let Ok(Ok(read)) = timeout(PATIENCE, follower).await {
                 up_to_date += 1;
                 self.followed.lock().push(read);
             }
         }
+
         self.is_delivered.send_replace(true);
         let floor = self.floor.lock().take();
         let Some(floor) = floor else { return Ok(Vec::new()) };
         let (exchange, mut journal) = floor.await??;
         let (again, events) = journal.replay()?;
-        let (answered, wrong) = (self.answered.load(Ordering::Relaxed), self.wrong.load(Ordering::Relaxed));
+        let answered = self.answered.load(Ordering::Relaxed);
+        let wrong = self.wrong.load(Ordering::Relaxed);
         let carried_out = carried_out(&exchange) - self.carried_out_before;
+
         // After an interruption, each trader may lack the answer to its last command.
-        let in_flight = if is_interrupted { u64::from(exchange.setup().traders) } else { 0 };
+        let in_flight = if is_interrupted {
+            u64::from(exchange.setup().traders)
+        } else {
+            0
+        };
+
         let audit = exchange.audit();
         Ok(vec![
             Invariant::new(
@@ -124,12 +157,18 @@ impl RunState {
             Invariant::new(
                 "the sums of cash and shares are unchanged",
                 audit.is_ok(),
-                audit.err().unwrap_or_else(|| "to the last tick and share".to_owned()),
+                audit
+                    .err()
+                    .unwrap_or_else(|| "to the last tick and share".to_owned()),
             ),
             Invariant::new(
                 "the journal gives the same bytes again",
                 events.value() == journal.events.value() && again.state() == exchange.state(),
-                format!("{} bytes, {} trades", grouped(journal.len()), grouped(events.trades)),
+                format!(
+                    "{} bytes, {} trades",
+                    grouped(journal.len()),
+                    grouped(events.trades)
+                ),
             ),
             Invariant::new(
                 "every price subscriber has the last prices, however slow it is",
@@ -142,7 +181,10 @@ impl RunState {
 
 /// The number of commands that an exchange has executed.
 pub(crate) fn carried_out(exchange: &Exchange) -> u64 {
-    (0..exchange.setup().traders).filter_map(|trader| exchange.last(trader)).map(|last| last.number).sum()
+    (0..exchange.setup().traders)
+        .filter_map(|trader| exchange.last(trader))
+        .map(|last| last.number)
+        .sum()
 }
 
 impl Workload for TradeWorkload {
@@ -153,15 +195,31 @@ impl Workload for TradeWorkload {
 
     fn classes(&self) -> &'static [Class] {
         &[
-            Class { name: "placed", kind: ClassKind::Success },
-            Class { name: "cancelled", kind: ClassKind::Success },
-            Class { name: "refused", kind: ClassKind::Rejected },
-            Class { name: "failed", kind: ClassKind::Error },
+            Class {
+                name: "placed",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "cancelled",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "refused",
+                kind: ClassKind::Rejected,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
         ]
     }
 
     async fn worker(&self, id: usize) -> Result<TraderState, BoxError> {
-        Ok(TraderState { trader: self.0.gateway.trader(id as u32)?, number: None, resting: Vec::new() })
+        Ok(TraderState {
+            trader: self.0.gateway.trader(id as u32)?,
+            number: None,
+            resting: Vec::new(),
+        })
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> u64 {
@@ -176,6 +234,7 @@ impl Workload for TradeWorkload {
         {
             trader_state.resting.push((symbol, order));
         }
+
         Ok(answer)
     }
 
@@ -186,6 +245,7 @@ impl Workload for TradeWorkload {
                 trader_state.number = Some(answer.number);
                 self.0.answered.fetch_add(1, Ordering::Relaxed);
                 self.0.wrong.fetch_add(u64::from(!is_next), Ordering::Relaxed);
+
                 Outcome::Class(match answer.outcome {
                     Done::Placed(_) => PLACED,
                     Done::Cancelled(_) => CANCELLED,

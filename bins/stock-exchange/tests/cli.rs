@@ -32,22 +32,35 @@ fn a_backend_that_is_not_built_in_is_named_with_the_command() {
 #[test]
 fn a_server_that_is_not_there_is_said_in_a_line() {
     // No server listens on port 1.
-    BINARY.refuses("--backend redis --url redis://127.0.0.1:1 --requests 10", 1, "unavailable");
+    BINARY.refuses(
+        "--backend redis --url redis://127.0.0.1:1 --requests 10",
+        1,
+        "unavailable",
+    );
 }
 
 #[test]
 fn every_order_is_answered_and_the_books_balance_also_when_the_engine_starts_again() {
-    for flags in ["--traders 50 --symbols 3", "--traders 300 --symbols OAK --restart 200ms"] {
+    for flags in [
+        "--traders 50 --symbols 3",
+        "--traders 300 --symbols OAK --restart 200ms",
+    ] {
         let (code, report, said) = BINARY.report(&format!("--duration 600ms {flags}"));
         assert_eq!(code, 0, "{flags}: {said}{report:#}");
+
         let invariants = report["invariants"].as_array().unwrap();
         assert_eq!(invariants.len(), 4, "{report:#}");
+
         assert_eq!(
             report.fact("lives of the engine"),
             flags.contains("restart").then_some("2"),
             "{report:#}"
         );
-        assert!(report.count("placed") > 0 && report.count("failed") == 0, "{report:#}");
+
+        assert!(
+            report.count("placed") > 0 && report.count("failed") == 0,
+            "{report:#}"
+        );
         assert_ne!(report.fact("trades"), Some("0"), "{report:#}");
     }
 }
@@ -57,6 +70,7 @@ fn a_journal_is_kept_where_it_was_asked_for_and_continued_by_the_next_run() {
     let scratch = Scratch::new().unwrap();
     let path = scratch.path().join("x.journal");
     let run = |flags: &str| format!("--requests 500 --quiet --journal {} {flags}", path.display());
+
     let mut before = Vec::new();
     for round in 0..3 {
         // The last record of a process that was killed may be incomplete.
@@ -64,13 +78,16 @@ fn a_journal_is_kept_where_it_was_asked_for_and_continued_by_the_next_run() {
         if round > 0 {
             fs::write(&path, &before[..kept]).unwrap();
         }
+
         let ended = BINARY.run(&run("--traders 5"));
         assert_eq!(ended.code, Some(0), "{ended:?}");
+
         let journal = fs::read(&path).unwrap();
         assert!(journal.starts_with(b"exchange journal 1\n") && journal.len() > before.len() + 2_000);
         assert!(round == 2 || journal.starts_with(&before));
         before = journal;
     }
+
     BINARY.refuses(&run("--traders 6"), 2, "--traders 5 --symbols OAK,");
     fs::write(&path, "something else").unwrap();
     BINARY.refuses(&run(""), 1, "not a journal of an exchange");
@@ -87,8 +104,17 @@ fn a_journal_has_one_process() {
 
 #[test]
 fn an_interrupted_run_gives_the_partial_report() {
-    let ended = BINARY.start("--traders 20 --serve 127.0.0.1:0").under_way().interrupt();
+    let ended = BINARY
+        .start("--traders 20 --serve 127.0.0.1:0")
+        .under_way()
+        .interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
-    assert!(ended.stderr.contains("the page is at http://127.0.0.1:"), "{ended:?}");
-    assert!(ended.stdout.contains("held    each order was executed once"), "{ended:?}");
+    assert!(
+        ended.stderr.contains("the page is at http://127.0.0.1:"),
+        "{ended:?}"
+    );
+    assert!(
+        ended.stdout.contains("held    each order was executed once"),
+        "{ended:?}"
+    );
 }

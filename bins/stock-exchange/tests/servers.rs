@@ -28,13 +28,21 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
 /// Kills a server while orders and answers go through it, and restarts it.
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
-    let flags = format!("--backend redis --url {} --traders 100 --duration 3s", server.url());
+    let flags = format!(
+        "--backend redis --url {} --traders 100 --duration 3s",
+        server.url()
+    );
     let running = BINARY.start(&flags).under_way();
+
     server.kill()?;
     server.restart()?;
     let ended = running.end();
     assert_eq!(ended.code, Some(0), "{flags}: {}{}", ended.stderr, ended.stdout);
-    let again = ended.stdout.lines().find_map(|line| line.trim().strip_prefix("repeated orders"));
+
+    let again = ended
+        .stdout
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("repeated orders"));
     assert!(again.is_some(), "{flags}: {}", ended.stdout);
     Ok(())
 }

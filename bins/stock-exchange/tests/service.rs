@@ -43,6 +43,7 @@ fn start() -> (Server, PathBuf) {
         );
         flags.split(' ').map(str::to_owned).collect()
     };
+
     let server = Server::start(PROGRAM, arguments, |address| get(address, "/symbols").map(drop)).unwrap();
     (server, journal)
 }
@@ -65,21 +66,29 @@ impl Http {
             body.len()
         );
         self.0.get_mut().write_all(request.as_bytes())?;
-        let (mut head, mut len) = (String::new(), 0);
+
+        let mut head = String::new();
+        let mut len = 0;
         while !head.ends_with("\r\n\r\n") {
             let start = head.len();
             if self.0.read_line(&mut head)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+
             if let Some(value) = head[start..].strip_prefix("content-length: ") {
                 len = value.trim().parse().map_err(io::Error::other)?;
             }
         }
+
         let mut body = vec![0; len];
         self.0.read_exact(&mut body)?;
+
         match head.starts_with("HTTP/1.1 20") {
             true => Ok(serde_json::from_slice(&body)?),
-            false => Err(io::Error::other(format!("{head}{}", String::from_utf8_lossy(&body)))),
+            false => Err(io::Error::other(format!(
+                "{head}{}",
+                String::from_utf8_lossy(&body)
+            ))),
         }
     }
 }
@@ -109,7 +118,8 @@ impl Trader {
         Some(Self::Socket(Box::new(client(url, stream).ok()?.0)))
     }
 
-    /// Sends requests about different orders, and passes each answer to `take`; `None` if the connection ends before.
+    /// Sends requests about different orders, and passes each answer to `take`; `None` if the connection ends
+    /// before.
     fn send(&mut self, requests: &[Value], mut take: impl FnMut(Value)) -> Option<()> {
         let is_cancel = |request: &Value| request.get("action").is_some();
         match self {
@@ -119,8 +129,12 @@ impl Trader {
                     let order = if is_cancel(request) {
                         http.ask(&format!("DELETE /orders/{id}?trader=trader-{number}"), "")
                     } else {
-                        http.ask(&format!("POST /orders?trader=trader-{number}"), &request.to_string())
+                        http.ask(
+                            &format!("POST /orders?trader=trader-{number}"),
+                            &request.to_string(),
+                        )
                     };
+
                     take(order.ok()?);
                 }
             }
@@ -128,9 +142,13 @@ impl Trader {
                 socket.send(Message::text(json!(requests).to_string())).ok()?;
                 let mut waiting: Vec<_> = requests.iter().collect();
                 while !waiting.is_empty() {
-                    let Message::Text(text) = socket.read().ok()? else { continue };
+                    let Message::Text(text) = socket.read().ok()? else {
+                        continue;
+                    };
+
                     let mut update: Value = serde_json::from_str(&text).unwrap();
                     assert!(update.get("errors").is_none(), "{update}");
+
                     for order in update["orders"].as_array_mut().into_iter().flatten() {
                         // An order may trade before it is cancelled.
                         let is_open = order["status"] == "open";
@@ -142,6 +160,7 @@ impl Trader {
                 }
             }
         }
+
         Some(())
     }
 }
@@ -149,7 +168,8 @@ impl Trader {
 /// The same order for the same id.
 fn order(id: &str) -> Value {
     let mut random = SplitMix64(xxh3_128(id.as_bytes()) as u64);
-    let (symbol, side) = (random.of(&["OAK", "ELM"]), random.of(&["buy", "sell"]));
+    let symbol = random.of(&["OAK", "ELM"]);
+    let side = random.of(&["buy", "sell"]);
     json!({"id": id, "symbol": symbol, "side": side, "price": 990 + random.below(20), "quantity": 1 + random.below(9)})
 }
 
@@ -160,9 +180,16 @@ type Orders = BTreeMap<String, Value>;
 fn note(known: &mut Orders, order: Value) {
     if let Some(before) = known.get(order["id"].as_str().unwrap()) {
         assert_eq!(before["number"], order["number"], "the order was executed twice");
-        assert!(before["filled"].as_u64() <= order["filled"].as_u64(), "a trade is lost: {before} {order}");
-        assert!(before["status"] == "open" || *before == order, "it was finished: {before} {order}");
+        assert!(
+            before["filled"].as_u64() <= order["filled"].as_u64(),
+            "a trade is lost: {before} {order}"
+        );
+        assert!(
+            before["status"] == "open" || *before == order,
+            "it was finished: {before} {order}"
+        );
     }
+
     known.insert(order["id"].as_str().unwrap().to_owned(), order);
 }
 
@@ -175,7 +202,8 @@ impl Drop for End<'_> {
     }
 }
 
-/// Trades until the service dies. Returns the orders that it has acknowledged, and the requests that it did not answer.
+/// Trades until the service dies. Returns the orders that it has acknowledged, and the requests that it did
+/// not answer.
 fn trade(
     address: SocketAddr,
     kill: usize,
@@ -183,20 +211,30 @@ fn trade(
     answers: &AtomicUsize,
     is_over: &AtomicBool,
 ) -> (Orders, Vec<Value>) {
-    let (mut known, mut sent) = (Orders::new(), Vec::new());
-    let Some(mut connection) = Trader::connect(address, trader) else { return (known, sent) };
+    let mut known = Orders::new();
+    let mut sent = Vec::new();
+    let Some(mut connection) = Trader::connect(address, trader) else {
+        return (known, sent);
+    };
+
     for message in 0.. {
         let open = known.values().find(|order| order["status"] == "open");
         let cancel = open.map(|order| json!({"action": "cancel", "id": order["id"]}));
-        sent = (1..TOGETHER).map(|place| order(&format!("{kill}-{message}-{place}"))).chain(cancel).collect();
+        sent = (1..TOGETHER)
+            .map(|place| order(&format!("{kill}-{message}-{place}")))
+            .chain(cancel)
+            .collect();
+
         let answered = connection.send(&sent, |order| {
             answers.fetch_add(1, SeqCst);
             note(&mut known, order);
         });
+
         if answered.is_none() || is_over.load(SeqCst) {
             break;
         }
     }
+
     (known, sent)
 }
 
@@ -215,6 +253,7 @@ fn check_journal(address: SocketAddr, journal: &Path) -> Market {
     loop {
         let mut file = File::open(journal).unwrap();
         let state = get(address, "/state").unwrap();
+
         // A snapshot may have replaced the file meanwhile.
         if file.metadata().unwrap().ino() == fs::metadata(journal).unwrap().ino() {
             let mut bytes = vec![0; state["journal"].as_u64().unwrap() as usize];
@@ -229,67 +268,120 @@ fn check_journal(address: SocketAddr, journal: &Path) -> Market {
 #[test]
 fn what_was_acknowledged_is_there_once_after_kills() {
     let (mut server, journal) = start();
-    let (address, mut random) = (server.addr(), SplitMix64(35));
+    let address = server.addr();
+    let mut random = SplitMix64(35);
+
     let mut known: [Orders; TRADERS] = Default::default();
     for kill in 0..kills() {
-        let (answers, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let answers = AtomicUsize::new(0);
+        let is_over = AtomicBool::new(false);
+
         let (trades, results) = thread::scope(|scope| {
-            let (answers, is_over) = (&answers, &is_over);
+            let answers = &answers;
+            let is_over = &is_over;
             let _end = End(is_over);
             let traders: Vec<_> = (0..TRADERS)
                 .map(|trader| scope.spawn(move || trade(address, kill, trader, answers, is_over)))
                 .collect();
             let enough = 1 + random.below(100) as usize;
+
             eventually(PATIENCE, "orders are placed", || answers.load(SeqCst) >= enough);
             check_journal(address, &journal);
             let trades = get(address, "/trades/OAK?limit=1000").unwrap();
             server.kill().unwrap();
-            (trades, traders.into_iter().map(|trader| trader.join().unwrap()).collect::<Vec<_>>())
+
+            (
+                trades,
+                traders
+                    .into_iter()
+                    .map(|trader| trader.join().unwrap())
+                    .collect::<Vec<_>>(),
+            )
         });
+
         server.restart().unwrap();
 
         let now = get(address, "/trades/OAK?limit=1000").unwrap();
-        let (trades, now) = (trades["trades"].as_array().unwrap(), now["trades"].as_array().unwrap());
-        let last =
-            |trades: &[Value]| trades.first().map_or(0, |trade| trade["number"].as_u64().unwrap() as usize);
+        let (trades, now) = (
+            trades["trades"].as_array().unwrap(),
+            now["trades"].as_array().unwrap(),
+        );
+
+        let last = |trades: &[Value]| {
+            trades
+                .first()
+                .map_or(0, |trade| trade["number"].as_u64().unwrap() as usize)
+        };
+
         let new = last(now) - last(trades);
         assert_eq!(now[new..], trades[..now.len() - new], "kill {kill}");
+
         for (trader, (acknowledged, sent)) in results.into_iter().enumerate() {
             let mut connection = Trader::connect_socket(address, trader).unwrap();
             let known = &mut known[trader];
             let again: Vec<_> = acknowledged.keys().map(|id| order(id)).collect();
             acknowledged.into_values().for_each(|order| note(known, order));
+
             // What was not acknowledged may be there or not; now it is.
             for requests in [&again, &sent] {
                 connection.send(requests, |order| note(known, order)).unwrap();
             }
         }
+
         let market = check_journal(address, &journal);
         let mut bought = 0;
         for (trader, known) in known.iter().enumerate() {
             let trader = market.trader(&format!("trader-{trader}")).unwrap();
             let numbers = known.values().map(|order| order["number"].as_u64().unwrap());
             let orders = market.orders(trader).map(|order| order.number);
-            assert!(orders.eq(numbers.collect::<BTreeSet<_>>()), "kill {kill}: other orders");
-            let buys = market.orders(trader).filter(|order| order.order.side == Side::Buy);
+            assert!(
+                orders.eq(numbers.collect::<BTreeSet<_>>()),
+                "kill {kill}: other orders"
+            );
+
+            let buys = market
+                .orders(trader)
+                .filter(|order| order.order.side == Side::Buy);
             bought += buys.map(|order| u64::from(order.filled)).sum::<u64>();
         }
-        let traded: u64 = [0, 1].iter().map(|symbol| market.quote(*symbol).unwrap().volume).sum();
+
+        let traded: u64 = [0, 1]
+            .iter()
+            .map(|symbol| market.quote(*symbol).unwrap().volume)
+            .sum();
         assert_eq!(bought, traded, "kill {kill}");
     }
-    assert!(known.iter().any(|orders| orders.values().any(|order| order["status"] == "cancelled")));
+
+    assert!(
+        known
+            .iter()
+            .any(|orders| orders.values().any(|order| order["status"] == "cancelled"))
+    );
+
     let begins = fs::read(&journal).unwrap();
-    assert!(begins.windows(8).take(100).any(|bytes| bytes == b"snapshot"), "none has replaced the journal");
+    assert!(
+        begins.windows(8).take(100).any(|bytes| bytes == b"snapshot"),
+        "none has replaced the journal"
+    );
 }
 
 #[test]
 fn the_load_over_websockets_checks_a_service() {
     let (mut server, _) = start();
-    let flags = format!("bench --url http://{} --requests 2k --concurrency 64", server.addr());
+    let flags = format!(
+        "bench --url http://{} --requests 2k --concurrency 64",
+        server.addr()
+    );
     let (code, report, said) = Binary::new(PROGRAM).report(&flags);
     assert_eq!(code, 0, "{said}{report:#}");
     assert_eq!(report.count("placed"), 2_000, "{report:#}");
-    assert_eq!(report.held("a repeated order counts once"), Some(true), "{report:#}");
+
+    assert_eq!(
+        report.held("a repeated order counts once"),
+        Some(true),
+        "{report:#}"
+    );
+
     server.terminate().unwrap();
 }
 
@@ -297,16 +389,26 @@ fn the_load_over_websockets_checks_a_service() {
 fn a_second_service_stands_by_and_takes_over() {
     let (mut first, journal) = start();
     let folder = journal.parent().unwrap().display();
+
     let arguments = |port: u16, _: &Path| {
-        format!("serve --listen 127.0.0.1:{port} --data {folder}").split(' ').map(str::to_owned).collect()
+        format!("serve --listen 127.0.0.1:{port} --data {folder}")
+            .split(' ')
+            .map(str::to_owned)
+            .collect()
     };
+
     let stands_by = |address| match get(address, "/symbols") {
         Err(error) if error.to_string().contains("another process has the journal") => Ok(()),
         other => Err(io::Error::other(format!("{other:?}"))),
     };
+
     let second = Server::start(PROGRAM, arguments, stands_by).unwrap();
     // A standby ends when it is asked to.
-    Server::start(PROGRAM, arguments, stands_by).unwrap().terminate().unwrap();
+    Server::start(PROGRAM, arguments, stands_by)
+        .unwrap()
+        .terminate()
+        .unwrap();
+
     let symbols = get(first.addr(), "/symbols").unwrap();
     first.kill().unwrap();
     let has_taken_over = || get(second.addr(), "/symbols").is_ok_and(|own| own == symbols);
@@ -317,10 +419,13 @@ fn a_second_service_stands_by_and_takes_over() {
 fn other_settings_are_refused_with_a_reason() {
     let (mut server, journal) = start();
     let folder = journal.parent().unwrap().display();
+
     let serve = |flags: &str| {
         Binary::new(PROGRAM).run(&format!("serve --listen 127.0.0.1:0 --data {folder} {flags}"))
     };
+
     server.kill().unwrap();
+
     for (flags, why) in [
         ("--cash 5", "--cash: this exchange was created with 10000000000"),
         ("--symbols A.B", "letters"),
@@ -330,6 +435,7 @@ fn other_settings_are_refused_with_a_reason() {
         assert_eq!(refused.code, Some(2), "{refused:?}");
         assert!(refused.stderr.contains(why), "{refused:?}");
     }
+
     Binary::new(PROGRAM).refuses("serve --backend redis://127.0.0.1", 2, "--data");
     let refused = Binary::new(PROGRAM).run("serve --backend redis://app:s3cret@127.0.0.1");
     assert!(!refused.stderr.contains("s3cret"), "{refused:?}");

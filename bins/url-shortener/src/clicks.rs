@@ -14,8 +14,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause before a failed worker starts again.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Creates a shortener that sends its clicks over the Kafka of `--clicks`, which need not be available yet. A worker moves clicks to `store`
-/// until the shortener is closed. The topic includes `id`, which distinguishes links on different servers with the same name.
+/// Creates a shortener that sends its clicks over the Kafka of `--clicks`, which need not be available yet. A
+/// worker moves clicks to `store` until the shortener is closed. The topic includes `id`, which distinguishes
+/// links on different servers with the same name.
 pub(crate) fn over<S: Store + ClickStore + Clone>(
     url: &str,
     (name, id): (&str, u32),
@@ -28,6 +29,7 @@ pub(crate) fn over<S: Store + ClickStore + Clone>(
     let topic = Topic::parse(&format!("{name}.{id:08x}"));
     let topic = topic.map_err(|error| Usage(format!("--name: {error}")))?;
     let relay = Relay::new(near, bus.clone(), topic.clone())?;
+
     binkit::spawn(work(bus, topic, store));
     Ok(Shortener::builder(relay))
 }
@@ -41,13 +43,21 @@ async fn work(bus: KafkaBus, topic: Topic, store: impl ClickStore + Clone) {
             told = text;
         }
     };
+
     loop {
-        let worked = async { ClickWorker::join(&bus, &topic, store.clone()).await?.run(&mut on_error).await };
+        let worked = async {
+            ClickWorker::join(&bus, &topic, store.clone())
+                .await?
+                .run(&mut on_error)
+                .await
+        };
+
         match worked.await {
             Ok(()) => return,
             Err(error) if error.kind() == ErrorKind::Closed => return,
             Err(error) => on_error(error),
         }
+
         sleep(PAUSE).await;
     }
 }

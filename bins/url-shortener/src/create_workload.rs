@@ -25,9 +25,18 @@ pub(crate) struct NewLink {
 }
 
 const CLASSES: &[Class] = &[
-    Class { name: "made", kind: ClassKind::Success },
-    Class { name: "was there", kind: ClassKind::Rejected },
-    Class { name: "failed", kind: ClassKind::Error },
+    Class {
+        name: "made",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "was there",
+        kind: ClassKind::Rejected,
+    },
+    Class {
+        name: "failed",
+        kind: ClassKind::Error,
+    },
 ];
 
 impl CreateWorkload {
@@ -50,7 +59,11 @@ impl Workload for CreateWorkload {
     }
 
     fn input(&self, number: u64, _rng: &mut Rng) -> NewLink {
-        NewLink { number, owner: self.owner(number), url: url(self.seed, number) }
+        NewLink {
+            number,
+            owner: self.owner(number),
+            url: url(self.seed, number),
+        }
     }
 
     async fn op(&self, (): &mut (), new: &NewLink) -> Result<Created, Box<str>> {
@@ -82,12 +95,14 @@ impl Workload for CreateWorkload {
                 };
                 wrong += u64::from(self.ledger.get(number).is_some_and(|code| !leads(code)));
             }
+
             invariants.push(Invariant {
                 name: "every code leads to its URL".to_owned(),
                 held: wrong == 0,
                 detail: format!("{wrong} do not"),
             });
         }
+
         invariants
     }
 }

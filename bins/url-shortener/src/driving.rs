@@ -24,13 +24,15 @@ use crate::{
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What to measure: create makes links, resolve follows them, search finds them by a part of their text; all does the first two
+    /// What to measure: create makes links, resolve follows them, search finds them by a part of their text;
+    /// all does the first two
     #[arg(long, default_value = "all")]
     work: Phases,
     /// Store links in this folder, which must be new or empty [default: in memory]
     #[arg(long, value_name = "FOLDER")]
     data: Option<PathBuf>,
-    /// Store links on this Redis, Valkey, PostgreSQL, ScyllaDB or Cassandra, like redis://127.0.0.1 or scylla://127.0.0.1/short
+    /// Store links on this Redis, Valkey, PostgreSQL, ScyllaDB or Cassandra, like redis://127.0.0.1 or
+    /// scylla://127.0.0.1/short
     #[arg(long, value_name = "URL", conflicts_with = "data")]
     url: Option<String>,
     /// Number of owners
@@ -74,31 +76,45 @@ impl Args {
     pub(crate) fn check(&self) -> Result<(), String> {
         self.run.check()?;
         self.run.require_real_time("a store has no clock of its own")?;
+
         if !(1..=1_000_000).contains(&self.owners) {
             return Err("--owners: use from 1 to 1,000,000".to_owned());
         }
+
         if !(1..=10_000).contains(&self.batch) {
             return Err("--batch: use from 1 to 10,000".to_owned());
         }
+
         if self.batch > 1 && self.work != Phases::Resolve {
             return Err("--batch applies to --work resolve only".to_owned());
         }
+
         if self.run.requests > MOST {
-            return Err(format!("--requests: at most {MOST} links can be checked one by one"));
+            return Err(format!(
+                "--requests: at most {MOST} links can be checked one by one"
+            ));
         }
+
         if !(1..=1 << 24).contains(&self.links) {
             return Err(format!("--links: use from 1 to {}", 1 << 24));
         }
+
         if self.work == Phases::All && self.run.output.is_file() {
             return Err("a file holds one report: choose one --work: create, resolve or search".to_owned());
         }
+
         if self.clicks && matches!(self.work, Phases::Create | Phases::Search) {
             return Err("--clicks applies to --work resolve only".to_owned());
         }
+
         let is_used = |folder: &PathBuf| folder.join("patterns.db").exists();
         if let Some(folder) = self.data.as_ref().filter(|folder| is_used(folder)) {
-            return Err(format!("--data: {} has links already; name another folder", folder.display()));
+            return Err(format!(
+                "--data: {} has links already; name another folder",
+                folder.display()
+            ));
         }
+
         Ok(())
     }
 }
@@ -112,19 +128,32 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         }
         (None, None) => StoreAccess::memory(args.run.seed),
     };
+
     let ledger = Ledger::new(args.run.duration.map_or(args.run.requests, |_| MOST) as usize);
     let made = match args.work {
         Phases::Search => return search(args, &runtime, place),
         Phases::Resolve => {
             // This phase is not measured.
-            let silent = RunArgs { rate: None, duration: None, ..args.run.clone() };
-            let config = silent.config(None).alone(bench::Amount::Requests(args.run.requests));
-            let config = bench::Config { warmup: None, ..config };
+            let silent = RunArgs {
+                rate: None,
+                duration: None,
+                ..args.run.clone()
+            };
+
+            let config = silent
+                .config(None)
+                .alone(bench::Amount::Requests(args.run.requests));
+            let config = bench::Config {
+                warmup: None,
+                ..config
+            };
+
             bench::run(making(args, &place, &ledger), &config).map_err(anyhow::Error::from_boxed)?;
             ExitStatus::Ok
         }
         Phases::Create | Phases::All => create(args, &place, &ledger)?,
     };
+
     if args.work == Phases::Create || made != ExitStatus::Ok {
         return Ok(made);
     }
@@ -135,7 +164,9 @@ fn making(args: &Args, place: &StoreAccess, ledger: &Ledger) -> CreateWorkload {
     CreateWorkload {
         place: place.clone(),
         ledger: ledger.clone(),
-        owners: (0..args.owners).map(|owner| format!("owner-{owner}").into()).collect(),
+        owners: (0..args.owners)
+            .map(|owner| format!("owner-{owner}").into())
+            .collect(),
         seed: args.run.seed,
         now: now(),
     }
@@ -143,14 +174,21 @@ fn making(args: &Args, place: &StoreAccess, ledger: &Ledger) -> CreateWorkload {
 
 fn create(args: &Args, place: &StoreAccess, ledger: &Ledger) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None);
-    let ceiling = alone(&config, "a table of URLs behind locks, without the way back", Table::new())?;
+    let ceiling = alone(
+        &config,
+        "a table of URLs behind locks, without the way back",
+        Table::new(),
+    )?;
+
     let workload = making(args, place, ledger);
     let before = resident_bytes();
+
     binkit::drive("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "create");
         report.add_flag("store", place.name());
         report.add_flag("owners", args.owners);
         report.ceilings.push(ceiling);
+
         if let (StoreAccess::Memory(_), Some(before), Some(after)) = (place, before, resident_bytes()) {
             let links = ledger.end().max(1) as u64;
             // The ledger takes eight bytes for each link.
@@ -167,23 +205,42 @@ fn resolve(args: &Args, place: StoreAccess, ledger: Ledger) -> anyhow::Result<Ex
     let links = ledger.end();
     let keys = binkit::keys(links as u64, args.distribution)?;
     let ceiling = alone(&config, "an array of URLs", Array::new(links))?;
-    let clicks =
-        args.clicks.then(|| Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build());
-    let (name, is_counted) = (place.name(), args.clicks);
-    let workload = ResolveWorkload { place, ledger, keys, batch, seed: args.run.seed, now: now(), clicks };
+    let clicks = args
+        .clicks
+        .then(|| Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build());
+
+    let name = place.name();
+    let is_counted = args.clicks;
+
+    let workload = ResolveWorkload {
+        place,
+        ledger,
+        keys,
+        batch,
+        seed: args.run.seed,
+        now: now(),
+        clicks,
+    };
+
     binkit::drive("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "resolve");
         report.add_flag("store", name);
         report.add_flag("links", links);
         report.add_flag("distribution", args.distribution);
         report.add_flag("batch", batch);
+
         if is_counted {
             report.add_flag("clicks", "counted");
         }
+
         if batch > 1 {
             let links = (report.summary.operations * args.batch) as f64;
             let rate = |per_s: f64| format!("{}/s, {batch} at once", quantity(per_s));
-            report.add_fact("links followed", rate(links / report.summary.elapsed_s.max(f64::MIN_POSITIVE)));
+            report.add_fact(
+                "links followed",
+                rate(links / report.summary.elapsed_s.max(f64::MIN_POSITIVE)),
+            );
+
             // The throughput if creating inputs and checking results took no time.
             if let Some(service) = &report.service {
                 let workers = config.concurrency.min(report.machine.cpus) as f64;
@@ -191,16 +248,29 @@ fn resolve(args: &Args, place: StoreAccess, ledger: Ledger) -> anyhow::Result<Ex
                 report.add_fact("links followed, by service time", rate(per_s));
             }
         }
+
         report.ceilings.push(ceiling);
     })
 }
 
 fn search(args: &Args, runtime: &Runtime, place: StoreAccess) -> anyhow::Result<ExitStatus> {
     let is_open = args.run.requests == REQUESTS && args.run.duration.is_none();
-    let run = RunArgs { duration: args.run.duration.or(is_open.then_some(SEARCHING)), ..args.run.clone() };
-    let (name, links) = (place.name(), args.links);
+    let run = RunArgs {
+        duration: args.run.duration.or(is_open.then_some(SEARCHING)),
+        ..args.run.clone()
+    };
+    let name = place.name();
+    let links = args.links;
     let ledger = Ledger::new(links as usize);
-    let workload = SearchWorkload { place, ledger, links, seed: run.seed, missed: AtomicU64::new(0) };
+
+    let workload = SearchWorkload {
+        place,
+        ledger,
+        links,
+        seed: run.seed,
+        missed: AtomicU64::new(0),
+    };
+
     let clock = PreciseClock::new();
     let first = runtime.block_on(async {
         workload.fill().await?;
@@ -208,6 +278,7 @@ fn search(args: &Args, runtime: &Runtime, place: StoreAccess) -> anyhow::Result<
         workload.first().await?;
         anyhow::Ok(clock.now().since(start))
     })?;
+
     binkit::drive("url-shortener", &run, &run.config(None), workload, |report| {
         report.add_flag("work", "search");
         report.add_flag("store", name);

@@ -16,7 +16,9 @@ type Codes = HashMap<Box<str>, u64>;
 
 impl Table {
     pub(crate) fn new() -> Self {
-        Self { parts: (0..1_024).map(|_| Mutex::default()).collect() }
+        Self {
+            parts: (0..1_024).map(|_| Mutex::default()).collect(),
+        }
     }
 }
 
@@ -30,7 +32,10 @@ impl Part for Table {
 
     async fn op(&self, (url, number): &Self::Input) -> bool {
         let url = str::from_utf8(url).unwrap_or_default();
-        self.parts[*number as usize % 1_024].lock().insert(url.into(), *number).is_none()
+        self.parts[*number as usize % 1_024]
+            .lock()
+            .insert(url.into(), *number)
+            .is_none()
     }
 }
 

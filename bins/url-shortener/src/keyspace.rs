@@ -9,15 +9,21 @@ use binkit::keyspace::{create, split};
 pub(crate) async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::Result<()> {
     let (server, keyspace) = split(url);
     let keyspace = keyspace.filter(|keyspace| is_name(keyspace)).ok_or_else(|| {
-        Usage(format!("{flag}: name a keyspace of letters, digits and _, like scylla://127.0.0.1/short"))
+        Usage(format!(
+            "{flag}: name a keyspace of letters, digits and _, like scylla://127.0.0.1/short"
+        ))
     })?;
+
     match Cql::connect(config).await {
         Err(error) if error.kind() == ErrorKind::Config => {}
         connected => return Ok(connected.map(drop)?),
     }
+
     let created = create(&server, keyspace).await;
     let (_, replicas) = created.with_context(|| format!("the keyspace of {flag} does not exist"))?;
-    complain(&format!("created the keyspace {keyspace} with replication factor {replicas}"));
+    complain(&format!(
+        "created the keyspace {keyspace} with replication factor {replicas}"
+    ));
     Ok(())
 }
 

@@ -19,6 +19,7 @@ const START: &[u8; 24] = b"https://www.example.com/";
 pub(crate) fn url(seed: u64, number: u64) -> [u8; LENGTH] {
     let mut url = [0; LENGTH];
     url[..24].copy_from_slice(START);
+
     // Multiplying by an odd number is reversible, so URLs are unique.
     let mixed = (number ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     for (place, byte) in url[24..].iter_mut().enumerate() {
@@ -30,7 +31,10 @@ pub(crate) fn url(seed: u64, number: u64) -> [u8; LENGTH] {
 /// The last eight bytes of a URL with the right length, which identify it.
 #[inline]
 pub(crate) fn end(url: &str) -> Option<u64> {
-    url.as_bytes().last_chunk().filter(|_| url.len() == LENGTH).map(|end| u64::from_le_bytes(*end))
+    url.as_bytes()
+        .last_chunk()
+        .filter(|_| url.len() == LENGTH)
+        .map(|end| u64::from_le_bytes(*end))
 }
 
 /// The last eight bytes of the URL with this number.
@@ -56,7 +60,11 @@ impl Ledger {
     /// Creates a ledger. The system allocates its memory as codes are added.
     pub(crate) fn new(length: usize) -> Self {
         let codes = bytemuck::allocation::zeroed_slice_box(length);
-        Self(Arc::new(Entries { codes, end: AtomicUsize::new(0), odd: AtomicU64::new(0) }))
+        Self(Arc::new(Entries {
+            codes,
+            end: AtomicUsize::new(0),
+            odd: AtomicU64::new(0),
+        }))
     }
 
     /// Records a code. Codes of another length are only counted.
@@ -66,12 +74,18 @@ impl Ledger {
             self.0.odd.fetch_add(1, Relaxed);
             return;
         };
+
         let is_digits = digits.iter().all(u8::is_ascii_alphanumeric);
         self.0.odd.fetch_add(u64::from(!is_digits), Relaxed);
         let [a, b, c, d, e, f, g] = digits;
-        let Some(entry) = usize::try_from(number).ok().and_then(|number| self.0.codes.get(number)) else {
+
+        let Some(entry) = usize::try_from(number)
+            .ok()
+            .and_then(|number| self.0.codes.get(number))
+        else {
             return;
         };
+
         entry.store(u64::from_le_bytes([a, b, c, d, e, f, g, 0]), Release);
         if self.0.end.load(Relaxed) <= number as usize {
             self.0.end.fetch_max(number as usize + 1, Relaxed);
@@ -80,8 +94,18 @@ impl Ledger {
 
     #[inline]
     pub(crate) fn get(&self, number: u64) -> Option<Code> {
-        let digits = self.0.codes.get(usize::try_from(number).ok()?)?.load(Acquire).to_le_bytes();
-        if digits[0] == 0 { None } else { Code::new(str::from_utf8(&digits[..7]).ok()?) }
+        let digits = self
+            .0
+            .codes
+            .get(usize::try_from(number).ok()?)?
+            .load(Acquire)
+            .to_le_bytes();
+
+        if digits[0] == 0 {
+            None
+        } else {
+            Code::new(str::from_utf8(&digits[..7]).ok()?)
+        }
     }
 
     /// One above the highest URL number with a code.
@@ -96,17 +120,25 @@ impl Ledger {
             .map(|code| code.load(Acquire))
             .filter(|&code| code != 0)
             .collect();
+
         let count = codes.len();
         codes.sort_unstable();
         codes.dedup();
-        let (twice, odd) = (count - codes.len(), self.0.odd.load(Relaxed));
+
+        let twice = count - codes.len();
+        let odd = self.0.odd.load(Relaxed);
+
         vec![
             Invariant {
                 name: "no code was given out twice".to_owned(),
                 held: twice == 0,
                 detail: format!("{count} codes, {twice} collisions"),
             },
-            Invariant::new("every code has seven letters and digits", odd == 0, format!("{odd} have not")),
+            Invariant::new(
+                "every code has seven letters and digits",
+                odd == 0,
+                format!("{odd} have not"),
+            ),
         ]
     }
 }
@@ -118,10 +150,18 @@ mod tests {
     #[test]
     fn a_code_that_comes_twice_is_found() {
         let ledger = Ledger::new(10);
-        let broken = || ledger.check().into_iter().filter(|invariant| !invariant.held).count();
+        let broken = || {
+            ledger
+                .check()
+                .into_iter()
+                .filter(|invariant| !invariant.held)
+                .count()
+        };
+
         for (number, code) in [(0, "0000000"), (1, "000000a"), (5, "000000b")] {
             ledger.put(number, &Code::new(code).unwrap());
         }
+
         assert_eq!((broken(), ledger.end()), (0, 6));
         assert_eq!(ledger.get(1), Code::new("000000a"));
         assert_eq!(ledger.get(2), None);
@@ -129,7 +169,10 @@ mod tests {
         assert_eq!(broken(), 1);
         ledger.put(7, &Code::new("short").unwrap());
         assert_eq!(broken(), 2);
-        assert_eq!(str::from_utf8(&url(0, 0)).unwrap(), "https://www.example.com/0000000000000000");
+        assert_eq!(
+            str::from_utf8(&url(0, 0)).unwrap(),
+            "https://www.example.com/0000000000000000"
+        );
         assert_ne!(url(1, 1), url(1, 2));
     }
 }

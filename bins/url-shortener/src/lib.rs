@@ -56,7 +56,8 @@ pub struct Args {
 enum Command {
     /// Run the service until Ctrl-C
     Serve(serving::Args),
-    /// Create the links in a CSV file of YOURLS, shlink, kutt, Bitly or this service, or in any other with a column of URLs
+    /// Create the links in a CSV file of YOURLS, shlink, kutt, Bitly or this service, or in any other with a
+    /// column of URLs
     Import(transfer::ImportArgs),
     /// Write all links of an owner as CSV to standard output
     Export(transfer::ExportArgs),
@@ -68,8 +69,8 @@ enum Command {
 ///
 /// # Errors
 ///
-/// Returns an error if the flags do not fit together, if the service or the run cannot be started, or if the report
-/// cannot be written.
+/// Returns an error if the flags do not fit together, if the service or the run cannot be started, or if the
+/// report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match &args.command {
         Command::Serve(args) => serving::serve(args),

@@ -35,9 +35,18 @@ pub(crate) struct Visits {
 }
 
 const CLASSES: &[Class] = &[
-    Class { name: "found", kind: ClassKind::Success },
-    Class { name: "unknown or wrong", kind: ClassKind::Error },
-    Class { name: "failed", kind: ClassKind::Error },
+    Class {
+        name: "found",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "unknown or wrong",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "failed",
+        kind: ClassKind::Error,
+    },
 ];
 
 impl Workload for ResolveWorkload {
@@ -62,18 +71,25 @@ impl Workload for ResolveWorkload {
                 }
             });
         }
+
         Ok(())
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Visits {
-        let mut visits =
-            Visits { codes: Vec::with_capacity(self.batch), ends: Vec::with_capacity(self.batch) };
+        let mut visits = Visits {
+            codes: Vec::with_capacity(self.batch),
+            ends: Vec::with_capacity(self.batch),
+        };
+
         for _ in 0..self.batch {
             let number = self.keys.choose(rng);
             // If the link was not created, use a code that does not exist.
-            visits.codes.extend(self.ledger.get(number).or_else(|| Code::new("-")));
+            visits
+                .codes
+                .extend(self.ledger.get(number).or_else(|| Code::new("-")));
             visits.ends.push(end_of(self.seed, number));
         }
+
         visits
     }
 
@@ -83,6 +99,7 @@ impl Workload for ResolveWorkload {
         let read = |place: usize, url: Option<&str>| {
             wrong += usize::from(url.and_then(end) != visits.ends.get(place).copied());
         };
+
         let found = self.place.resolve(&visits.codes, self.now, read).await;
         if let Some(shortener) = &self.clicks {
             visits.codes.iter().for_each(|code| shortener.clicked(code, None));
@@ -98,7 +115,10 @@ impl Workload for ResolveWorkload {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let Some(shortener) = &self.clicks else { return Vec::new() };
+        let Some(shortener) = &self.clicks else {
+            return Vec::new();
+        };
+
         // In memory, the totals are available once all clicks in flight have reached the store.
         let mut totals = pin!(shortener.click_totals());
         let totals = loop {
@@ -108,9 +128,11 @@ impl Workload for ResolveWorkload {
                 Poll::Pending => std::thread::yield_now(),
             }
         };
+
         let sum = totals.counted + totals.dropped + totals.waiting;
         let [offered, counted, dropped] =
             [totals.offered, totals.counted + totals.waiting, totals.dropped].map(grouped);
+
         vec![Invariant {
             name: "every click was counted, or reported as dropped".to_owned(),
             held: totals.offered == sum

@@ -31,9 +31,18 @@ pub(crate) struct Search {
 }
 
 const CLASSES: &[Class] = &[
-    Class { name: "found", kind: ClassKind::Success },
-    Class { name: "not found", kind: ClassKind::Error },
-    Class { name: "failed", kind: ClassKind::Error },
+    Class {
+        name: "found",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "not found",
+        kind: ClassKind::Error,
+    },
+    Class {
+        name: "failed",
+        kind: ClassKind::Error,
+    },
 ];
 
 const OWNER: &str = "owner";
@@ -45,16 +54,23 @@ const AT_ONCE: usize = 256;
 impl SearchWorkload {
     /// Creates the links, each with a title.
     pub(crate) async fn fill(&self) -> anyhow::Result<()> {
-        let (next, mut tasks) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+        let next = Arc::new(AtomicU64::new(0));
+        let mut tasks = JoinSet::new();
         for _ in 0..AT_ONCE {
-            let (next, place, ledger) = (Arc::clone(&next), self.place.clone(), self.ledger.clone());
-            let (links, seed, now) = (self.links, self.seed, now());
+            let next = Arc::clone(&next);
+            let place = self.place.clone();
+            let ledger = self.ledger.clone();
+            let links = self.links;
+            let seed = self.seed;
+            let now = now();
+
             tasks.spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Relaxed);
                     if number >= links {
                         return anyhow::Ok(());
                     }
+
                     let url = url(seed, number);
                     let created = place.create(OWNER, str::from_utf8(&url)?, now).await?;
                     if let Some(Created::New(code)) = created {
@@ -64,6 +80,7 @@ impl SearchWorkload {
                 }
             });
         }
+
         while let Some(done) = tasks.join_next().await {
             done??;
         }
@@ -78,6 +95,7 @@ impl SearchWorkload {
             1 => title(number).to_lowercase(),
             _ => code.map_or_else(String::new, |code| code.to_string()),
         };
+
         Search { text, code }
     }
 
@@ -129,6 +147,10 @@ impl Workload for SearchWorkload {
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
         let missed = self.missed.load(Relaxed);
-        vec![Invariant::new("every search finds its link", missed == 0, format!("{missed} do not"))]
+        vec![Invariant::new(
+            "every search finds its link",
+            missed == 0,
+            format!("{missed} do not"),
+        )]
     }
 }

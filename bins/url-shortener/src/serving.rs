@@ -77,9 +77,19 @@ pub(crate) fn serve(args: &Args) -> anyhow::Result<ExitStatus> {
 async fn run(args: &Args) -> anyhow::Result<()> {
     let usage = |flag: &str, error: backends::Error| Usage(format!("{flag}: {error}"));
     let server = Server::start(&args.service, &SERVICE).await?;
-    let opened = server.unless_asked(Box::pin(open(&args.service, args.clicks.as_deref()))).await;
-    let Some((builder, place)) = opened.transpose()? else { return server.close().await };
-    let builder = args.refuse_host.iter().fold(builder, |builder, host| builder.refuse(host));
+    let opened = server
+        .unless_asked(Box::pin(open(&args.service, args.clicks.as_deref())))
+        .await;
+
+    let Some((builder, place)) = opened.transpose()? else {
+        return server.close().await;
+    };
+
+    let builder = args
+        .refuse_host
+        .iter()
+        .fold(builder, |builder, host| builder.refuse(host));
+
     let shortener = builder.build();
     let service = Service::with_access(shortener.clone(), server.access().clone())
         .redirect(args.redirect.into())
@@ -94,8 +104,12 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         let shortener = checked.clone();
         async move { shortener.health().await }
     });
+
     let base = server.access().public_url();
-    print(&format!("{base} makes short URLs, and keeps them {place}; Ctrl-C ends it\n"))?;
+    print(&format!(
+        "{base} makes short URLs, and keeps them {place}; Ctrl-C ends it\n"
+    ))?;
+
     let served = server.until_asked().await;
     flushing.abort();
     shortener.close().await.context("the last clicks are lost")?;
@@ -108,6 +122,7 @@ pub(crate) async fn open(service: &ServiceArgs, clicks: Option<&str>) -> anyhow:
     if let Some(backend) = &service.backend {
         storage::prepare("--backend", backend).await?;
     }
+
     let store = url_shortener::open(&service.open(&SERVICE).await?, name).await?;
     let kind = store.capability().backend;
     let place = match (kind, &service.backend) {
@@ -116,6 +131,7 @@ pub(crate) async fn open(service: &ServiceArgs, clicks: Option<&str>) -> anyhow:
         ("disk", None) => format!("in {}", service.folder(&SERVICE).display()),
         _ => format!("as {name} on {kind}"),
     };
+
     let builder = match (store.identity(), clicks) {
         (None, None) => Shortener::builder(store),
         (None, Some(_)) => {
@@ -124,15 +140,19 @@ pub(crate) async fn open(service: &ServiceArgs, clicks: Option<&str>) -> anyhow:
         }
         (Some(_), None) => Shortener::builder(Cached::new(store, CACHED_LINKS)?),
         #[cfg(feature = "kafka")]
-        (Some(id), Some(url)) => {
-            crate::clicks::over(url, (name, id), Cached::new(Arc::clone(&store), CACHED_LINKS)?, store)?
-        }
+        (Some(id), Some(url)) => crate::clicks::over(
+            url,
+            (name, id),
+            Cached::new(Arc::clone(&store), CACHED_LINKS)?,
+            store,
+        )?,
         #[cfg(not(feature = "kafka"))]
         (Some(_), Some(_)) => {
             let run = "run: cargo run --release --bin url-shortener --features kafka";
             return Err(Usage(format!("--clicks: kafka is not built in; {run}")).into());
         }
     };
+
     Ok((builder, place))
 }
 
@@ -148,6 +168,7 @@ async fn flush(shortener: Shortener) {
         {
             tracing::warn!("clicks are waiting: {error}");
         }
+
         is_failing = flushed.is_err();
     }
 }

@@ -6,10 +6,14 @@ use backends::{Backend, Config, Scheme};
 use bench::Usage;
 use url_shortener::DynStore;
 
-/// Prepares the storage that `flag` names: refuses a server that cannot store links, and creates a missing keyspace.
+/// Prepares the storage that `flag` names: refuses a server that cannot store links, and creates a missing
+/// keyspace.
 pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
     // It may also be a folder.
-    let Ok(config) = Config::parse(url) else { return Ok(()) };
+    let Ok(config) = Config::parse(url) else {
+        return Ok(());
+    };
+
     match config.scheme() {
         Scheme::Kafka => {
             let text = "Kafka keeps no links, since a log has no look-up; it takes clicks, by --clicks";

@@ -23,7 +23,9 @@ const CACHED_LINKS: usize = 1 << 20;
 impl StoreAccess {
     pub(crate) fn memory(seed: u64) -> Self {
         let key = (u128::from(seed) << 64) | u128::from(!seed);
-        Self::Memory(Arc::new(Memory::new(Numbering::Scattered(Key::from_bytes(key.to_le_bytes())))))
+        Self::Memory(Arc::new(Memory::new(Numbering::Scattered(Key::from_bytes(
+            key.to_le_bytes(),
+        )))))
     }
 
     pub(crate) async fn disk(folder: &Path) -> Result<Self> {
@@ -39,9 +41,19 @@ impl StoreAccess {
 
     #[inline]
     pub(crate) async fn create(&self, owner: &str, url: &str, now: Time) -> Result<Option<Created>> {
-        let Ok(target) = Target::new(url) else { return Ok(None) };
-        let new =
-            NewLink { owner, target: &target, alias: None, expires: None, unique: false, request: None };
+        let Ok(target) = Target::new(url) else {
+            return Ok(None);
+        };
+
+        let new = NewLink {
+            owner,
+            target: &target,
+            alias: None,
+            expires: None,
+            unique: false,
+            request: None,
+        };
+
         match self {
             Self::Memory(store) => store.create_now(&new, now),
             Self::Stored(store, _) => store.create(&new, now).await,
@@ -51,7 +63,11 @@ impl StoreAccess {
 
     /// Gives a link a title.
     pub(crate) async fn entitle(&self, code: &Code, owner: &str, title: &str) -> Result<bool> {
-        let change = Change { title: Some(title), ..Change::default() };
+        let change = Change {
+            title: Some(title),
+            ..Change::default()
+        };
+
         match self {
             Self::Memory(store) => url_shortener::Store::change(&**store, code, owner, &change).await,
             Self::Stored(store, _) => DynStore::change(&**store, code, owner, &change).await,
@@ -89,6 +105,7 @@ impl StoreAccess {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -100,7 +117,8 @@ impl StoreAccess {
     }
 }
 
-/// The time at the start of the run, used for all links: they are created faster than the stored time advances.
+/// The time at the start of the run, used for all links: they are created faster than the stored time
+/// advances.
 pub(crate) fn now() -> Time {
     WallClock.now()
 }

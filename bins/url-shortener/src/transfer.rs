@@ -59,12 +59,14 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
         let (service, shortener) = open(&args.links).await?;
         let imported = service.import(&args.links.owner, &file).await;
         shortener.close().await?;
+
         let imported = imported.map_err(|problem| anyhow!("{name}: {problem}"))?;
         anyhow::Ok(print(&format!(
             "{} new short URLs, {} existed already\n",
             imported.created, imported.existing
         ))?)
     })?;
+
     Ok(ExitStatus::Ok)
 }
 
@@ -76,12 +78,14 @@ pub(crate) fn export(args: &ExportArgs) -> anyhow::Result<ExitStatus> {
             let page = service.export(&args.links.owner, after.as_ref()).await;
             let (table, next) = page.map_err(|problem| anyhow!("{problem}"))?;
             print(&String::from_utf8(table)?)?;
+
             if next.is_none() {
                 return anyhow::Ok(shortener.close().await?);
             }
             after = next;
         }
     })?;
+
     Ok(ExitStatus::Ok)
 }
 
@@ -91,12 +95,20 @@ fn read(path: &Path) -> anyhow::Result<(Vec<u8>, String)> {
         stdin().read_to_end(&mut file)?;
         return Ok((file, "standard input".to_owned()));
     }
+
     let name = path.display().to_string();
     Ok((fs::read(path).with_context(|| name.clone())?, name))
 }
 
 async fn open(args: &LinksArgs) -> anyhow::Result<(Service, Shortener)> {
-    let LinksArgs { data, backend, name, public_url, .. } = args.clone();
+    let LinksArgs {
+        data,
+        backend,
+        name,
+        public_url,
+        ..
+    } = args.clone();
+
     let public = PublicUrl::parse(&public_url).map_err(|error| Usage(format!("--public-url: {error}")))?;
     let storage = ServiceArgs {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -109,7 +121,11 @@ async fn open(args: &LinksArgs) -> anyhow::Result<(Service, Shortener)> {
         tokens: None,
         log: LogFormat::Text,
     };
+
     let (builder, _) = serving::open(&storage, None).await?;
     let shortener = builder.build();
-    Ok((Service::with_access(shortener.clone(), Access::new(public, COOKIE)), shortener))
+    Ok((
+        Service::with_access(shortener.clone(), Access::new(public, COOKIE)),
+        shortener,
+    ))
 }

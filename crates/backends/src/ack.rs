@@ -2,8 +2,8 @@ use std::{fmt, str::FromStr};
 
 use crate::{Error, ErrorKind, Result};
 
-/// How many copies of a write are required, in addition to the one in the memory of the server: determines which writes a failover or a
-/// restart may lose.
+/// How many copies of a write are required, in addition to the one in the memory of the server: determines
+/// which writes a failover or a restart may lose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Ack {
     /// No further copies. A failover, or a restart from disk, may lose the latest writes.
@@ -11,8 +11,8 @@ pub enum Ack {
     None,
     /// In the memory of this many replicas (`WAIT`). A failover to another replica may lose the write.
     Replicas(u32),
-    /// On disks (`WAITAOF`). Needs Redis or Valkey 7.2 or later with append-only files, on servers that were checked to wait for their
-    /// disks before they answer.
+    /// On disks (`WAITAOF`). Needs Redis or Valkey 7.2 or later with append-only files, on servers that were
+    /// checked to wait for their disks before they answer.
     Fsync {
         /// On the disk of the server itself.
         local: bool,
@@ -22,14 +22,17 @@ pub enum Ack {
 }
 
 impl Ack {
-    /// Whether the requirement is met if `replicas` replicas have the write; `fsynced` tells whether it is on the disk of the server
-    /// itself.
+    /// Whether the requirement is met if `replicas` replicas have the write; `fsynced` tells whether it is on
+    /// the disk of the server itself.
     #[must_use]
     pub const fn is_given(self, replicas: u32, fsynced: bool) -> bool {
         match self {
             Self::None => true,
             Self::Replicas(wanted) => replicas >= wanted,
-            Self::Fsync { local, replicas: wanted } => (fsynced || !local) && replicas >= wanted,
+            Self::Fsync {
+                local,
+                replicas: wanted,
+            } => (fsynced || !local) && replicas >= wanted,
         }
     }
 }
@@ -40,9 +43,18 @@ impl fmt::Display for Ack {
         match self {
             Self::None => f.write_str("none"),
             Self::Replicas(replicas) => write!(f, "replicas:{replicas}"),
-            Self::Fsync { local: true, replicas: 0 } => f.write_str("fsync:local"),
-            Self::Fsync { local: true, replicas } => write!(f, "fsync:local+{replicas}"),
-            Self::Fsync { local: false, replicas } => write!(f, "fsync:{replicas}"),
+            Self::Fsync {
+                local: true,
+                replicas: 0,
+            } => f.write_str("fsync:local"),
+            Self::Fsync {
+                local: true,
+                replicas,
+            } => write!(f, "fsync:local+{replicas}"),
+            Self::Fsync {
+                local: false,
+                replicas,
+            } => write!(f, "fsync:{replicas}"),
         }
     }
 }
@@ -56,14 +68,19 @@ impl FromStr for Ack {
         let ack = match lower.split_once(':') {
             None => (lower == "none").then_some(Self::None),
             Some(("replicas", count)) => count.parse().ok().map(Self::Replicas),
-            Some(("fsync", "local")) => Some(Self::Fsync { local: true, replicas: 0 }),
+            Some(("fsync", "local")) => Some(Self::Fsync {
+                local: true,
+                replicas: 0,
+            }),
             Some(("fsync", disks)) => {
-                let (local, count) =
-                    disks.strip_prefix("local+").map_or((false, disks), |count| (true, count));
+                let (local, count) = disks
+                    .strip_prefix("local+")
+                    .map_or((false, disks), |count| (true, count));
                 count.parse().ok().map(|replicas| Self::Fsync { local, replicas })
             }
             Some(_) => None,
         };
+
         ack.ok_or_else(|| {
             let message = format!(
                 "{text:?} is not an acknowledgement level: none, replicas:N, fsync:local or fsync:local+N"
@@ -80,9 +97,16 @@ mod tests {
     #[test]
     fn what_is_shown_is_read() {
         let fsync = |local, replicas| Ack::Fsync { local, replicas };
-        for ack in [Ack::None, Ack::Replicas(2), fsync(true, 0), fsync(true, 1), fsync(false, 3)] {
+        for ack in [
+            Ack::None,
+            Ack::Replicas(2),
+            fsync(true, 0),
+            fsync(true, 1),
+            fsync(false, 3),
+        ] {
             assert_eq!(ack.to_string().parse::<Ack>().unwrap(), ack);
         }
+
         assert_eq!("Replicas:1".parse::<Ack>().unwrap(), Ack::Replicas(1));
         for wrong in ["", "replicas", "replicas:-1", "fsync", "fsync:", "disk:1"] {
             assert!(wrong.parse::<Ack>().is_err(), "{wrong}");

@@ -36,14 +36,14 @@ const BACKEND: &str = "backends";
 /// | `scylla://host/keyspace` | ScyllaDB or Cassandra | `scylla` |
 /// | `postgres://host/database`, or `host=.. dbname=..` as the whole text | PostgreSQL | `postgres` |
 ///
-/// [`Config`](crate::Config) lists all URLs and their options. Patterns open on a `Backend` by a name, such as
-/// `saga::open(&backend, "orders")`. The [`Name`] separates services that share a server.
+/// [`Config`](crate::Config) lists all URLs and their options. Patterns open on a `Backend` by a name, such
+/// as `saga::open(&backend, "orders")`. The [`Name`] separates services that share a server.
 ///
-/// Several storages can be named, separated by white space: `scylla://db/shop kafka://broker memory:`. Each pattern uses the first one that
-/// can hold its data.
+/// Several storages can be named, separated by white space: `scylla://db/shop kafka://broker memory:`. Each
+/// pattern uses the first one that can hold its data.
 ///
-/// Clones share the connections, and the data in memory, which exists as long as one of them. Two calls of `open` with the same name get
-/// the same data on every storage.
+/// Clones share the connections, and the data in memory, which exists as long as one of them. Two calls of
+/// `open` with the same name get the same data on every storage.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -95,13 +95,15 @@ struct InMemory {
 impl Backend {
     /// Connects to each storage in `text`, within the time-outs of its URL.
     ///
-    /// For other settings, or a server that may be down when the service starts, make the connection yourself and convert it:
-    /// `Backend::from(redis)`. A folder whose path has a space is written as a URL, `file:///srv/my%20data`.
+    /// For other settings, or a server that may be down when the service starts, make the connection yourself
+    /// and convert it: `Backend::from(redis)`. A folder whose path has a space is written as a URL,
+    /// `file:///srv/my%20data`.
     ///
     /// # Errors
     ///
-    /// `Config` for a text that names no storage, or two of a kind; `Unsupported` for a storage whose feature is not enabled; otherwise the
-    /// errors of the folder and of the connections. Credentials are never displayed.
+    /// `Config` for a text that names no storage, or two of a kind; `Unsupported` for a storage whose feature
+    /// is not enabled; otherwise the errors of the folder and of the connections. Credentials are never
+    /// displayed.
     ///
     /// # Cancel safety
     ///
@@ -110,8 +112,8 @@ impl Backend {
         Self::open_with_env(text, |_| None).await
     }
 
-    /// The same, with the `PG*` variables that [`Config::parse_with_env`](crate::Config::parse_with_env) reads. `env` looks up a variable:
-    /// `|name| std::env::var(name).ok()`.
+    /// The same, with the `PG*` variables that [`Config::parse_with_env`](crate::Config::parse_with_env)
+    /// reads. `env` looks up a variable: `|name| std::env::var(name).ok()`.
     ///
     /// # Errors
     ///
@@ -135,19 +137,25 @@ impl Backend {
         &self.storages
     }
 
-    /// Returns the first storage that can hold `what`, a plural such as `"sagas"`. `kinds` are the [names](Storage::name) of all storages
-    /// that can, whether their features are enabled or not. A pattern calls this in its function `open`.
+    /// Returns the first storage that can hold `what`, a plural such as `"sagas"`. `kinds` are the
+    /// [names](Storage::name) of all storages that can, whether their features are enabled or not. A pattern
+    /// calls this in its function `open`.
     ///
     /// # Errors
     ///
-    /// `Unsupported` if no storage can hold it; the text names those that can. `Closed` after [`close`](Self::close).
+    /// `Unsupported` if no storage can hold it; the text names those that can. `Closed` after
+    /// [`close`](Self::close).
     pub fn choose(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
         self.check_open("open")?;
-        let found = self.storages.iter().find(|storage| kinds.contains(&storage.name()));
+        let found = self
+            .storages
+            .iter()
+            .find(|storage| kinds.contains(&storage.name()));
         found.ok_or_else(|| self.unsupported(what, kinds))
     }
 
-    /// The same for data that may be lost with the process, such as limits: if no other storage can hold it, a folder stands for memory.
+    /// The same for data that may be lost with the process, such as limits: if no other storage can hold it,
+    /// a folder stands for memory.
     ///
     /// # Errors
     ///
@@ -156,7 +164,8 @@ impl Backend {
         static MEMORY: Storage = Storage::Memory;
         self.check_open("open")?;
         let has_folder = self.storages.iter().any(|storage| storage.name() == "disk");
-        self.choose(what, kinds).or_else(|error| if has_folder { Ok(&MEMORY) } else { Err(error) })
+        self.choose(what, kinds)
+            .or_else(|error| if has_folder { Ok(&MEMORY) } else { Err(error) })
     }
 
     /// The error of [`choose`](Self::choose).
@@ -164,8 +173,19 @@ impl Backend {
     fn unsupported(&self, what: &str, kinds: &[&str]) -> Error {
         let all: Vec<_> = self.storages.iter().map(Storage::name).collect();
         let instead: Vec<_> = kinds.iter().map(|kind| example(kind)).collect();
-        let text = format!("{} cannot hold {what}: add {}", all.join(" and "), instead.join(" or "));
-        Error::new(ErrorKind::Unsupported, all.first().unwrap_or(&BACKEND), "open", text)
+
+        let text = format!(
+            "{} cannot hold {what}: add {}",
+            all.join(" and "),
+            instead.join(" or ")
+        );
+
+        Error::new(
+            ErrorKind::Unsupported,
+            all.first().unwrap_or(&BACKEND),
+            "open",
+            text,
+        )
     }
 
     /// Checks that every storage can serve requests.
@@ -183,11 +203,12 @@ impl Backend {
         Ok(())
     }
 
-    /// Closes every storage, for all clones. Pending writes to a folder and to Kafka are completed first. Afterwards, `health` and the
-    /// function `open` of every pattern return `Closed`. Closing twice is not an error.
+    /// Closes every storage, for all clones. Pending writes to a folder and to Kafka are completed first.
+    /// Afterwards, `health` and the function `open` of every pattern return `Closed`. Closing twice is not an
+    /// error.
     ///
-    /// Close the patterns first. One that is still open keeps its own handle on a server, and its data in memory, until it is closed or
-    /// dropped. In a folder, its calls return `Closed`.
+    /// Close the patterns first. One that is still open keeps its own handle on a server, and its data in
+    /// memory, until it is closed or dropped. In a folder, its calls return `Closed`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -212,6 +233,7 @@ impl Backend {
             in_memory.is_closed = true;
             mem::take(&mut in_memory.values)
         };
+
         drop(values);
 
         let mut result = Ok(());
@@ -222,14 +244,25 @@ impl Backend {
     }
 
     fn check_open(&self, op: &'static str) -> Result<()> {
-        if self.in_memory.lock().unwrap_or_else(PoisonError::into_inner).is_closed {
-            return Err(Error::new(ErrorKind::Closed, BACKEND, op, "the backend was closed"));
+        if self
+            .in_memory
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_closed
+        {
+            return Err(Error::new(
+                ErrorKind::Closed,
+                BACKEND,
+                op,
+                "the backend was closed",
+            ));
         }
+
         Ok(())
     }
 
-    /// Returns the value of this type and name, or makes and keeps it. Patterns keep their data in memory here, so that two calls of `open`
-    /// get the same. A value whose `health` is `Closed` is replaced.
+    /// Returns the value of this type and name, or makes and keeps it. Patterns keep their data in memory
+    /// here, so that two calls of `open` get the same. A value whose `health` is `Closed` is replaced.
     ///
     /// # Errors
     ///
@@ -247,29 +280,42 @@ impl Backend {
     {
         Name::new(name)?;
         let found = self.found::<T>(name);
+
         let mut closed = None;
         if let Some((number, value)) = found {
-            if !health(value.clone()).await.is_err_and(|error| error.kind() == ErrorKind::Closed) {
+            if !health(value.clone())
+                .await
+                .is_err_and(|error| error.kind() == ErrorKind::Closed)
+            {
                 return Ok(value);
             }
+
             closed = Some(number);
         }
+
         let made = make()?;
         let mut in_memory = self.in_memory.lock().unwrap_or_else(PoisonError::into_inner);
+
         // Another call may have been faster.
         if let Some((number, value)) = in_memory.find::<T>(name)
             && closed != Some(number)
         {
             return Ok(value);
         }
+
         in_memory.count += 1;
         let entry = (in_memory.count, Box::new(made.clone()) as Box<dyn Any + Send>);
-        in_memory.values.insert((TypeId::of::<T>(), name.to_owned()), entry);
+        in_memory
+            .values
+            .insert((TypeId::of::<T>(), name.to_owned()), entry);
         Ok(made)
     }
 
     fn found<T: Clone + 'static>(&self, name: &str) -> Option<(u64, T)> {
-        self.in_memory.lock().unwrap_or_else(PoisonError::into_inner).find(name)
+        self.in_memory
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .find(name)
     }
 }
 
@@ -296,7 +342,8 @@ impl Storage {
         "postgres",
     ];
 
-    /// The name of its kind, which is also the name of its feature: `memory`, `disk`, `redis`, `kafka`, `scylla`, `postgres`.
+    /// The name of its kind, which is also the name of its feature: `memory`, `disk`, `redis`, `kafka`,
+    /// `scylla`, `postgres`.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -314,7 +361,8 @@ impl Storage {
         }
     }
 
-    /// The error of `krate`, a pattern that can use this storage, but was compiled without the feature for it.
+    /// The error of `krate`, a pattern that can use this storage, but was compiled without the feature for
+    /// it.
     #[cold]
     #[must_use]
     pub fn not_compiled(&self, krate: &str) -> Error {
@@ -365,6 +413,7 @@ impl Storage {
                 #[cfg(feature = "postgres")]
                 Self::Postgres(postgres) => postgres.close().await,
             }
+
             Ok(())
         })
     }
@@ -395,7 +444,10 @@ async fn connect(address: Address) -> Result<Storage> {
         #[cfg(feature = "postgres")]
         ("postgres", Address::Server(config)) => Postgres::connect(&config).await.map(Storage::Postgres),
         _ => {
-            let text = format!("{} needs the feature `{kind}`, which is not enabled", example(kind));
+            let text = format!(
+                "{} needs the feature `{kind}`, which is not enabled",
+                example(kind)
+            );
             Err(Error::new(ErrorKind::Unsupported, kind, "open", text))
         }
     }
@@ -422,7 +474,10 @@ impl fmt::Debug for Backend {
 /// For connections with settings of their own.
 impl FromIterator<Storage> for Backend {
     fn from_iter<I: IntoIterator<Item = Storage>>(storages: I) -> Self {
-        Self { storages: storages.into_iter().collect(), in_memory: Arc::default() }
+        Self {
+            storages: storages.into_iter().collect(),
+            in_memory: Arc::default(),
+        }
     }
 }
 
@@ -451,10 +506,16 @@ mod tests {
 
     async fn open(backend: &Backend, name: &str, is_open: bool) -> Result<Arc<u64>> {
         static MADE: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+
         let make = || Ok(Arc::new(MADE.fetch_add(1, std::sync::atomic::Ordering::Relaxed)));
         let health = async |_: Arc<u64>| {
-            if is_open { Ok(()) } else { Err(Error::new(ErrorKind::Closed, "memory", "health", "closed")) }
+            if is_open {
+                Ok(())
+            } else {
+                Err(Error::new(ErrorKind::Closed, "memory", "health", "closed"))
+            }
         };
+
         backend.in_memory(name, health, make).await
     }
 
@@ -464,22 +525,39 @@ mod tests {
         let orders = open(&backend, "orders", true).await.unwrap();
         assert_eq!(open(&backend.clone(), "orders", true).await.unwrap(), orders);
         assert_ne!(open(&backend, "bills", true).await.unwrap(), orders);
-        assert_ne!(open(&Backend::from(Storage::Memory), "orders", true).await.unwrap(), orders);
+
+        assert_ne!(
+            open(&Backend::from(Storage::Memory), "orders", true)
+                .await
+                .unwrap(),
+            orders
+        );
+
         let after = open(&backend, "orders", false).await.unwrap();
         assert_ne!(after, orders);
         assert_eq!(open(&backend, "orders", true).await.unwrap(), after);
-        assert_eq!(open(&backend, "", true).await.unwrap_err().kind(), ErrorKind::Invalid);
+        assert_eq!(
+            open(&backend, "", true).await.unwrap_err().kind(),
+            ErrorKind::Invalid
+        );
         backend.health().await.unwrap();
     }
 
     #[tokio::test]
     async fn a_pattern_takes_the_first_storage_that_can_hold_it_or_names_others() {
         let backend = Backend::open("memory:").await.unwrap();
-        assert_eq!(backend.choose("limits", &["redis", "memory"]).unwrap().name(), "memory");
+        assert_eq!(
+            backend.choose("limits", &["redis", "memory"]).unwrap().name(),
+            "memory"
+        );
+
         let error = backend.choose("rows", &["scylla", "disk"]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported);
+
         assert!(
-            error.to_string().contains("memory cannot hold rows: add scylla://.. or a folder"),
+            error
+                .to_string()
+                .contains("memory cannot hold rows: add scylla://.. or a folder"),
             "{error}"
         );
     }

@@ -7,8 +7,8 @@ use std::{
 
 /// Pauses between attempts, which double up to a longest one.
 ///
-/// Each pause is random, between half of its length and all of it, so that clients that failed together do not return together. A
-/// constant serves as the template:
+/// Each pause is random, between half of its length and all of it, so that clients that failed together do
+/// not return together. A constant serves as the template:
 ///
 /// ```
 /// use std::time::Duration;
@@ -54,7 +54,10 @@ impl Backoff {
     /// The same as it is after this many pauses.
     #[must_use]
     pub const fn after(self, pauses: u32) -> Self {
-        Self { next: self.next.saturating_mul(2_u32.saturating_pow(pauses)), ..self }
+        Self {
+            next: self.next.saturating_mul(2_u32.saturating_pow(pauses)),
+            ..self
+        }
     }
 }
 
@@ -81,6 +84,9 @@ mod tests {
         let mut backoff = Backoff::new(Duration::MAX, Duration::MAX);
         assert!(backoff.pause_by(u64::MAX) >= Duration::MAX / 2);
         assert!(backoff.pause_by(u64::MAX) <= Duration::MAX);
-        assert_eq!(Backoff::new(Duration::ZERO, Duration::ZERO).pause(), Duration::ZERO);
+        assert_eq!(
+            Backoff::new(Duration::ZERO, Duration::ZERO).pause(),
+            Duration::ZERO
+        );
     }
 }

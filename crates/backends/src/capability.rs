@@ -2,8 +2,9 @@
 
 /// Declares the properties of a backend, with a `const` constructor and a builder method for each property.
 ///
-/// Properties without a default are arguments of `new`. The builder method of a `bool` sets it, that of an `Option` takes its content, and
-/// any other takes the value. There is none for a property with `= const`. The struct is `#[non_exhaustive]`, so that a later release can add properties.
+/// Properties without a default are arguments of `new`. The builder method of a `bool` sets it, that of an
+/// `Option` takes its content, and any other takes the value. There is none for a property with `= const`.
+/// The struct is `#[non_exhaustive]`, so that a later release can add properties.
 ///
 /// ```
 /// backends::capability! {
@@ -26,8 +27,8 @@ macro_rules! capability {
     ($(#[$attr:meta])* pub struct $name:ident { $($properties:tt)* }) => {
         $crate::capability! { @ [$(#[$attr])*] $name [] [] [] [] $($properties)* }
     };
-    // Processes one property at a time. The lists collect the fields, the arguments of `new`, the fields that it sets, and the builder
-    // methods.
+    // Processes one property at a time. The lists collect the fields, the arguments of `new`, the fields that
+    // it sets, and the builder methods.
     (@ $attr:tt $name:ident [$($field:tt)*] $args:tt [$($new:tt)*] [$($method:tt)*]
         $(#[$doc:meta])* pub $property:ident: bool = false, $($rest:tt)*
     ) => {

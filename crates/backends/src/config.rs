@@ -6,8 +6,14 @@ pub(crate) mod postgres;
 
 use postgres::PostgresOptions;
 
-/// Longer time-outs are reduced to this, 24 days: it can be added to any time, and every driver can count it in milliseconds.
-#[cfg(any(feature = "redis", feature = "kafka", feature = "scylla", feature = "postgres"))]
+/// Longer time-outs are reduced to this, 24 days: it can be added to any time, and every driver can count it
+/// in milliseconds.
+#[cfg(any(
+    feature = "redis",
+    feature = "kafka",
+    feature = "scylla",
+    feature = "postgres"
+))]
 pub(crate) const LONGEST: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// The default time-out for connections and answers.
@@ -28,9 +34,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// | `postgres://[user:password@]host[:port],..[/database]` | PostgreSQL; of several hosts the first that takes writes |
 /// | `host=10.0.0.1 user=app dbname=shop` | the same as a keyword string of libpq |
 ///
-/// `valkey` can replace `redis`: `valkey://`, `valkeys://`, `valkey-cluster://`. User and password must be percent-encoded if they contain
-/// `:`, `/`, `@`, `,`, `?` or `%`. Neither is ever displayed. For Redis, a single word before the `@` is the password; a user without a
-/// password is written `user:@`.
+/// `valkey` can replace `redis`: `valkey://`, `valkeys://`, `valkey-cluster://`. User and password must be
+/// percent-encoded if they contain `:`, `/`, `@`, `,`, `?` or `%`. Neither is ever displayed. For Redis, a
+/// single word before the `@` is the password; a user without a password is written `user:@`.
 ///
 /// Options follow after `?`, separated by `&`:
 ///
@@ -48,9 +54,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// | `schema=shop` | PostgreSQL: the schema for the tables and functions of patterns, by default `patterns` |
 /// | `max_connections=20` | PostgreSQL: the size of the pool, by default 16 |
 ///
-/// PostgreSQL also takes the options of libpq, such as `host`, `user`, `passfile`, `target_session_attrs` and `keepalives_idle`. An option
-/// that asks for something which is not implemented, such as `sslcrl` or `service`, is refused. The default user is `postgres`, and the
-/// default database has the name of the user. [`parse_with_env`](Self::parse_with_env) adds the `PG*` variables.
+/// PostgreSQL also takes the options of libpq, such as `host`, `user`, `passfile`, `target_session_attrs` and
+/// `keepalives_idle`. An option that asks for something which is not implemented, such as `sslcrl` or
+/// `service`, is refused. The default user is `postgres`, and the default database has the name of the user.
+/// [`parse_with_env`](Self::parse_with_env) adds the `PG*` variables.
 ///
 /// | `sslmode` | connection |
 /// |---|---|
@@ -144,7 +151,13 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    const ALL: [Self; 5] = [Self::Redis, Self::RedisCluster, Self::Kafka, Self::Scylla, Self::Postgres];
+    const ALL: [Self; 5] = [
+        Self::Redis,
+        Self::RedisCluster,
+        Self::Kafka,
+        Self::Scylla,
+        Self::Postgres,
+    ];
 
     /// The name used in URLs, in [`Error::backend`] and in labels.
     #[must_use]
@@ -169,8 +182,8 @@ impl Scheme {
 }
 
 impl Config {
-    /// Parses a URL. The default time-outs are 5 s, except that a message to Kafka may take 30 s: brokers take 9 s to detect that one of
-    /// them has failed, and then another one takes over.
+    /// Parses a URL. The default time-outs are 5 s, except that a message to Kafka may take 30 s: brokers
+    /// take 9 s to detect that one of them has failed, and then another one takes over.
     ///
     /// # Errors
     ///
@@ -179,8 +192,9 @@ impl Config {
         Self::parse_with_env(url, |_| None)
     }
 
-    /// Parses a URL, and takes what a URL of PostgreSQL leaves out from the variables that `psql` reads: `PGHOST`, `PGPASSWORD`, `PGSSLMODE`
-    /// and the others, and `HOME` for the file `.pgpass`. `env` looks up a variable.
+    /// Parses a URL, and takes what a URL of PostgreSQL leaves out from the variables that `psql` reads:
+    /// `PGHOST`, `PGPASSWORD`, `PGSSLMODE` and the others, and `HOME` for the file `.pgpass`. `env` looks up
+    /// a variable.
     ///
     /// ```
     /// # fn f() -> backends::Result<()> {
@@ -218,31 +232,44 @@ impl Config {
     fn parse_url(url: &str) -> Result<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
         let Some((scheme, way, mut tls)) = scheme_of(scheme) else {
-            let known = Scheme::ALL.map(|scheme| format!("{}://", scheme.as_str())).join(", ");
+            let known = Scheme::ALL
+                .map(|scheme| format!("{}://", scheme.as_str()))
+                .join(", ");
             let text = format!("the url does not begin with one of {known}, redis-sentinel://, unix://");
             return Err(Error::new(ErrorKind::Config, "backends", "parse", text));
         };
+
         let is_redis = matches!(scheme, Scheme::Redis | Scheme::RedisCluster);
         let bad = |what: String| Error::new(ErrorKind::Config, scheme.as_str(), "parse", what);
+
         if rest.contains('#') {
             return Err(bad("the url has a fragment".into()));
         }
+
         let (rest, options) = rest.split_once('?').unwrap_or((rest, ""));
         // The text before a misplaced question mark may contain a password.
         if options.contains('@') {
             return Err(bad("user or password is not percent-encoded".into()));
         }
-        let (mut connect_timeout, mut request_timeout, mut sasl) = (TIMEOUT, None, None);
-        let (mut client_name, mut database, mut datacenter) = (None, None, None);
+
+        let mut connect_timeout = TIMEOUT;
+        let mut request_timeout = None;
+        let mut sasl = None;
+        let mut client_name = None;
+        let mut database = None;
+        let mut datacenter = None;
+
         let mut sentinel = Sentinel::default();
         for option in options.split('&').filter(|option| !option.is_empty()) {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
             let value = decode(value).filter(|value| !value.is_empty());
             let value = value.ok_or_else(|| bad(format!("the option {name} has no value")))?;
+
             let time = || {
                 let time = parse_duration(&value).ok().filter(|time| !time.is_zero());
                 time.ok_or_else(|| bad(format!("the option {name} is not a duration such as 50ms or 2s")))
             };
+
             match (name, &mut tls) {
                 ("timeout", _) => request_timeout = Some(time()?),
                 ("connect_timeout", _) => connect_timeout = time()?,
@@ -266,8 +293,9 @@ impl Config {
                     return Err(bad(format!("the option {name} is for tls: {tls}")));
                 }
                 ("sasl", _) if scheme == Scheme::Kafka => {
-                    let known =
-                        Sasl::ALL.into_iter().find(|known| known.as_str().eq_ignore_ascii_case(&value));
+                    let known = Sasl::ALL
+                        .into_iter()
+                        .find(|known| known.as_str().eq_ignore_ascii_case(&value));
                     let known =
                         known.ok_or_else(|| bad("sasl is plain, scram-sha-256 or scram-sha-512".into()));
                     sasl = Some(known?);
@@ -281,18 +309,25 @@ impl Config {
                         Scheme::Kafka => "timeout, connect_timeout, ca, cert, key, sasl",
                         _ => "timeout, connect_timeout, datacenter",
                     };
+
                     return Err(bad(format!(
                         "unknown option {name:?} for this kind of url: the options are {known}"
                     )));
                 }
             }
         }
-        if tls.as_ref().is_some_and(|tls| tls.cert.is_some() != tls.key.is_some()) {
+
+        if tls
+            .as_ref()
+            .is_some_and(|tls| tls.cert.is_some() != tls.key.is_some())
+        {
             return Err(bad("the options cert and key go together".into()));
         }
+
         let (login, rest) = match rest.rsplit_once('@') {
             Some((login, rest)) => {
-                // A single word is a password, as in the servers' own tools: a secret must not be treated as a user name.
+                // A single word is a password, as in the servers' own tools: a secret must not be treated as
+                // a user name.
                 let alone = if is_redis { ("", login) } else { (login, "") };
                 let (user, password) = login.split_once(':').unwrap_or(alone);
                 match (decode(user), decode(password)) {
@@ -302,6 +337,7 @@ impl Config {
             }
             None => (None, rest),
         };
+
         let (nodes, path) = if way == Addressing::Socket {
             let socket = decode(rest).filter(|path| path.starts_with('/') && path.len() > 1);
             let text = "a socket needs an absolute path: unix:///run/redis.sock";
@@ -315,29 +351,47 @@ impl Config {
                     .filter(|master| !master.is_empty())
                     .ok_or_else(|| bad("no master is named: redis-sentinel://host/master".into()))?;
             }
-            let port = if way == Addressing::Sentinels { 26_379 } else { scheme.default_port() };
+
+            let port = if way == Addressing::Sentinels {
+                26_379
+            } else {
+                scheme.default_port()
+            };
+
             let node =
                 |node| parse_node(node, port).ok_or_else(|| bad(format!("no host and port: {node:?}")));
             (nodes.split(',').map(node).collect::<Result<Vec<_>>>()?, path)
         };
+
         if scheme == Scheme::Redis && way == Addressing::Direct && nodes.len() > 1 {
             return Err(bad(
-                "several hosts: a cluster is redis-cluster://, sentinels are redis-sentinel://".into()
+                "several hosts: a cluster is redis-cluster://, sentinels are redis-sentinel://".into(),
             ));
         }
-        let path = if path.is_empty() { database } else { Some(path.to_owned()) };
+
+        let path = if path.is_empty() {
+            database
+        } else {
+            Some(path.to_owned())
+        };
+
         let path_is_good = match (scheme, &path) {
             (_, None) => true,
             (Scheme::Redis, Some(path)) => path.parse::<u16>().is_ok(),
             (Scheme::Scylla, Some(path)) => path.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_'),
             (_, Some(_)) => false,
         };
+
         if !path_is_good {
-            return Err(bad("the path after the hosts is not a valid database number or keyspace".into()));
+            return Err(bad(
+                "the path after the hosts is not a valid database number or keyspace".into(),
+            ));
         }
+
         if sasl.is_some() && login.is_none() {
             return Err(bad("the option sasl needs a user and a password".into()));
         }
+
         let sentinel = (way == Addressing::Sentinels).then_some(sentinel);
         Ok(Self {
             scheme,
@@ -377,7 +431,12 @@ impl Config {
 }
 
 /// Settings for the connections.
-#[cfg(any(feature = "redis", feature = "kafka", feature = "scylla", feature = "postgres"))]
+#[cfg(any(
+    feature = "redis",
+    feature = "kafka",
+    feature = "scylla",
+    feature = "postgres"
+))]
 impl Config {
     /// The error of a `connect` with the URL of another kind of server.
     pub(crate) fn expect(&self, schemes: &[Scheme]) -> Result<()> {
@@ -390,7 +449,12 @@ impl Config {
     }
 
     /// User and password.
-    #[cfg(any(feature = "redis", feature = "kafka", feature = "scylla", feature = "postgres"))]
+    #[cfg(any(
+        feature = "redis",
+        feature = "kafka",
+        feature = "scylla",
+        feature = "postgres"
+    ))]
     pub(crate) fn login(&self) -> Option<(&str, &str)> {
         self.login.as_ref().map(|(user, password)| (&**user, &**password))
     }
@@ -424,7 +488,11 @@ impl Config {
     /// The login mechanism.
     #[cfg(feature = "kafka")]
     pub(crate) fn sasl(&self) -> Sasl {
-        self.sasl.unwrap_or(if self.tls.is_some() { Sasl::Plain } else { Sasl::Scram512 })
+        self.sasl.unwrap_or(if self.tls.is_some() {
+            Sasl::Plain
+        } else {
+            Sasl::Scram512
+        })
     }
 
     #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
@@ -437,7 +505,15 @@ impl Config {
     pub(crate) fn only(&self, node: &str) -> Option<Self> {
         let (host, port) = node.rsplit_once(':')?;
         let nodes = vec![(host.to_owned(), port.parse().ok()?)];
-        let mut alone = Self { scheme: Scheme::Redis, nodes, path: None, sentinel: None, ..self.clone() };
+
+        let mut alone = Self {
+            scheme: Scheme::Redis,
+            nodes,
+            path: None,
+            sentinel: None,
+            ..self.clone()
+        };
+
         if let Some(tls) = &mut alone.tls {
             // The node's certificate may contain the name of the cluster instead.
             tls.hosts = self.nodes.iter().map(|(host, _)| host.clone()).collect();
@@ -493,18 +569,31 @@ impl fmt::Display for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let [(socket, SOCKET)] = &self.nodes[..] {
             write!(f, "unix://{socket}")?;
-            return self.path.as_ref().map_or(Ok(()), |database| write!(f, "?db={database}"));
+            return self
+                .path
+                .as_ref()
+                .map_or(Ok(()), |database| write!(f, "?db={database}"));
         }
-        let scheme = if self.sentinel.is_some() { "redis-sentinel" } else { self.scheme.as_str() };
+
+        let scheme = if self.sentinel.is_some() {
+            "redis-sentinel"
+        } else {
+            self.scheme.as_str()
+        };
+
         match &self.tls {
             Some(_) if self.scheme == Scheme::Kafka => write!(f, "{scheme}+ssl://")?,
             Some(_) => write!(f, "{}://", scheme.replacen("redis", "rediss", 1))?,
             None => write!(f, "{scheme}://")?,
         }
+
         for (i, (host, port)) in self.nodes.iter().enumerate() {
             write!(f, "{}{host}:{port}", if i == 0 { "" } else { "," })?;
         }
-        self.sentinel.as_ref().map_or(Ok(()), |sentinel| write!(f, "/{}", sentinel.master))?;
+
+        self.sentinel
+            .as_ref()
+            .map_or(Ok(()), |sentinel| write!(f, "/{}", sentinel.master))?;
         self.path.as_ref().map_or(Ok(()), |path| write!(f, "/{path}"))
     }
 }
@@ -539,18 +628,23 @@ fn scheme_of(text: &str) -> Option<(Scheme, Addressing, Option<TlsFiles>)> {
     if matches!(&*text, "unix" | "redis+unix") {
         return Some((Scheme::Redis, Addressing::Socket, None));
     }
+
     let (text, tls) = match text.strip_prefix("rediss") {
         Some(rest) => (format!("redis{rest}"), Some(TlsFiles::default())),
         None => (text, None),
     };
+
     if text == "kafka+ssl" {
         return Some((Scheme::Kafka, Addressing::Direct, Some(TlsFiles::default())));
     }
+
     if text == "redis-sentinel" {
         return Some((Scheme::Redis, Addressing::Sentinels, tls));
     }
-    let scheme =
-        Scheme::ALL.into_iter().find(|known| known.as_str() == text && *known != Scheme::Postgres)?;
+
+    let scheme = Scheme::ALL
+        .into_iter()
+        .find(|known| known.as_str() == text && *known != Scheme::Postgres)?;
     Some((scheme, Addressing::Direct, tls))
 }
 
@@ -558,9 +652,13 @@ fn scheme_of(text: &str) -> Option<(Scheme, Addressing, Option<TlsFiles>)> {
 fn parse_node(node: &str, default_port: u16) -> Option<(String, u16)> {
     let ipv6_end = node.rfind(']').map_or(0, |end| end + 1);
     let (host, port) = match node[ipv6_end..].find(':') {
-        Some(colon) => (&node[..ipv6_end + colon], node[ipv6_end + colon + 1..].parse().ok()?),
+        Some(colon) => (
+            &node[..ipv6_end + colon],
+            node[ipv6_end + colon + 1..].parse().ok()?,
+        ),
         None => (node, default_port),
     };
+
     let good = !host.is_empty()
         && port != 0
         && !host.contains(['/', ' '])
@@ -580,6 +678,7 @@ pub(crate) fn decode(text: &str) -> Option<String> {
         let mut digit = || char::from(bytes.next()?).to_digit(16);
         decoded.push(u8::try_from(digit()? * 16 + digit()?).ok()?);
     }
+
     String::from_utf8(decoded).ok()
 }
 
@@ -600,13 +699,25 @@ mod tests {
         check("Redis://Host", "redis://Host:6379");
         check("valkeys-cluster://h", "rediss-cluster://h:6379");
         check("redis://h?db=3", "redis://h:6379/3");
-        check("unix:///run/my%20redis.sock?db=3", "unix:///run/my redis.sock?db=3");
+        check(
+            "unix:///run/my%20redis.sock?db=3",
+            "unix:///run/my redis.sock?db=3",
+        );
         check("valkey+unix://:hush@/run/redis.sock", "unix:///run/redis.sock");
         check("redis-sentinel://a,b:1/main", "redis-sentinel://a:26379,b:1/main");
-        check("rediss-sentinel://u:p@a/main/3?sentinel_password=s", "rediss-sentinel://a:26379/main/3");
+        check(
+            "rediss-sentinel://u:p@a/main/3?sentinel_password=s",
+            "rediss-sentinel://a:26379/main/3",
+        );
         check("kafka://[::1]:5,[::2]", "kafka://[::1]:5,[::2]:9092");
-        check("kafka+ssl://u:p@h?ca=/x.pem&sasl=scram-sha-256", "kafka+ssl://h:9092");
-        check("scylla://127.0.0.2,127.0.0.3:9/ks", "scylla://127.0.0.2:9042,127.0.0.3:9/ks");
+        check(
+            "kafka+ssl://u:p@h?ca=/x.pem&sasl=scram-sha-256",
+            "kafka+ssl://h:9092",
+        );
+        check(
+            "scylla://127.0.0.2,127.0.0.3:9/ks",
+            "scylla://127.0.0.2:9042,127.0.0.3:9/ks",
+        );
         check(
             "postgresql://u:p@a,b:1/shop?sslmode=require&channel_binding=require",
             "postgres://a:5432,b:1/shop",
@@ -669,17 +780,36 @@ mod tests {
         let config = Config::parse("redis://h?timeout=50ms&connect_timeout=2s").unwrap();
         let times = (config.request_timeout, config.connect_timeout);
         assert_eq!(times, (Some(Duration::from_millis(50)), Duration::from_secs(2)));
+
         let config = Config::parse("redis://h?timeout=1.5s&connect_timeout=2min").unwrap();
         let times = (config.request_timeout, config.connect_timeout);
-        assert_eq!(times, (Some(Duration::from_millis(1_500)), Duration::from_secs(120)));
-        let files = Config::parse("rediss://h?ca=/a%20b.pem&cert=/c&key=/k").unwrap().tls.unwrap();
+        assert_eq!(
+            times,
+            (Some(Duration::from_millis(1_500)), Duration::from_secs(120))
+        );
+
+        let files = Config::parse("rediss://h?ca=/a%20b.pem&cert=/c&key=/k")
+            .unwrap()
+            .tls
+            .unwrap();
         let path = |path: &str| Some(PathBuf::from(path));
-        assert_eq!((files.ca, files.cert, files.key), (path("/a b.pem"), path("/c"), path("/k")));
-        assert_eq!(Config::parse("rediss://h").unwrap().tls, Some(TlsFiles::default()));
+
+        assert_eq!(
+            (files.ca, files.cert, files.key),
+            (path("/a b.pem"), path("/c"), path("/k"))
+        );
+        assert_eq!(
+            Config::parse("rediss://h").unwrap().tls,
+            Some(TlsFiles::default())
+        );
         assert_eq!(Config::parse("redis://h").unwrap().tls, None);
+
         let config =
             Config::parse("postgres://h?sslrootcert=/x&sslmode=verify-full&connect_timeout=10").unwrap();
-        assert_eq!((config.tls.unwrap().ca, config.connect_timeout), (path("/x"), Duration::from_secs(10)));
+        assert_eq!(
+            (config.tls.unwrap().ca, config.connect_timeout),
+            (path("/x"), Duration::from_secs(10))
+        );
         assert_eq!(Config::parse("postgres://h?sslmode=disable").unwrap().tls, None);
     }
 
@@ -687,13 +817,16 @@ mod tests {
     fn logins_are_decoded_and_never_shown() {
         let config = Config::parse("redis://us%40er:p%3Ass%2fw%25rd@h").unwrap();
         assert_eq!(config.login, Some(("us@er".into(), "p:ss/w%rd".into())));
+
         let password_only = Config::parse("redis://:hush@h").unwrap();
         assert_eq!(password_only.login, Some((String::new(), "hush".into())));
+
         // If it were sent as a user name, it would appear in the log of the server.
         assert_eq!(Config::parse("redis://hush@h").unwrap(), password_only);
         let user_only = |url| Config::parse(url).unwrap().login;
         assert_eq!(user_only("redis://ann:@h"), Some(("ann".into(), String::new())));
         assert_eq!(user_only("scylla://ann@h"), Some(("ann".into(), String::new())));
+
         for (config, secrets) in [(config, ["us@er", "ss/w"]), (password_only, ["hush", "hush"])] {
             let shown = format!("{config} {config:?}");
             assert!(secrets.iter().all(|secret| !shown.contains(secret)), "{shown}");

@@ -12,7 +12,8 @@ macro_rules! conformance_case {
         pub struct Case {
             /// Its name, in snake case.
             pub name: &'static str,
-            /// Checks whether a backend has the capability that the case needs. The error names what is missing.
+            /// Checks whether a backend has the capability that the case needs. The error names what is
+            /// missing.
             pub needs: fn(&$capability) -> Result<(), &'static str>,
             run: fn($fixture) -> $crate::BoxFuture<'static, ()>,
         }
@@ -20,7 +21,11 @@ macro_rules! conformance_case {
         impl Case {
             /// A case that applies to every backend.
             const fn new(name: &'static str, run: fn($fixture) -> $crate::BoxFuture<'static, ()>) -> Self {
-                Self { name, needs: |_| Ok(()), run }
+                Self {
+                    name,
+                    needs: |_| Ok(()),
+                    run,
+                }
             }
 
             /// A case that applies to the backends for which `needs` returns no error.
@@ -37,7 +42,9 @@ macro_rules! conformance_case {
 
         impl ::std::fmt::Debug for Case {
             fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
-                f.debug_struct("Case").field("name", &self.name).finish_non_exhaustive()
+                f.debug_struct("Case")
+                    .field("name", &self.name)
+                    .finish_non_exhaustive()
             }
         }
     };
@@ -51,11 +58,13 @@ macro_rules! cases {
     };
 }
 
-/// The contract of `open(&backend, name)`, for every pattern: the same [names](crate::Name) are valid on every storage, a name finds its
-/// data again, different names never meet, and a closed backend opens nothing.
+/// The contract of `open(&backend, name)`, for every pattern: the same [names](crate::Name) are valid on
+/// every storage, a name finds its data again, different names never meet, and a closed backend opens
+/// nothing.
 ///
-/// `visit` opens the pattern under a name, leaves a trace in it, and returns how many traces it found there. It is called at most twice for
-/// a name. All names contain `unique`, which no other test may use. The case closes `backend`.
+/// `visit` opens the pattern under a name, leaves a trace in it, and returns how many traces it found there.
+/// It is called at most twice for a name. All names contain `unique`, which no other test may use. The case
+/// closes `backend`.
 ///
 /// # Panics
 ///
@@ -82,8 +91,13 @@ pub async fn names_separate(
             }
         }
     }
+
     for name in &names {
-        assert_eq!(done(visit(name).await), 1, "{name:?} must find its own trace and no other");
+        assert_eq!(
+            done(visit(name).await),
+            1,
+            "{name:?} must find its own trace and no other"
+        );
     }
 
     done(backend.close().await);

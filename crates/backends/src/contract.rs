@@ -14,8 +14,9 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// | `Store!(boxed);` | the twin, for an implementation of the contract |
 /// | `Store!(forwarded);` | the contract, for a pointer to an implementation or to the twin |
 ///
-/// The methods of a contract take `&self`, and return a value or an `impl Future<Output = ..> + Send`. Provided methods are forwarded like the
-/// others. The type `BoxFuture` has to be in scope. Futures of a generic twin need bounds: `Store!(declared [where K: 'a]);`.
+/// The methods of a contract take `&self`, and return a value or an `impl Future<Output = ..> + Send`.
+/// Provided methods are forwarded like the others. The type `BoxFuture` has to be in scope. Futures of a
+/// generic twin need bounds: `Store!(declared [where K: 'a]);`.
 ///
 /// ```
 /// use std::{fmt::Debug, sync::Arc};

@@ -1,6 +1,7 @@
 //! A macro for types of which only some fields are worth showing.
 
-/// Implements `Debug` for a type, with these fields. What is deeper in it, or the result of a method, has a name and a path.
+/// Implements `Debug` for a type, with these fields. What is deeper in it, or the result of a method, has a
+/// name and a path.
 ///
 /// ```
 /// use std::fmt::Debug;

@@ -39,9 +39,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// A local folder for state that has to survive `kill -9` and a power cut.
 ///
-/// Clones share one connection: a service opens its folder once and gives a clone to each pattern. A write is acknowledged once it is on
-/// the disk; concurrent writes share one synchronization. Several processes may open one folder, and wait for each other's writes for up
-/// to 5 s.
+/// Clones share one connection: a service opens its folder once and gives a clone to each pattern. A write is
+/// acknowledged once it is on the disk; concurrent writes share one synchronization. Several processes may
+/// open one folder, and wait for each other's writes for up to 5 s.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -82,8 +82,8 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// `Config` if the folder cannot be created or written, or contains something else; `Unavailable` while another process locks the
-    /// file.
+    /// `Config` if the folder cannot be created or written, or contains something else; `Unavailable` while
+    /// another process locks the file.
     pub async fn open(folder: impl Into<PathBuf>) -> Result<Self> {
         Self::open_path(folder.into()).await
     }
@@ -94,16 +94,24 @@ impl Disk {
                 let message = format!("the folder {} cannot be created: {error}", folder.display());
                 Error::new(ErrorKind::Config, BACKEND, "open", message).with_source(error)
             })?;
+
             let connection = connect(&folder, false)
                 .map_err(|error| disk_error("open", error).about(&folder.join(FILE).display().to_string()))?;
             let (jobs, queue) = mpsc::channel(QUEUE);
+
             let thread = thread::Builder::new()
                 .name("patterns-disk".to_owned())
                 .spawn(move || writer::run(connection, queue))
                 .map_err(|error| {
-                    Error::new(ErrorKind::Unavailable, BACKEND, "open", "no thread can be started")
-                        .with_source(error)
+                    Error::new(
+                        ErrorKind::Unavailable,
+                        BACKEND,
+                        "open",
+                        "no thread can be started",
+                    )
+                    .with_source(error)
                 })?;
+
             Ok(Self(Arc::new(Inner {
                 folder,
                 writer: Mutex::new(Some(Writer { jobs, thread })),
@@ -135,22 +143,29 @@ impl Disk {
     ///
     /// Cancel safe: a dropped call does not stop this.
     pub async fn close(&self) {
-        let writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = self
+            .0
+            .writer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+
         if let Some(writer) = writer {
             let _ = writer.stop().await;
         }
         self.0.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// Runs `job` in its own transaction, and returns once the changes are on the disk. If it fails, its changes are discarded; other jobs
-    /// are not affected.
+    /// Runs `job` in its own transaction, and returns once the changes are on the disk. If it fails, its
+    /// changes are discarded; other jobs are not affected.
     ///
     /// Not cancel safe: a job that was submitted runs even if the call is dropped.
     ///
     /// # Errors
     ///
-    /// The errors of `job`, as converted by [`disk_error`]; `Closed`; `Unavailable` while another process locks the file. An `Ambiguous`
-    /// error means that the disk failed or became full while the changes were committed.
+    /// The errors of `job`, as converted by [`disk_error`]; `Closed`; `Unavailable` while another process
+    /// locks the file. An `Ambiguous` error means that the disk failed or became full while the changes were
+    /// committed.
     ///
     /// # Panics
     ///
@@ -171,6 +186,7 @@ impl Disk {
             if self.jobs(op)?.send(write).await.is_err() {
                 return Err(closed(op));
             }
+
             match answered.await {
                 Ok(Ok(result)) => result,
                 Ok(Err(panic)) => resume_unwind(panic),
@@ -203,23 +219,35 @@ impl Disk {
         Box::pin(async move {
             drop(self.jobs(op)?);
             let shared = Arc::clone(&self.0);
-            let Ok(_permit) = self.0.reads.acquire().await else { return Err(closed(op)) };
+
+            let Ok(_permit) = self.0.reads.acquire().await else {
+                return Err(closed(op));
+            };
+
             let read = blocking(move || {
                 let idle = shared.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
                 let connection = match idle {
                     Some(connection) => connection,
                     None => connect(&shared.folder, true)?,
                 };
+
                 let result = job(&connection);
-                shared.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+                shared
+                    .idle
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(connection);
+
                 result
             });
+
             read.await.map_err(|error| disk_error(op, error).of_read())
         })
     }
 
-    /// Updates the tables of `pattern`: runs each of `steps` that was not applied to this folder yet, in order, in one transaction. Only
-    /// append to `steps`, so that folders of all earlier releases can be opened.
+    /// Updates the tables of `pattern`: runs each of `steps` that was not applied to this folder yet, in
+    /// order, in one transaction. Only append to `steps`, so that folders of all earlier releases can be
+    /// opened.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -229,7 +257,10 @@ impl Disk {
     #[cfg(feature = "rusqlite-0_39")]
     pub async fn migrate(&self, pattern: &'static str, steps: &'static [&'static str]) -> Result<()> {
         let known = steps.len();
-        match self.write("migrate", move |connection| apply(connection, pattern, steps)).await? {
+        match self
+            .write("migrate", move |connection| apply(connection, pattern, steps))
+            .await?
+        {
             found if found > known => {
                 let message = format!(
                     "{} was written by a newer release: {pattern} has format {found} there, and {known} here",
@@ -243,7 +274,10 @@ impl Disk {
 
     fn jobs(&self, op: &'static str) -> Result<mpsc::Sender<PendingWrite>> {
         let writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        writer.as_ref().map(|writer| writer.jobs.clone()).ok_or_else(|| closed(op))
+        writer
+            .as_ref()
+            .map(|writer| writer.jobs.clone())
+            .ok_or_else(|| closed(op))
     }
 }
 
@@ -261,12 +295,16 @@ fn erase<T: Send + 'static>(job: impl FnOnce(&Connection) -> rusqlite::Result<T>
 
 #[cfg(feature = "rusqlite-0_39")]
 fn downcast<T: 'static>(output: Output) -> T {
-    *output.downcast().unwrap_or_else(|_| unreachable!("a job returns the type that it was erased with"))
+    *output
+        .downcast()
+        .unwrap_or_else(|_| unreachable!("a job returns the type that it was erased with"))
 }
 
 /// Runs `work` on a thread that may block.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    spawn_blocking(work).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+    spawn_blocking(work)
+        .await
+        .unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
 /// Runs the steps that were not applied yet. Returns how many were applied before.
@@ -277,19 +315,27 @@ fn apply(connection: &Connection, pattern: &str, steps: &[&str]) -> rusqlite::Re
     connection.execute_batch(
         "CREATE TABLE IF NOT EXISTS patterns_format (pattern TEXT PRIMARY KEY, steps INTEGER NOT NULL) STRICT",
     )?;
+
     let done: Option<i64> = connection
-        .query_row("SELECT steps FROM patterns_format WHERE pattern = ?1", [pattern], |row| row.get(0))
+        .query_row(
+            "SELECT steps FROM patterns_format WHERE pattern = ?1",
+            [pattern],
+            |row| row.get(0),
+        )
         .optional()?;
+
     let done = usize::try_from(done.unwrap_or(0)).unwrap_or(usize::MAX);
     if done < steps.len() {
         for step in &steps[done..] {
             connection.execute_batch(step)?;
         }
+
         connection.execute(
             "INSERT OR REPLACE INTO patterns_format (pattern, steps) VALUES (?1, ?2)",
             params![pattern, i64::try_from(steps.len()).unwrap_or(i64::MAX)],
         )?;
     }
+
     Ok(done)
 }
 
@@ -297,7 +343,8 @@ fn closed(op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, BACKEND, op, "the folder was closed")
 }
 
-/// Opens the file with retries: SQLite does not wait while another process changes the journal mode, which happens in a new folder.
+/// Opens the file with retries: SQLite does not wait while another process changes the journal mode, which
+/// happens in a new folder.
 fn connect(folder: &Path, only_reads: bool) -> rusqlite::Result<Connection> {
     let mut left = BUSY;
     loop {
@@ -317,15 +364,19 @@ fn try_connect(folder: &Path, only_reads: bool) -> rusqlite::Result<Connection> 
     let connection = Connection::open_with_flags(folder.join(FILE), flags)?;
     connection.busy_timeout(BUSY)?;
     connection.set_prepared_statement_cache_capacity(128);
+
     // Prevents a manipulated file from making SQLite do more than store and find rows.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
     connection.pragma_update(None, "trusted_schema", false)?;
     connection.pragma_update(None, "journal_mode", "wal")?;
+
     // Every commit is on the disk before it is acknowledged.
     connection.pragma_update(None, "synchronous", "full")?;
-    // On macOS, `fsync` leaves data in the cache of the drive, which a power cut erases. Elsewhere, these settings have no effect.
+    // On macOS, `fsync` leaves data in the cache of the drive, which a power cut erases. Elsewhere, these
+    // settings have no effect.
     connection.pragma_update(None, "fullfsync", true)?;
     connection.pragma_update(None, "checkpoint_fullfsync", true)?;
+
     // A checkpoint blocks writers, so it runs every 40 MB instead of every 4 MB.
     connection.pragma_update(None, "wal_autocheckpoint", 10_000)?;
     connection.pragma_update(None, "cache_size", -32_768)?;

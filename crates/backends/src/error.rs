@@ -49,14 +49,15 @@ pub enum Retry {
     Never,
     /// Nothing happened. Call again after a pause.
     Safe,
-    /// The request may have been executed: there was a time-out, or the connection broke after it was sent. Do not repeat a write that is
-    /// not idempotent without further checks.
+    /// The request may have been executed: there was a time-out, or the connection broke after it was sent.
+    /// Do not repeat a write that is not idempotent without further checks.
     Ambiguous,
 }
 
 /// The error of every backend operation. It is available without any driver.
 ///
-/// Its text is one line in lower case. The cause is available as [`source`](error::Error::source). Neither contains credentials.
+/// Its text is one line in lower case. The cause is available as [`source`](error::Error::source). Neither
+/// contains credentials.
 pub struct Error(Box<Inner>);
 
 struct Inner {
@@ -78,11 +79,12 @@ thread_local! {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// What `description` of an error returns if the request was refused, and had no effect. See [`is_refusal`](Self::is_refusal).
+    /// What `description` of an error returns if the request was refused, and had no effect. See
+    /// [`is_refusal`](Self::is_refusal).
     pub const REFUSAL: &'static str = "refused, without an effect";
 
-    /// An error that a service returns when it cannot do its work now: `Unavailable`, so the call is made again after a pause. `why` is a
-    /// text or another error.
+    /// An error that a service returns when it cannot do its work now: `Unavailable`, so the call is made
+    /// again after a pause. `why` is a text or another error.
     ///
     /// ```
     /// use backends::{Error, Retry};
@@ -102,8 +104,9 @@ impl Error {
         Self::new(ErrorKind::Invalid, "", "", format!("{why:#}"))
     }
 
-    /// Whether an error of any type says that the request was refused, and had no effect: an error of the kind `Invalid`, a command that an
-    /// aggregate refused, or an error of a service that returns [`REFUSAL`](Self::REFUSAL) as its `description`.
+    /// Whether an error of any type says that the request was refused, and had no effect: an error of the
+    /// kind `Invalid`, a command that an aggregate refused, or an error of a service that returns
+    /// [`REFUSAL`](Self::REFUSAL) as its `description`.
     ///
     /// A saga refuses a step after such an error, instead of trying it again.
     pub fn is_refusal(error: &(impl error::Error + ?Sized)) -> bool {
@@ -115,8 +118,8 @@ impl Error {
         description == Self::REFUSAL
     }
 
-    /// Like [`is_refusal`](Self::is_refusal), for an error that may be wrapped, as `anyhow` and its contexts do. The outermost [`Error`] or
-    /// refusal among `error` and its sources decides.
+    /// Like [`is_refusal`](Self::is_refusal), for an error that may be wrapped, as `anyhow` and its contexts
+    /// do. The outermost [`Error`] or refusal among `error` and its sources decides.
     pub fn wraps_refusal(error: &dyn error::Error) -> bool {
         let mut next = Some(error);
         while let Some(error) = next {
@@ -131,19 +134,21 @@ impl Error {
 
             next = error.source();
         }
+
         false
     }
 
-    /// Whether `f` asks an error for its `description`, by the flag `-`, which means nothing else. The box that `anyhow` converts to
-    /// hides the type and the description of its error, but passes the formatter on.
+    /// Whether `f` asks an error for its `description`, by the flag `-`, which means nothing else. The box
+    /// that `anyhow` converts to hides the type and the description of its error, but passes the formatter
+    /// on.
     #[doc(hidden)]
     #[must_use]
     pub fn wants_description(f: &fmt::Formatter<'_>) -> bool {
         f.sign_minus()
     }
 
-    /// An error of `op` on `backend`, with the usual [`Retry`] of its kind: `Safe` for `Unavailable`, `Conflict` and `Overloaded`,
-    /// `Ambiguous` for `Timeout`, and `Never` for all others.
+    /// An error of `op` on `backend`, with the usual [`Retry`] of its kind: `Safe` for `Unavailable`,
+    /// `Conflict` and `Overloaded`, `Ambiguous` for `Timeout`, and `Never` for all others.
     pub fn new(
         kind: ErrorKind,
         backend: &'static str,
@@ -159,6 +164,7 @@ impl Error {
             | ErrorKind::Unsupported
             | ErrorKind::Config => Retry::Never,
         };
+
         Self(Box::new(Inner {
             kind,
             retry,
@@ -177,17 +183,19 @@ impl Error {
         self
     }
 
-    /// Says when the work can be done, as the header `Retry-After` does. A consumer of a stream delivers the record again after `delay`,
-    /// without using one of its attempts.
+    /// Says when the work can be done, as the header `Retry-After` does. A consumer of a stream delivers the
+    /// record again after `delay`, without using one of its attempts.
     #[must_use]
     pub fn with_retry_after(mut self, delay: Duration) -> Self {
         self.0.retry_after = Some(delay);
         self
     }
 
-    /// The text of an error of any type, with the kind and the delay of the outermost `Error` that the text includes.
+    /// The text of an error of any type, with the kind and the delay of the outermost `Error` that the text
+    /// includes.
     ///
-    /// Errors that are only known to be `Display` cannot be downcast. This finds an `Error` inside `anyhow` errors and boxes, too.
+    /// Errors that are only known to be `Display` cannot be downcast. This finds an `Error` inside `anyhow`
+    /// errors and boxes, too.
     #[doc(hidden)]
     pub fn describe(error: &dyn fmt::Display) -> (String, Option<(ErrorKind, Option<Duration>)>) {
         FIRST_DISPLAYED.set(None);
@@ -205,14 +213,23 @@ impl Error {
     /// Marks the error as that of a request that changes nothing, which is never ambiguous.
     #[must_use]
     pub fn of_read(self) -> Self {
-        if self.retry() == Retry::Ambiguous { self.with_retry(Retry::Safe) } else { self }
+        if self.retry() == Retry::Ambiguous {
+            self.with_retry(Retry::Safe)
+        } else {
+            self
+        }
     }
 
     /// The error for a reply that `op` cannot have.
     #[cold]
     #[must_use]
     pub fn unlike(backend: &'static str, op: &'static str) -> Self {
-        Self::new(ErrorKind::Corrupt, backend, op, "the server sent an unexpected reply")
+        Self::new(
+            ErrorKind::Corrupt,
+            backend,
+            op,
+            "the server sent an unexpected reply",
+        )
     }
 
     /// Adds the cause.
@@ -225,7 +242,11 @@ impl Error {
     /// The same error, without its source, for another request that failed for the same reason.
     #[must_use]
     pub fn for_another(&self) -> Self {
-        Self(Box::new(Inner { message: self.0.message.clone(), source: None, ..*self.0 }))
+        Self(Box::new(Inner {
+            message: self.0.message.clone(),
+            source: None,
+            ..*self.0
+        }))
     }
 
     /// Names the servers that were asked, if the error says that they cannot be reached.
@@ -263,7 +284,8 @@ impl Error {
         self.0.retry_after
     }
 
-    /// The name of the backend: `memory`, `redis`, `redis-cluster`, `kafka`, `scylla`, `postgres`. Empty for an error of a service.
+    /// The name of the backend: `memory`, `redis`, `redis-cluster`, `kafka`, `scylla`, `postgres`. Empty for
+    /// an error of a service.
     #[must_use]
     pub fn backend(&self) -> &'static str {
         self.0.backend
@@ -283,7 +305,15 @@ impl fmt::Display for Error {
             return f.write_str(error::Error::description(self));
         }
 
-        let Inner { kind, retry_after, backend, op, message, .. } = &*self.0;
+        let Inner {
+            kind,
+            retry_after,
+            backend,
+            op,
+            message,
+            ..
+        } = &*self.0;
+
         Self::note_displayed(*kind, *retry_after);
 
         if !backend.is_empty() {
@@ -295,7 +325,16 @@ impl fmt::Display for Error {
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Inner { kind, retry, retry_after, backend, op, message, source } = &*self.0;
+        let Inner {
+            kind,
+            retry,
+            retry_after,
+            backend,
+            op,
+            message,
+            source,
+        } = &*self.0;
+
         f.debug_struct("Error")
             .field("kind", kind)
             .field("retry", retry)
@@ -310,11 +349,18 @@ impl fmt::Debug for Error {
 
 impl error::Error for Error {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        self.0.source.as_ref().map(|source| &**source as &(dyn error::Error + 'static))
+        self.0
+            .source
+            .as_ref()
+            .map(|source| &**source as &(dyn error::Error + 'static))
     }
 
     fn description(&self) -> &str {
-        if self.0.kind == ErrorKind::Invalid { Self::REFUSAL } else { self.0.kind.as_str() }
+        if self.0.kind == ErrorKind::Invalid {
+            Self::REFUSAL
+        } else {
+            self.0.kind.as_str()
+        }
     }
 }
 
@@ -326,15 +372,25 @@ mod tests {
     fn is_one_pointer_and_one_lower_case_line() {
         assert_eq!(size_of::<Error>(), size_of::<usize>());
         let error = Error::new(ErrorKind::Timeout, "redis", "acquire", "no answer within 50 ms");
-        assert_eq!(error.to_string(), "redis acquire: no answer within 50 ms (timeout)");
+        assert_eq!(
+            error.to_string(),
+            "redis acquire: no answer within 50 ms (timeout)"
+        );
     }
 
     #[test]
     fn a_service_says_later_or_never_without_a_backend() {
         let later = Error::later(std::io::Error::other("no paper"));
-        assert_eq!((later.to_string(), later.retry()), ("no paper (unavailable)".to_owned(), Retry::Safe));
+        assert_eq!(
+            (later.to_string(), later.retry()),
+            ("no paper (unavailable)".to_owned(), Retry::Safe)
+        );
+
         let never = Error::never("no such seat");
-        assert_eq!((never.to_string(), never.retry()), ("no such seat (invalid)".to_owned(), Retry::Never));
+        assert_eq!(
+            (never.to_string(), never.retry()),
+            ("no such seat (invalid)".to_owned(), Retry::Never)
+        );
         assert!(Error::is_refusal(&never) && !Error::is_refusal(&later));
     }
 

@@ -1,6 +1,9 @@
 //! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
 
-#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+#![allow(
+    clippy::missing_panics_doc,
+    reason = "each function panics if its property is broken"
+)]
 
 use std::fmt::Write;
 
@@ -12,13 +15,15 @@ use crate::{
     text::{parse_count, parse_duration},
 };
 
-/// A URL is parsed or refused as a wrong configuration. Any password can be written in one, and is never shown.
+/// A URL is parsed or refused as a wrong configuration. Any password can be written in one, and is never
+/// shown.
 pub fn url(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
 
     if let Err(error) = address::parse(text, &|_| None) {
         assert_eq!(error.kind(), ErrorKind::Config);
     }
+
     match Config::parse(text) {
         Ok(config) => check_shown(text, &config),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Config),
@@ -28,6 +33,7 @@ pub fn url(bytes: &[u8]) {
     for byte in bytes {
         let _ = write!(password, "%{byte:02x}");
     }
+
     let config = Config::parse(&format!("redis://ann:x{password}@host")).expect("the password is encoded");
     let other = Config::parse("redis://ann:x@host").expect("a valid URL");
     assert_eq!(format!("{config} {config:?}"), format!("{other} {other:?}"));
@@ -35,15 +41,20 @@ pub fn url(bytes: &[u8]) {
     assert_eq!(config.login(), Some(("ann", &*format!("x{text}"))));
 }
 
-/// The URL in messages names the same servers. It shows decoded text, so only a URL without escapes is compared.
+/// The URL in messages names the same servers. It shows decoded text, so only a URL without escapes is
+/// compared.
 fn check_shown(url: &str, config: &Config) {
     let shown = config.to_string();
     if !url.contains('%') {
-        assert_eq!(Config::parse(&shown).map(|again| again.to_string()).ok(), Some(shown));
+        assert_eq!(
+            Config::parse(&shown).map(|again| again.to_string()).ok(),
+            Some(shown)
+        );
     }
 }
 
-/// A count with a decimal point is read exactly, or refused. No text makes the parsers of counts and durations panic.
+/// A count with a decimal point is read exactly, or refused. No text makes the parsers of counts and
+/// durations panic.
 pub fn number(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     let _ = parse_duration(text);
@@ -52,6 +63,7 @@ pub fn number(bytes: &[u8]) {
     let Some((whole, fraction)) = text.strip_suffix('k').and_then(|number| number.split_once('.')) else {
         return;
     };
+
     let digits = format!("{whole}{fraction:0<3}");
     if whole.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return;
@@ -59,9 +71,16 @@ pub fn number(bytes: &[u8]) {
 
     let (digits, rest) = digits.split_at(whole.len() + 3);
     let is_whole = rest.bytes().all(|digit| digit == b'0');
-    let exact = digits.parse::<u64>().ok().filter(|exact| is_whole && *exact <= 1 << 53);
+    let exact = digits
+        .parse::<u64>()
+        .ok()
+        .filter(|exact| is_whole && *exact <= 1 << 53);
+
     // Three decimals may be refused, because the point could stand before thousands.
-    assert!(count == exact || count.is_none() && fraction.len() == 3, "{count:?} is not {exact:?}");
+    assert!(
+        count == exact || count.is_none() && fraction.len() == 3,
+        "{count:?} is not {exact:?}"
+    );
 }
 
 #[cfg(test)]
@@ -81,12 +100,22 @@ mod tests {
             "memory: ./data kafka://broker",
             "file:///srv/my%20data",
         ];
+
         check_mutations(&samples, super::url);
     }
 
     #[test]
     fn any_count_is_read_exactly_or_refused() {
-        let samples = ["1.1k", "16.08k", "2.500k", "9007199254740.992k", "1_000,000", "10M", "1.5 minutes"];
+        let samples = [
+            "1.1k",
+            "16.08k",
+            "2.500k",
+            "9007199254740.992k",
+            "1_000,000",
+            "10M",
+            "1.5 minutes",
+        ];
+
         check_mutations(&samples, super::number);
     }
 }

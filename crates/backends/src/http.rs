@@ -1,4 +1,5 @@
-//! Errors as responses of an HTTP server. The items of this module are for the crates of this workspace, and may change with any release.
+//! Errors as responses of an HTTP server. The items of this module are for the crates of this workspace, and
+//! may change with any release.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,8 +12,8 @@ use crate::{Error, ErrorKind};
 impl Error {
     /// The status of a response that reports this error to a client.
     ///
-    /// `Invalid` is 400, `Conflict` 409, and `Timeout` 504. `Unavailable`, `Overloaded` and `Closed` are 503: the client may try again.
-    /// `Unsupported` is 501. `Corrupt` and `Config` are 500.
+    /// `Invalid` is 400, `Conflict` 409, and `Timeout` 504. `Unavailable`, `Overloaded` and `Closed` are 503:
+    /// the client may try again. `Unsupported` is 501. `Corrupt` and `Config` are 500.
     #[must_use]
     pub fn http_status(&self) -> StatusCode {
         match self.kind() {
@@ -28,7 +29,8 @@ impl Error {
     }
 }
 
-/// For handlers that return `Result<_, (StatusCode, String)>`, as those of axum may: `?` answers with the status and the text of the error.
+/// For handlers that return `Result<_, (StatusCode, String)>`, as those of axum may: `?` answers with the
+/// status and the text of the error.
 ///
 /// ```
 /// use http::StatusCode;
@@ -43,10 +45,12 @@ impl From<Error> for (StatusCode, String) {
     }
 }
 
-/// Makes an error a response of axum, with the status of [`Error::http_status`], and [`Error::retry_after`] as the header `Retry-After`.
+/// Makes an error a response of axum, with the status of [`Error::http_status`], and [`Error::retry_after`]
+/// as the header `Retry-After`.
 ///
-/// The body of a 4xx response is the text of the error. That of a 5xx response is only the name of the status, because the text may name
-/// servers and files. Both have an `Arc<Error>` among their extensions, for a layer that logs it.
+/// The body of a 4xx response is the text of the error. That of a 5xx response is only the name of the
+/// status, because the text may name servers and files. Both have an `Arc<Error>` among their extensions, for
+/// a layer that logs it.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         error_response(self.http_status(), self)
@@ -66,6 +70,7 @@ pub fn error_response(status: StatusCode, error: Error) -> Response {
     if let Some(delay) = error.retry_after() {
         response = with_retry_after(response, delay);
     }
+
     response.extensions_mut().insert(Arc::new(error));
     response
 }
@@ -73,7 +78,9 @@ pub fn error_response(status: StatusCode, error: Error) -> Response {
 /// Adds the header `Retry-After`, in whole seconds, rounded up.
 #[must_use]
 pub fn with_retry_after(mut response: Response, delay: Duration) -> Response {
-    let seconds = delay.as_secs().saturating_add(u64::from(delay.subsec_nanos() > 0));
+    let seconds = delay
+        .as_secs()
+        .saturating_add(u64::from(delay.subsec_nanos() > 0));
     response.headers_mut().insert(RETRY_AFTER, seconds.max(1).into());
     response
 }
@@ -82,7 +89,14 @@ pub fn with_retry_after(mut response: Response, delay: Duration) -> Response {
 fn a_client_learns_whose_fault_it_was() {
     let status = |kind| Error::new(kind, "redis", "append", "").http_status().as_u16();
     assert_eq!([ErrorKind::Invalid, ErrorKind::Conflict].map(status), [400, 409]);
-    assert_eq!([ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Corrupt].map(status), [503, 504, 500]);
+    assert_eq!(
+        [ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Corrupt].map(status),
+        [503, 504, 500]
+    );
+
     let (status, text) = Error::later("the store is down").into();
-    assert_eq!((status, &*text), (StatusCode::SERVICE_UNAVAILABLE, "the store is down (unavailable)"));
+    assert_eq!(
+        (status, &*text),
+        (StatusCode::SERVICE_UNAVAILABLE, "the store is down (unavailable)")
+    );
 }

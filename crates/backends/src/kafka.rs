@@ -47,13 +47,15 @@ pub use producer::Producer;
 
 const BACKEND: &str = Scheme::Kafka.as_str();
 
-/// The default time-out for a message: brokers take 9 s to detect that one of them has failed, and then another one leads its partitions.
+/// The default time-out for a message: brokers take 9 s to detect that one of them has failed, and then
+/// another one leads its partitions.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A connection to Apache Kafka: a producer, and the configuration for consumers.
 ///
-/// The producer waits for all in-sync replicas and is idempotent: a record that the driver repeats within the request time-out is stored
-/// once. The default of that time-out is 30 s. If the driver of a producer fails permanently, it is replaced.
+/// The producer waits for all in-sync replicas and is idempotent: a record that the driver repeats within the
+/// request time-out is stored once. The default of that time-out is 30 s. If the driver of a producer fails
+/// permanently, it is replaced.
 ///
 /// A clone is another handle on the same connections, and is closed separately.
 ///
@@ -80,28 +82,31 @@ pub struct Kafka {
 pub struct TopicInfo {
     /// Its name.
     pub name: String,
-    /// The id of the topic, which differs from that of an earlier topic with the same name. 0 if the brokers do not support ids.
+    /// The id of the topic, which differs from that of an earlier topic with the same name. 0 if the brokers
+    /// do not support ids.
     pub id: u128,
     /// Number of partitions.
     pub partitions: i32,
 }
 
 impl Kafka {
-    /// Creates the producer and contacts the brokers, within the request time-out of `config`. Needs a Tokio runtime.
+    /// Creates the producer and contacts the brokers, within the request time-out of `config`. Needs a Tokio
+    /// runtime.
     ///
     /// Cancel safe: a dropped call leaves nothing behind.
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server; `Unavailable` or `Timeout` if no broker answers, which may be retried.
+    /// `Config` for the URL of another kind of server; `Unavailable` or `Timeout` if no broker answers, which
+    /// may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         let kafka = Self::connect_later(config)?;
         kafka.ask_for_brokers("connect").await?;
         Ok(kafka)
     }
 
-    /// The same without contacting the brokers, for services that have to start while their brokers are down. [`health`](Self::health)
-    /// tells whether they are available. Needs a Tokio runtime.
+    /// The same without contacting the brokers, for services that have to start while their brokers are down.
+    /// [`health`](Self::health) tells whether they are available. Needs a Tokio runtime.
     ///
     /// # Errors
     ///
@@ -112,6 +117,7 @@ impl Kafka {
             let text = "tls and scram are not compiled in: backends needs the feature kafka-tls";
             return Err(Error::new(ErrorKind::Unsupported, BACKEND, "connect", text));
         }
+
         Ok(Self {
             config: config.clone(),
             producer: Producer::new(producer_config(config))?,
@@ -125,15 +131,15 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// `Unavailable`, `Timeout` or `Closed`. If the producer was used and its driver has failed permanently, the reason for that, until
-    /// the driver is replaced.
+    /// `Unavailable`, `Timeout` or `Closed`. If the producer was used and its driver has failed permanently,
+    /// the reason for that, until the driver is replaced.
     pub async fn health(&self) -> Result<()> {
         self.ask_for_brokers("health").await?;
         self.producer.health()
     }
 
-    /// Closes the connection. Waits for up to the request time-out until all records are stored, and fails the remaining ones. Later calls
-    /// return `Closed`.
+    /// Closes the connection. Waits for up to the request time-out until all records are stored, and fails
+    /// the remaining ones. Later calls return `Closed`.
     ///
     /// If the call is dropped, the connection closes nevertheless, without reporting the outcome.
     ///
@@ -141,12 +147,15 @@ impl Kafka {
     ///
     /// `Timeout` if a record was not stored in time.
     pub async fn close(&self) -> Result<()> {
-        let Some(producer) = self.producer.close() else { return Ok(()) };
+        let Some(producer) = self.producer.close() else {
+            return Ok(());
+        };
         let deadline = patience(&self.config);
         blocking("close", move || producer::flush(&producer, deadline)).await
     }
 
-    /// The producer, which is cheap to clone. If it fails permanently, call this again to get its replacement.
+    /// The producer, which is cheap to clone. If it fails permanently, call this again to get its
+    /// replacement.
     ///
     /// # Errors
     ///
@@ -168,7 +177,8 @@ impl Kafka {
         patience(&self.config)
     }
 
-    /// The descriptions of these topics, in their order. Each name must be unique. `None` for a missing topic, which is not created.
+    /// The descriptions of these topics, in their order. Each name must be unique. `None` for a missing
+    /// topic, which is not created.
     ///
     /// Cancel safe.
     ///
@@ -181,11 +191,14 @@ impl Kafka {
         op: &'static str,
         names: Vec<String>,
     ) -> Result<Vec<Result<Option<TopicInfo>>>> {
-        let (producer, deadline) = (self.producer.driver(op)?, patience(&self.config));
+        let producer = self.producer.driver(op)?;
+        let deadline = patience(&self.config);
         let broker = Arc::clone(&self.broker);
         let asked = blocking(op, move || queries::topics(&producer, &broker, &names, deadline)).await;
         let topics = asked.map_err(Error::of_read)?.into_iter();
-        Ok(topics.map(|topic| topic.map_err(|code| kafka_error(op, KafkaError::AdminOp(code)))).collect())
+        Ok(topics
+            .map(|topic| topic.map_err(|code| kafka_error(op, KafkaError::AdminOp(code))))
+            .collect())
     }
 
     /// The names of all topics.
@@ -203,9 +216,9 @@ impl Kafka {
         Ok(there.map(|topic| topic.name().to_owned()).collect())
     }
 
-    /// Waits for up to `at_most` until the leaders of all partitions of these topics accept records. Call it before sending the first
-    /// record to a topic that may be new. Otherwise, the first records may be lost although the driver reports them as stored.
-    /// [`confirmed`] detects the remaining cases.
+    /// Waits for up to `at_most` until the leaders of all partitions of these topics accept records. Call it
+    /// before sending the first record to a topic that may be new. Otherwise, the first records may be lost
+    /// although the driver reports them as stored. [`confirmed`] detects the remaining cases.
     ///
     /// Cancel safe.
     #[cfg(feature = "rdkafka-0_39")]
@@ -216,8 +229,9 @@ impl Kafka {
         }
     }
 
-    /// Waits for up to `at_most` until all brokers know these topics. Call it before a consumer group subscribes to topics that may be new.
-    /// Otherwise, it can happen that no member ever reads them. Each name must be unique.
+    /// Waits for up to `at_most` until all brokers know these topics. Call it before a consumer group
+    /// subscribes to topics that may be new. Otherwise, it can happen that no member ever reads them. Each
+    /// name must be unique.
     ///
     /// Cancel safe.
     #[cfg(feature = "rdkafka-0_39")]
@@ -225,6 +239,7 @@ impl Kafka {
         if topics.is_empty() {
             return;
         }
+
         if let Ok(producer) = self.producer.driver("subscribe") {
             // The task ends early if the runtime does.
             let wait = move || queries::wait_for_brokers(&producer, &topics, at_most);
@@ -252,9 +267,14 @@ fn producer_config(config: &Config) -> ClientConfig {
     let mut producer = client_config(config);
     producer
         .set("enable.idempotence", "true")
-        // The producer may send to new topics, where the driver loses records if there are more requests in flight: see `leaders`.
+        // The producer may send to new topics, where the driver loses records if there are more requests in
+        // flight: see `leaders`.
         .set("max.in.flight.requests.per.connection", "1")
-        .set("message.timeout.ms", patience(config).as_millis().max(1).to_string());
+        .set(
+            "message.timeout.ms",
+            patience(config).as_millis().max(1).to_string(),
+        );
+
     producer
 }
 
@@ -273,27 +293,40 @@ fn needs_tls(config: &Config) -> bool {
 
 fn client_config(config: &Config) -> ClientConfig {
     let mut client = ClientConfig::new();
-    let timeout = config.request_deadline().as_millis().clamp(10, 300_000).to_string();
+    let timeout = config
+        .request_deadline()
+        .as_millis()
+        .clamp(10, 300_000)
+        .to_string();
+
     client
-        .set("bootstrap.servers", config.addresses().collect::<Vec<_>>().join(","))
+        .set(
+            "bootstrap.servers",
+            config.addresses().collect::<Vec<_>>().join(","),
+        )
         .set("socket.timeout.ms", timeout)
         .set(
             "socket.connection.setup.timeout.ms",
             config.connect_deadline().as_millis().max(1_000).to_string(),
         );
+
     let protocol = match (config.tls(), config.login()) {
         (None, None) => return client,
         (Some(_), None) => "ssl",
         (None, Some(_)) => "sasl_plaintext",
         (Some(_), Some(_)) => "sasl_ssl",
     };
+
     client.set("security.protocol", protocol);
+
     if let Some(files) = config.tls() {
         let names = ["ssl.ca.location", "ssl.certificate.location", "ssl.key.location"];
         for (name, file) in names.into_iter().zip([&files.ca, &files.cert, &files.key]) {
-            file.iter().for_each(|file| _ = client.set(name, file.to_string_lossy()));
+            file.iter()
+                .for_each(|file| _ = client.set(name, file.to_string_lossy()));
         }
     }
+
     if let Some((user, password)) = config.login() {
         client.set("sasl.mechanism", config.sasl().as_str());
         client.set("sasl.username", user).set("sasl.password", password);
@@ -318,9 +351,12 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Drops a client of the driver, or a value that contains one, on a separate thread, because that takes up to 100 ms.
+/// Drops a client of the driver, or a value that contains one, on a separate thread, because that takes up to
+/// 100 ms.
 pub fn drop_later(client: impl Send + 'static) {
-    let _ = thread::Builder::new().name("kafka-end".to_owned()).spawn(move || drop(client));
+    let _ = thread::Builder::new()
+        .name("kafka-end".to_owned())
+        .spawn(move || drop(client));
 }
 
 #[cfg(test)]

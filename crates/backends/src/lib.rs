@@ -10,7 +10,10 @@ pub mod conformance;
 mod contract;
 mod debug;
 #[cfg(feature = "disk")]
-#[cfg_attr(not(feature = "rusqlite-0_39"), expect(unreachable_pub, reason = "public with it"))]
+#[cfg_attr(
+    not(feature = "rusqlite-0_39"),
+    expect(unreachable_pub, reason = "public with it")
+)]
 mod disk;
 #[cfg(any(
     feature = "redis-1",
@@ -27,23 +30,37 @@ pub mod fuzz;
 #[doc(hidden)]
 pub mod http;
 #[cfg(feature = "kafka")]
-#[cfg_attr(not(feature = "rdkafka-0_39"), expect(unreachable_pub, dead_code, reason = "public with it"))]
+#[cfg_attr(
+    not(feature = "rdkafka-0_39"),
+    expect(unreachable_pub, dead_code, reason = "public with it")
+)]
 mod kafka;
 mod name;
 #[cfg(feature = "postgres")]
 #[cfg_attr(
     not(feature = "tokio-postgres-0_7"),
-    expect(unreachable_pub, unnameable_types, dead_code, reason = "public with `tokio-postgres-0_7`")
+    expect(
+        unreachable_pub,
+        unnameable_types,
+        dead_code,
+        reason = "public with `tokio-postgres-0_7`"
+    )
 )]
 mod postgres;
 #[cfg(any(feature = "postgres", feature = "scylla"))]
 #[doc(hidden)]
 pub mod queue;
 #[cfg(feature = "redis")]
-#[cfg_attr(not(feature = "redis-1"), expect(unreachable_pub, dead_code, reason = "public with `redis-1`"))]
+#[cfg_attr(
+    not(feature = "redis-1"),
+    expect(unreachable_pub, dead_code, reason = "public with `redis-1`")
+)]
 mod redis;
 #[cfg(feature = "scylla")]
-#[cfg_attr(not(feature = "scylla-1"), expect(unreachable_pub, reason = "public with `scylla-1`"))]
+#[cfg_attr(
+    not(feature = "scylla-1"),
+    expect(unreachable_pub, reason = "public with `scylla-1`")
+)]
 mod scylla;
 pub mod telemetry;
 pub mod text;

@@ -6,15 +6,17 @@ use crate::{Error, ErrorKind, Result, text::check_name};
 
 /// The maximum length of a name, in bytes.
 const MAX_LEN: usize = 200;
-/// How many characters of a name its substitute keeps. With the hash it has 48, as many as the name of a table in CQL.
+/// How many characters of a name its substitute keeps. With the hash it has 48, as many as the name of a
+/// table in CQL.
 const KEPT: usize = 14;
 const HASH_DIGITS: usize = 32;
 
 /// A valid name for the function `open` of a pattern: 1 to 200 bytes without control characters.
 ///
-/// The same names are valid for every pattern on every storage, and different names have separate data. A storage that does not accept
-/// a name in its keys, topics or tables gets a [substitute](Self::or_substitute). Names of lower-case letters, digits and dashes are the
-/// easiest to find on a server.
+/// The same names are valid for every pattern on every storage, and different names have separate data. A
+/// storage that does not accept a name in its keys, topics or tables gets a
+/// [substitute](Self::or_substitute). Names of lower-case letters, digits and dashes are the easiest to find
+/// on a server.
 ///
 /// ```
 /// use backends::Name;
@@ -49,7 +51,8 @@ impl<'a> Name<'a> {
         self.0
     }
 
-    /// The name if it has only ASCII letters, digits, dots, dashes, colons and underscores; otherwise its substitute.
+    /// The name if it has only ASCII letters, digits, dots, dashes, colons and underscores; otherwise its
+    /// substitute.
     #[must_use]
     pub fn portable(self) -> Cow<'a, str> {
         self.or_substitute(|name| check_name("data", name).is_ok())
@@ -61,8 +64,9 @@ impl<'a> Name<'a> {
         self.or_substitute(|name| check_name("data", name).is_ok() && !name.contains(':'))
     }
 
-    /// The name if `is_accepted`; otherwise a substitute that every storage accepts: `x`, the first letters and digits of the name in
-    /// lower case, `_`, and a hash of 32 hexadecimal digits. It is the same in every release.
+    /// The name if `is_accepted`; otherwise a substitute that every storage accepts: `x`, the first letters
+    /// and digits of the name in lower case, `_`, and a hash of 32 hexadecimal digits. It is the same in
+    /// every release.
     #[must_use]
     pub fn or_substitute(self, is_accepted: impl FnOnce(&str) -> bool) -> Cow<'a, str> {
         // A name that looks like a substitute could be that of another name.
@@ -70,7 +74,12 @@ impl<'a> Name<'a> {
             return Cow::Borrowed(self.0);
         }
 
-        let kept: String = self.0.chars().filter(char::is_ascii_alphanumeric).take(KEPT).collect();
+        let kept: String = self
+            .0
+            .chars()
+            .filter(char::is_ascii_alphanumeric)
+            .take(KEPT)
+            .collect();
         Cow::Owned(format!("x{}_{:032x}", kept.to_ascii_lowercase(), fnv1a(self.0)))
     }
 }
@@ -87,7 +96,9 @@ fn fnv1a(text: &str) -> u128 {
     const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = (1 << 88) + 0x13b;
 
-    text.bytes().fold(OFFSET_BASIS, |hash, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME))
+    text.bytes().fold(OFFSET_BASIS, |hash, byte| {
+        (hash ^ u128::from(byte)).wrapping_mul(PRIME)
+    })
 }
 
 #[cfg(test)]
@@ -109,9 +120,17 @@ mod tests {
         for name in ["My Shop", "é", "{}", &"A".repeat(200)] {
             let first = substitute(name);
             assert!(first.len() <= 48, "{first}");
-            assert!(first.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')), "{first}");
+
+            assert!(
+                first
+                    .bytes()
+                    .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')),
+                "{first}"
+            );
+
             assert_ne!(Name::new(&first).unwrap().portable(), first);
         }
+
         assert_ne!(substitute("my shop"), substitute("My Shop"));
     }
 }

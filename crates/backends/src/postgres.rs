@@ -21,7 +21,10 @@ mod session;
 mod tls;
 
 pub use error::postgres_error;
-#[cfg_attr(not(feature = "tokio-postgres-0_7"), expect(unused_imports, reason = "public with it"))]
+#[cfg_attr(
+    not(feature = "tokio-postgres-0_7"),
+    expect(unused_imports, reason = "public with it")
+)]
 pub use migrate::migration;
 use pool::Pool;
 pub use pool::{Connection, Value};
@@ -30,11 +33,12 @@ const BACKEND: &str = Scheme::Postgres.as_str();
 
 /// A pool of connections to PostgreSQL 15 or later.
 ///
-/// A clone is a separate handle on the same pool: a service creates one and gives each pattern a clone. Closing one handle does not close
-/// the others.
+/// A clone is a separate handle on the same pool: a service creates one and gives each pattern a clone.
+/// Closing one handle does not close the others.
 ///
-/// Patterns keep their data in tables of the schema `patterns`, which they create when they are first used. They use no state of a session,
-/// so PgBouncer may stand between, also in transaction mode. They work with every `default_transaction_isolation`.
+/// Patterns keep their data in tables of the schema `patterns`, which they create when they are first used.
+/// They use no state of a session, so PgBouncer may stand between, also in transaction mode. They work with
+/// every `default_transaction_isolation`.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -51,22 +55,24 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Connects to the first server in `config` that takes writes, or that suits its `target_session_attrs`. Needs a Tokio runtime with I/O and time.
+    /// Connects to the first server in `config` that takes writes, or that suits its `target_session_attrs`.
+    /// Needs a Tokio runtime with I/O and time.
     ///
     /// Cancel safe: a dropped call leaves no connection.
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server, unusable certificates, a wrong password or an unknown database; `Unsupported` for
-    /// TLS without the feature `postgres-tls`; `Unavailable` if no server takes writes, which may be retried.
+    /// `Config` for the URL of another kind of server, unusable certificates, a wrong password or an unknown
+    /// database; `Unsupported` for TLS without the feature `postgres-tls`; `Unavailable` if no server takes
+    /// writes, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         let postgres = Self::connect_later(config)?;
         postgres.pool("connect")?.take("connect").await?.mark_clean();
         Ok(postgres)
     }
 
-    /// The same, but connects with the first request. This is for services that have to start while their database is down.
-    /// [`health`](Self::health) tells whether it is available.
+    /// The same, but connects with the first request. This is for services that have to start while their
+    /// database is down. [`health`](Self::health) tells whether it is available.
     ///
     /// # Errors
     ///
@@ -74,10 +80,14 @@ impl Postgres {
     pub fn connect_later(config: &Config) -> Result<Self> {
         config.expect(&[Scheme::Postgres])?;
         let pool = Arc::new(Pool::new(config)?);
-        Ok(Self { config: config.clone(), pool: RwLock::new(Some(pool)) })
+        Ok(Self {
+            config: config.clone(),
+            pool: RwLock::new(Some(pool)),
+        })
     }
 
-    /// Checks that the server answers and takes writes. With `target_session_attrs` in the URL, it has to suit that instead.
+    /// Checks that the server answers and takes writes. With `target_session_attrs` in the URL, it has to
+    /// suit that instead.
     ///
     /// Cancel safe.
     ///
@@ -88,40 +98,47 @@ impl Postgres {
         self.pool("health")?.health().await.map_err(Error::of_read)
     }
 
-    /// Closes this handle: later calls return `Closed`. Requests in progress still get their answers. The last handle closes the
-    /// connections.
+    /// Closes this handle: later calls return `Closed`. Requests in progress still get their answers. The
+    /// last handle closes the connections.
     ///
     /// Cancel safe.
-    #[expect(clippy::unused_async, reason = "`close` has the same signature for all backends")]
+    #[expect(
+        clippy::unused_async,
+        reason = "`close` has the same signature for all backends"
+    )]
     pub async fn close(&self) {
         self.pool.write().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// A connection of the pool, for transactions of your own. It has the default isolation level of the database. When it is dropped, the
-    /// pool rolls back an open transaction and resets the session, or closes it. Patterns take part in such a
-    /// transaction by their functions that end in `_in`.
+    /// A connection of the pool, for transactions of your own. It has the default isolation level of the
+    /// database. When it is dropped, the pool rolls back an open transaction and resets the session, or
+    /// closes it. Patterns take part in such a transaction by their functions that end in `_in`.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Overloaded` if no connection becomes free within the request time-out; `Closed`; the errors of [`connect`](Self::connect).
+    /// `Overloaded` if no connection becomes free within the request time-out; `Closed`; the errors of
+    /// [`connect`](Self::connect).
     pub async fn connection(&self) -> Result<Connection> {
         self.pool("connection")?.take("connection").await
     }
 
-    /// Runs one statement in a transaction of its own, in a single round trip. `patterns.` in the statement stands for the schema of the
-    /// URL.
+    /// Runs one statement in a transaction of its own, in a single round trip. `patterns.` in the statement
+    /// stands for the schema of the URL.
     ///
     /// The isolation level is READ COMMITTED, whatever the default of the database is; for another one, use
-    /// [`connection`](Self::connection). After a serialization failure or a deadlock, the statement is repeated until the request time-out.
+    /// [`connection`](Self::connection). After a serialization failure or a deadlock, the statement is
+    /// repeated until the request time-out.
     ///
-    /// After the request time-out, the statement is cancelled. The error is `Safe` if the server confirmed that, and `Ambiguous` if the
-    /// statement may have been executed. That includes a commit which no synchronous standby has confirmed.
+    /// After the request time-out, the statement is cancelled. The error is `Safe` if the server confirmed
+    /// that, and `Ambiguous` if the statement may have been executed. That includes a commit which no
+    /// synchronous standby has confirmed.
     ///
     /// # Errors
     ///
-    /// The errors of [`connection`](Self::connection), and those of the statement, as converted by [`postgres_error`].
+    /// The errors of [`connection`](Self::connection), and those of the statement, as converted by
+    /// [`postgres_error`].
     ///
     /// # Cancel safety
     ///
@@ -146,14 +163,19 @@ impl Postgres {
         sql: &str,
         values: &[Value<'_>],
     ) -> Result<Vec<Row>> {
-        client.query_typed(&self.sql(sql), values).await.map_err(|error| postgres_error(op, error))
+        client
+            .query_typed(&self.sql(sql), values)
+            .await
+            .map_err(|error| postgres_error(op, error))
     }
 
-    /// Brings the tables and functions of `pattern` up to date: runs each of `steps` that this database does not have yet, in order. Only
-    /// append to `steps`. A step adds and never changes what an earlier release uses: for that, take new names. So two releases work on one
-    /// database. Any number of processes may call this at the same time.
+    /// Brings the tables and functions of `pattern` up to date: runs each of `steps` that this database does
+    /// not have yet, in order. Only append to `steps`. A step adds and never changes what an earlier release
+    /// uses: for that, take new names. So two releases work on one database. Any number of processes may call
+    /// this at the same time.
     ///
-    /// A user without the right to create anything needs a database that is up to date, as [`migration`] makes it.
+    /// A user without the right to create anything needs a database that is up to date, as [`migration`]
+    /// makes it.
     ///
     /// # Errors
     ///
@@ -172,7 +194,11 @@ impl Postgres {
     }
 
     fn schema(&self) -> &str {
-        self.config.postgres().schema.as_deref().unwrap_or(schema::DEFAULT)
+        self.config
+            .postgres()
+            .schema
+            .as_deref()
+            .unwrap_or(schema::DEFAULT)
     }
 
     fn pool(&self, op: &'static str) -> Result<Arc<Pool>> {
@@ -189,12 +215,14 @@ impl Postgres {
 pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, place: usize) -> Result<T> {
     row.try_get(place).map_err(|error| {
         let text = "a column has an unexpected type or value";
-        Error::new(ErrorKind::Corrupt, BACKEND, op, text).with_retry(Retry::Never).with_source(error)
+        Error::new(ErrorKind::Corrupt, BACKEND, op, text)
+            .with_retry(Retry::Never)
+            .with_source(error)
     })
 }
 
-/// The part, from 0, to which a key belongs: the first three bytes of its SHA-256, modulo the number of parts. Functions in the database
-/// compute the same.
+/// The part, from 0, to which a key belongs: the first three bytes of its SHA-256, modulo the number of
+/// parts. Functions in the database compute the same.
 #[must_use]
 pub fn part_of(key: &[u8], parts: u32) -> u32 {
     let hash = Sha256::digest(key);
@@ -204,7 +232,10 @@ pub fn part_of(key: &[u8], parts: u32) -> u32 {
 impl Clone for Postgres {
     fn clone(&self) -> Self {
         let pool = self.pool.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Self { config: self.config.clone(), pool: RwLock::new(pool) }
+        Self {
+            config: self.config.clone(),
+            pool: RwLock::new(pool),
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! A queue of requests that one task executes in batches. Internal to the crates of this workspace: it may change with any release.
+//! A queue of requests that one task executes in batches. Internal to the crates of this workspace: it may
+//! change with any release.
 
 use std::{
     collections::VecDeque,
@@ -24,7 +25,8 @@ pub struct Full;
 
 /// Takes the jobs of a [`Queue`] until none are left.
 ///
-/// If it is dropped before that, because the runtime ends, the waiting jobs are dropped too. The next job gets a new worker.
+/// If it is dropped before that, because the runtime ends, the waiting jobs are dropped too. The next job
+/// gets a new worker.
 #[derive(Debug)]
 pub struct Worker<T> {
     queue: Queue<T>,
@@ -42,9 +44,13 @@ impl<T> Queue<T> {
         if state.waiting.len() >= capacity {
             return Err(Full);
         }
+
         state.waiting.push_back(job);
         let had_worker = mem::replace(&mut state.has_worker, true);
-        Ok((!had_worker).then(|| Worker { queue: Self(Arc::clone(&self.0)), is_finished: false }))
+        Ok((!had_worker).then(|| Worker {
+            queue: Self(Arc::clone(&self.0)),
+            is_finished: false,
+        }))
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
@@ -54,18 +60,22 @@ impl<T> Queue<T> {
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(State { waiting: VecDeque::new(), has_worker: false })))
+        Self(Arc::new(Mutex::new(State {
+            waiting: VecDeque::new(),
+            has_worker: false,
+        })))
     }
 }
 
 impl<T> Worker<T> {
-    /// Takes the oldest jobs, at most as many as `size` returns. Returns `None` if no job waits: the worker is then finished, and must not
-    /// be used again.
+    /// Takes the oldest jobs, at most as many as `size` returns. Returns `None` if no job waits: the worker
+    /// is then finished, and must not be used again.
     pub fn next_batch(&mut self, size: impl FnOnce(&VecDeque<T>) -> usize) -> Option<Vec<T>> {
         self.next_batch_or_empty(size, || false)
     }
 
-    /// Like [`next_batch`](Self::next_batch), but returns an empty batch instead of finishing while `has_other_work` returns `true`.
+    /// Like [`next_batch`](Self::next_batch), but returns an empty batch instead of finishing while
+    /// `has_other_work` returns `true`.
     pub fn next_batch_or_empty(
         &mut self,
         size: impl FnOnce(&VecDeque<T>) -> usize,
@@ -77,6 +87,7 @@ impl<T> Worker<T> {
             self.is_finished = true;
             return None;
         }
+
         let size = size(&state.waiting).min(state.waiting.len());
         Some(state.waiting.drain(..size).collect())
     }
@@ -84,7 +95,9 @@ impl<T> Worker<T> {
     /// Returns jobs to the front of the queue, in their order.
     pub fn put_back(&self, jobs: Vec<T>) {
         let mut state = self.queue.lock();
-        jobs.into_iter().rev().for_each(|job| state.waiting.push_front(job));
+        jobs.into_iter()
+            .rev()
+            .for_each(|job| state.waiting.push_front(job));
     }
 }
 

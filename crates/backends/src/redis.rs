@@ -1,17 +1,17 @@
 //! Connections to Redis and Valkey, single servers and clusters. Feature `redis`.
 //!
-//! How a request travels: `RedisConnection` determines the slot of the key (`redis/route.rs`) and the node that serves it
-//! (`redis/cluster.rs`). The node (`redis/node.rs`) provides the shared connection, and restores it when it breaks. The connection
-//! (`redis/multiplexed.rs`) writes the requests of all tasks together, and matches the replies. Errors tell whether the request may be repeated
-//! (`redis/error.rs`).
+//! How a request travels: `RedisConnection` determines the slot of the key (`redis/route.rs`) and the node
+//! that serves it (`redis/cluster.rs`). The node (`redis/node.rs`) provides the shared connection, and
+//! restores it when it breaks. The connection (`redis/multiplexed.rs`) writes the requests of all tasks
+//! together, and matches the replies. Errors tell whether the request may be repeated (`redis/error.rs`).
 
 use std::sync::{Arc, PoisonError, RwLock};
 
 use redis::{RedisResult, cmd};
 use tokio::time::Instant;
 
-// Some functions return a `BoxFuture`, so that their body is compiled in this crate. That of an async function is compiled again in each
-// crate that awaits it.
+// Some functions return a `BoxFuture`, so that their body is compiled in this crate. That of an async
+// function is compiled again in each crate that awaits it.
 use crate::{BoxFuture, Config, Error, ErrorKind, Result, Scheme};
 
 mod batch;
@@ -41,17 +41,29 @@ mod tls;
 mod topology;
 
 pub use connection::RedisConnection;
-#[cfg_attr(not(feature = "redis-1"), expect(unused_imports, reason = "public with `redis-1`"))]
+#[cfg_attr(
+    not(feature = "redis-1"),
+    expect(unused_imports, reason = "public with `redis-1`")
+)]
 pub use durable::{Acknowledged, Wait};
 pub use error::redis_error;
-#[cfg_attr(not(feature = "redis-1"), expect(unused_imports, reason = "public with `redis-1`"))]
+#[cfg_attr(
+    not(feature = "redis-1"),
+    expect(unused_imports, reason = "public with `redis-1`")
+)]
 pub use error::{is_slot_moving, is_unknown_script};
 pub use listen::{Channel, ChannelKind, ChannelSink, Channels};
 pub use memory::NodeMemory;
-#[cfg_attr(not(feature = "redis-1"), expect(unused_imports, reason = "public with `redis-1`"))]
+#[cfg_attr(
+    not(feature = "redis-1"),
+    expect(unused_imports, reason = "public with `redis-1`")
+)]
 pub use packed::{Batch, KeyedCommand};
 pub use probe::FsyncHonesty;
-#[cfg_attr(not(feature = "redis-1"), expect(unused_imports, reason = "public with `redis-1`"))]
+#[cfg_attr(
+    not(feature = "redis-1"),
+    expect(unused_imports, reason = "public with `redis-1`")
+)]
 pub use resp::{Integers, Reply};
 pub use route::hash_slot;
 pub use scan::Scan;
@@ -64,10 +76,12 @@ use connection::Server;
 use endpoint::{Address, Settings};
 use node::Node;
 
-/// A connection to a single Redis or Valkey server, or to a cluster. It reconnects automatically, and serves many tasks at once.
+/// A connection to a single Redis or Valkey server, or to a cluster. It reconnects automatically, and serves
+/// many tasks at once.
 ///
-/// A clone is a separate handle on the same connections: a service creates one connection and gives each pattern a clone. Closing one
-/// handle does not close the others. A handle may be used on several runtimes, each of which has its own connections.
+/// A clone is a separate handle on the same connections: a service creates one connection and gives each
+/// pattern a clone. Closing one handle does not close the others. A handle may be used on several runtimes,
+/// each of which has its own connections.
 ///
 /// A request that may have been executed is never repeated: a broken connection is an error with
 /// [`Retry::Ambiguous`](crate::Retry::Ambiguous), and later requests use a new connection.
@@ -93,8 +107,8 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server, or a refused login; `Unavailable` or `Timeout` if no server answers, which may be
-    /// retried.
+    /// `Config` for the URL of another kind of server, or a refused login; `Unavailable` or `Timeout` if no
+    /// server answers, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         Self::connect_boxed(config).await
     }
@@ -105,12 +119,15 @@ impl Redis {
 
     async fn connect_now(config: &Config) -> Result<Self> {
         let redis = Self::connect_later(config)?;
-        let (backend, mut connection) = (redis.backend(), redis.open("connect")?);
+        let backend = redis.backend();
+        let mut connection = redis.open("connect")?;
         let deadline = Instant::now() + config.connect_deadline();
+
         let reached = match connection.server() {
             Server::Single(node) => node.connection(deadline).await.map(drop),
             Server::Cluster(cluster) => cluster.look(deadline).await,
         };
+
         reached.map_err(|failure| failure.at(backend, "connect").of_read())?;
         // On a cluster, every master has to answer.
         if let Err(error) = ping(&mut connection).await
@@ -119,11 +136,12 @@ impl Redis {
         {
             return Err(redis_error(backend, "connect", error).of_read());
         }
+
         Ok(redis)
     }
 
-    /// The same, but connects with the first request, for services that have to start while their server is down. [`health`](Self::health)
-    /// tells whether the server is available.
+    /// The same, but connects with the first request, for services that have to start while their server is
+    /// down. [`health`](Self::health) tells whether the server is available.
     ///
     /// ```no_run
     /// let config = backends::Config::parse("redis://10.0.0.1")?;
@@ -137,12 +155,17 @@ impl Redis {
     pub fn connect_later(config: &Config) -> Result<Self> {
         config.expect(&[Scheme::Redis, Scheme::RedisCluster])?;
         let settings = Settings::new(config)?;
+
         let server = match config.scheme() {
             Scheme::RedisCluster => Server::Cluster(Cluster::new(addresses(config), settings)),
             _ => Server::Single(Node::new(addresses(config).swap_remove(0), settings.into())),
         };
+
         let connection = RedisConnection::new(config.scheme().as_str(), server);
-        Ok(Self { config: config.clone(), connection: RwLock::new(Some(connection)) })
+        Ok(Self {
+            config: config.clone(),
+            connection: RwLock::new(Some(connection)),
+        })
     }
 
     /// Sends a `PING`; on a cluster, to every master.
@@ -158,47 +181,53 @@ impl Redis {
         pong.map_err(|error| redis_error(self.backend(), "health", error).of_read())
     }
 
-    /// Runs a command with one key, and then waits until replicas have received the write, or until it is on disk, according to `wait`.
-    /// Returns how many have it. `op` is used in errors.
+    /// Runs a command with one key, and then waits until replicas have received the write, or until it is on
+    /// disk, according to `wait`. Returns how many have it. `op` is used in errors.
     ///
-    /// The wait blocks its connection, so each call uses a dedicated one. There are up to 16 per server, and further calls queue for them
-    /// in order. The command and the wait together may take the request time-out plus that of `wait`; the time in the queue is limited to
-    /// the same value.
+    /// The wait blocks its connection, so each call uses a dedicated one. There are up to 16 per server, and
+    /// further calls queue for them in order. The command and the wait together may take the request time-out
+    /// plus that of `wait`; the time in the queue is limited to the same value.
     ///
-    /// Waiting for replicas or disks makes a loss during a failover less likely, but not impossible: a replica that has not received the
-    /// write may be promoted.
+    /// Waiting for replicas or disks makes a loss during a failover less likely, but not impossible: a
+    /// replica that has not received the write may be promoted.
     ///
     /// Cancel safe: the connection is closed, but the command may still be executed.
     ///
     /// # Errors
     ///
-    /// Too few replicas are not an error, nor is a write that is not on disk yet. `Overloaded` if no connection became free in time,
-    /// `Unavailable` or `Timeout` if there was no answer, `Invalid` for a command without a key on a cluster, otherwise the server's
-    /// answer to the command. The command may have been executed only after errors with [`Retry::Ambiguous`](crate::Retry::Ambiguous).
-    /// With [`Wait::fsync`], these include `Config` if the server has no append-only file, and `Unsupported` if it is older than 7.2.
+    /// Too few replicas are not an error, nor is a write that is not on disk yet. `Overloaded` if no
+    /// connection became free in time, `Unavailable` or `Timeout` if there was no answer, `Invalid` for a
+    /// command without a key on a cluster, otherwise the server's answer to the command. The command may have
+    /// been executed only after errors with [`Retry::Ambiguous`](crate::Retry::Ambiguous). With
+    /// [`Wait::fsync`], these include `Config` if the server has no append-only file, and `Unsupported` if it
+    /// is older than 7.2.
     #[cfg(feature = "redis-1")]
     pub async fn durable(&self, op: &'static str, command: &redis::Cmd, wait: Wait) -> Result<Acknowledged> {
         let connection = self.open(op)?;
         durable::durable(connection.server(), self.backend(), op, command, wait).await
     }
 
-    /// Changes the login, for passwords that change while the service runs, and for tokens that expire. An empty `user` is the default
-    /// user. Existing connections log in again and continue; those of subscriptions do so within a second. The change applies to all
-    /// clones of this handle.
+    /// Changes the login, for passwords that change while the service runs, and for tokens that expire. An
+    /// empty `user` is the default user. Existing connections log in again and continue; those of
+    /// subscriptions do so within a second. The change applies to all clones of this handle.
     ///
     /// Cancel safe: a dropped call may or may not have changed the login.
     ///
     /// # Errors
     ///
-    /// `Config` if a server refuses the login; the previous one then stays in use. A server that does not answer is not an error: its next
-    /// connection uses the new login.
+    /// `Config` if a server refuses the login; the previous one then stays in use. A server that does not
+    /// answer is not an error: its next connection uses the new login.
     pub async fn renew_login(&self, user: &str, password: &str) -> Result<()> {
         let connection = self.open("login")?;
         let nodes = match connection.server() {
             Server::Single(node) => vec![Arc::clone(node)],
             Server::Cluster(cluster) => cluster.nodes(),
         };
-        let Some(settings) = nodes.first().map(|node| Arc::clone(&node.settings)) else { return Ok(()) };
+
+        let Some(settings) = nodes.first().map(|node| Arc::clone(&node.settings)) else {
+            return Ok(());
+        };
+
         let before = settings.log_in_as(Some((user.to_owned(), password.to_owned())));
         for node in &nodes {
             if let Err(failure) = node.log_in_anew().await {
@@ -206,16 +235,23 @@ impl Redis {
                 return Err(failure.at(self.backend(), "login").of_read());
             }
         }
+
         Ok(())
     }
 
-    /// Closes this handle: later calls return `Closed`. Requests in flight still get their answers within the request time-out, and the
-    /// last one closes the connections.
+    /// Closes this handle: later calls return `Closed`. Requests in flight still get their answers within the
+    /// request time-out, and the last one closes the connections.
     ///
     /// Cancel safe.
-    #[expect(clippy::unused_async, reason = "`close` has the same signature for all backends")]
+    #[expect(
+        clippy::unused_async,
+        reason = "`close` has the same signature for all backends"
+    )]
     pub async fn close(&self) {
-        self.connection.write().unwrap_or_else(PoisonError::into_inner).take();
+        self.connection
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
     }
 
     /// The name of the backend: `redis` or `redis-cluster`.
@@ -227,7 +263,10 @@ impl Redis {
     /// The number of the database. Channels are common to all databases of a server.
     #[must_use]
     pub fn database(&self) -> u64 {
-        self.config.path().and_then(|database| database.parse().ok()).unwrap_or(0)
+        self.config
+            .path()
+            .and_then(|database| database.parse().ok())
+            .unwrap_or(0)
     }
 
     /// The URL without the login and the options. Connections with the same URL have the same keys.
@@ -247,7 +286,12 @@ impl Redis {
     }
 
     fn open(&self, op: &'static str) -> Result<RedisConnection> {
-        let connection = self.connection.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let connection = self
+            .connection
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+
         connection
             .ok_or_else(|| Error::new(ErrorKind::Closed, self.backend(), op, "the connection was closed"))
     }
@@ -255,8 +299,16 @@ impl Redis {
 
 impl Clone for Redis {
     fn clone(&self) -> Self {
-        let connection = self.connection.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Self { config: self.config.clone(), connection: RwLock::new(connection) }
+        let connection = self
+            .connection
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+
+        Self {
+            config: self.config.clone(),
+            connection: RwLock::new(connection),
+        }
     }
 }
 
@@ -269,7 +321,10 @@ async fn ping(connection: &mut RedisConnection) -> RedisResult<()> {
 fn addresses(config: &Config) -> Vec<Address> {
     // With sentinels, each new connection asks them for the address of the master.
     match config.sentinel() {
-        Some(sentinel) => vec![Address { host: sentinel.master.as_str().into(), port: 0 }],
+        Some(sentinel) => vec![Address {
+            host: sentinel.master.as_str().into(),
+            port: 0,
+        }],
         None => nodes_of(config),
     }
 }
@@ -278,7 +333,11 @@ fn addresses(config: &Config) -> Vec<Address> {
 fn nodes_of(config: &Config) -> Vec<Address> {
     let address = |(host, port): &(String, u16)| {
         // The URL contains IPv6 addresses in brackets.
-        Address { host: host.trim_matches(['[', ']']).into(), port: *port }
+        Address {
+            host: host.trim_matches(['[', ']']).into(),
+            port: *port,
+        }
     };
+
     config.nodes().iter().map(address).collect()
 }

@@ -23,8 +23,8 @@ const BACKEND: &str = Scheme::Scylla.as_str();
 
 /// A connection to a ScyllaDB or Cassandra cluster, or to a single node.
 ///
-/// A clone is a separate handle on the same connections: a service creates one connection and gives each pattern a clone. Closing one
-/// handle does not close the others.
+/// A clone is a separate handle on the same connections: a service creates one connection and gives each
+/// pattern a clone. Closing one handle does not close the others.
 ///
 /// The driver repeats a statement only if a node refused it, or if it was declared idempotent.
 ///
@@ -43,28 +43,38 @@ pub struct Cql {
 }
 
 impl Cql {
-    /// Connects to all nodes of the cluster, and uses the keyspace in `config`, if there is one. The name is tried as it is written, and
-    /// then in lower case, as CQL treats names without quotes. If `config` names a datacentre, nodes elsewhere are used only while none of
-    /// its own is available. Needs a Tokio runtime with I/O and time.
+    /// Connects to all nodes of the cluster, and uses the keyspace in `config`, if there is one. The name is
+    /// tried as it is written, and then in lower case, as CQL treats names without quotes. If `config` names
+    /// a datacentre, nodes elsewhere are used only while none of its own is available. Needs a Tokio runtime
+    /// with I/O and time.
     ///
     /// Cancel safe: a dropped call leaves no connection.
     ///
     /// # Errors
     ///
-    /// `Config` for the URL of another kind of server, or an unknown keyspace; `Unavailable` if no node answers, which may be retried.
+    /// `Config` for the URL of another kind of server, or an unknown keyspace; `Unavailable` if no node
+    /// answers, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         config.expect(&[Scheme::Scylla])?;
         // Connecting takes several requests, one after the other.
         let deadline = (config.connect_deadline() + config.request_deadline()).saturating_mul(4);
         let session = timeout(deadline, session::connect(config)).await.map_err(|_| {
-            Error::new(ErrorKind::Unavailable, BACKEND, "connect", "no node answered in time").at(config)
+            Error::new(
+                ErrorKind::Unavailable,
+                BACKEND,
+                "connect",
+                "no node answered in time",
+            )
+            .at(config)
         })?;
+
         let session = session.map_err(|error| error::new_session_error("connect", error).at(config))?;
         Ok(Self::with(config, LazySession::made(config, session)))
     }
 
-    /// The same, but connects with the first request, and retries until a node answers. This is for services that have to start while
-    /// their database is down. [`health`](Self::health) tells whether it is available.
+    /// The same, but connects with the first request, and retries until a node answers. This is for services
+    /// that have to start while their database is down. [`health`](Self::health) tells whether it is
+    /// available.
     ///
     /// # Errors
     ///
@@ -75,7 +85,10 @@ impl Cql {
     }
 
     fn with(config: &Config, lazy_session: LazySession) -> Self {
-        Self { config: config.clone(), lazy_session: RwLock::new(Some(Arc::new(lazy_session))) }
+        Self {
+            config: config.clone(),
+            lazy_session: RwLock::new(Some(Arc::new(lazy_session))),
+        }
     }
 
     /// Reads a row that exists on every node.
@@ -89,29 +102,38 @@ impl Cql {
         let session = self.open("health")?.session("health").await?;
         let read = session.query_unpaged("SELECT key FROM system.local", ()).await;
         // A read changes nothing, so it is safe to repeat.
-        read.map(|_| ()).map_err(|error| cql_error("health", error).with_retry(crate::Retry::Safe))
+        read.map(|_| ())
+            .map_err(|error| cql_error("health", error).with_retry(crate::Retry::Safe))
     }
 
-    /// Closes this handle: later calls return `Closed`. Statements in flight still get their answers within the request time-out, and the
-    /// last one closes the connections.
+    /// Closes this handle: later calls return `Closed`. Statements in flight still get their answers within
+    /// the request time-out, and the last one closes the connections.
     ///
     /// Cancel safe.
-    #[expect(clippy::unused_async, reason = "`close` has the same signature for all backends")]
+    #[expect(
+        clippy::unused_async,
+        reason = "`close` has the same signature for all backends"
+    )]
     pub async fn close(&self) {
-        self.lazy_session.write().unwrap_or_else(PoisonError::into_inner).take();
+        self.lazy_session
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
     }
 
     /// The driver's session, for statements.
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Self::close); `Unavailable` while a handle that [connects later](Self::connect_later) is not connected.
+    /// `Closed` after [`close`](Self::close); `Unavailable` while a handle that [connects
+    /// later](Self::connect_later) is not connected.
     #[cfg(feature = "scylla-1")]
     pub fn session(&self) -> Result<Arc<Session>> {
         self.open("session")?.session_now("session")
     }
 
-    /// The same, but waits for the first attempt of a handle that [connects later](Self::connect_later). `op` is used in errors.
+    /// The same, but waits for the first attempt of a handle that [connects later](Self::connect_later). `op`
+    /// is used in errors.
     ///
     /// Cancel safe.
     ///
@@ -123,14 +145,16 @@ impl Cql {
         self.open(op)?.session(op).await
     }
 
-    /// Creates `table` in the keyspace of the URL, if it is missing. `definition` is the text after the name in `CREATE TABLE`. A user
-    /// with read and write permissions only needs an existing table, and no permission to create one. Any number of processes may call
-    /// this at the same time; each call returns once the table accepts statements. Returns the name in quotes, as statements need it,
-    /// because names like `order` and `token` are keywords.
+    /// Creates `table` in the keyspace of the URL, if it is missing. `definition` is the text after the name
+    /// in `CREATE TABLE`. A user with read and write permissions only needs an existing table, and no
+    /// permission to create one. Any number of processes may call this at the same time; each call returns
+    /// once the table accepts statements. Returns the name in quotes, as statements need it, because names
+    /// like `order` and `token` are keywords.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name with characters other than lower-case letters, digits and underscores, otherwise the reason why `op` failed.
+    /// `Invalid` for a name with characters other than lower-case letters, digits and underscores, otherwise
+    /// the reason why `op` failed.
     ///
     /// # Cancel safety
     ///
@@ -138,12 +162,18 @@ impl Cql {
     #[cfg(feature = "scylla-1")]
     pub async fn table(&self, op: &'static str, table: &str, definition: &str) -> Result<String> {
         let is_name = table.starts_with(|c: char| c.is_ascii_lowercase())
-            && table.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+            && table
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+
         if !is_name || table.len() > 48 {
             let message = "the name of a table has up to 48 lower-case letters, digits and underscores";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, op, message));
         }
-        let (session, quoted) = (self.connected(op).await?, format!("\"{table}\""));
+
+        let session = self.connected(op).await?;
+        let quoted = format!("\"{table}\"");
+
         if !table::exists(&session, table) {
             let statement = format!("CREATE TABLE IF NOT EXISTS {quoted} {definition}");
             if let Err(error) = table::create(&session, statement).await {
@@ -154,20 +184,33 @@ impl Cql {
                 }
             }
         }
+
         table::ready(&session, op, &quoted, &self.open(op)?.disagree).await?;
         Ok(quoted)
     }
 
     fn open(&self, op: &'static str) -> Result<Arc<LazySession>> {
-        let lazy_session = self.lazy_session.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let lazy_session = self
+            .lazy_session
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         lazy_session.ok_or_else(|| Error::new(ErrorKind::Closed, BACKEND, op, "the connection was closed"))
     }
 }
 
 impl Clone for Cql {
     fn clone(&self) -> Self {
-        let lazy_session = self.lazy_session.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Self { config: self.config.clone(), lazy_session: RwLock::new(lazy_session) }
+        let lazy_session = self
+            .lazy_session
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+
+        Self {
+            config: self.config.clone(),
+            lazy_session: RwLock::new(lazy_session),
+        }
     }
 }
 

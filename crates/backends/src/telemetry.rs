@@ -1,8 +1,8 @@
 //! Names of metrics, spans and labels, which are the same in every crate.
 //!
-//! The name of a metric or span is `patterns.<crate>.<what>`, for example `patterns.rate_limiter.decisions`. Crates export them with their
-//! features `metrics` and `tracing`. The counters are also available as plain values without either feature.
-//! `docs/observability.md` lists all of them.
+//! The name of a metric or span is `patterns.<crate>.<what>`, for example `patterns.rate_limiter.decisions`.
+//! Crates export them with their features `metrics` and `tracing`. The counters are also available as plain
+//! values without either feature. `docs/observability.md` lists all of them.
 #![cfg_attr(
     feature = "metrics",
     doc = r#"
@@ -30,7 +30,8 @@ pub use metrics;
 pub const BACKEND: &str = "backend";
 /// Label for the operation, for example `acquire`.
 pub const OP: &str = "op";
-/// Label for the outcome: a term of the pattern (`allowed`, `denied`), or an [`ErrorKind`](crate::ErrorKind) in snake case.
+/// Label for the outcome: a term of the pattern (`allowed`, `denied`), or an [`ErrorKind`](crate::ErrorKind)
+/// in snake case.
 pub const OUTCOME: &str = "outcome";
 /// Label for the name of a limit, circuit, cache, stream or saga. Those without a name do not have the label.
 pub const NAME: &str = "name";
@@ -48,8 +49,8 @@ pub mod kit {
     pub struct Counter(Key);
 
     impl Counter {
-        /// Labels with an empty value are left out. The counter begins with zero, because Prometheus computes an increase from two
-        /// values: it would miss the first event of a counter that begins with one.
+        /// Labels with an empty value are left out. The counter begins with zero, because Prometheus computes
+        /// an increase from two values: it would miss the first event of a counter that begins with one.
         pub fn new(metric: &'static str, labels: &[(&'static str, &str)]) -> Self {
             let counter = Self(key(metric, labels));
             counter.add(0);
@@ -75,7 +76,9 @@ pub mod kit {
 
     fn key(metric: &'static str, labels: &[(&'static str, &str)]) -> Key {
         let labels = labels.iter().filter(|(_, value)| !value.is_empty());
-        let labels: Vec<Label> = labels.map(|(name, value)| Label::new(*name, (*value).to_owned())).collect();
+        let labels: Vec<Label> = labels
+            .map(|(name, value)| Label::new(*name, (*value).to_owned()))
+            .collect();
         Key::from_parts(metric, labels)
     }
 }

@@ -1,14 +1,16 @@
-//! Parses numbers, durations and names in flags and configurations, in the same way for all crates and binaries.
+//! Parses numbers, durations and names in flags and configurations, in the same way for all crates and
+//! binaries.
 
 use std::time::Duration;
 
-/// Parses a whole number. It may have `_` between any digits, commas between groups of three, and `k`, `M` or `G` at the end: `10M`,
-/// `1_000`, `1,000,000`, `2.5k`.
+/// Parses a whole number. It may have `_` between any digits, commas between groups of three, and `k`, `M` or
+/// `G` at the end: `10M`, `1_000`, `1,000,000`, `2.5k`.
 ///
 /// # Errors
 ///
-/// If the text is not a number, or the number is negative, not whole, or above 2^53. A comma in any other place is also an error, since
-/// `0,5` means a half, and so is a number with [two readings](two_readings), such as `1.000`.
+/// If the text is not a number, or the number is negative, not whole, or above 2^53. A comma in any other
+/// place is also an error, since `0,5` means a half, and so is a number with [two readings](two_readings),
+/// such as `1.000`.
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
     let trimmed = text.trim();
@@ -18,40 +20,51 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
         Some((end, 'g' | 'G')) => (trimmed[..end].trim_end(), 9),
         _ => (trimmed, 0),
     };
+
     let digits = without_separators(number).ok_or_else(wrong)?;
     if let Some(readings) = two_readings(trimmed) {
         return Err(readings);
     }
 
-    // The unit moves the decimal point. Floating point would round: 16.08 times 1,000 is no whole number there.
+    // The unit moves the decimal point. Floating point would round: 16.08 times 1,000 is no whole number
+    // there.
     let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
     let fraction = fraction.trim_end_matches('0');
     if fraction.len() > zeros {
         return Err(wrong());
     }
 
-    let count = format!("{whole}{fraction:0<zeros$}").parse().ok().filter(|count| *count <= 1_u64 << 53);
+    let count = format!("{whole}{fraction:0<zeros$}")
+        .parse()
+        .ok()
+        .filter(|count| *count <= 1_u64 << 53);
     count.ok_or_else(|| format!("{text:?} is too large; the maximum is 2^53"))
 }
 
-/// The possible meanings of a number like `1.000`, as a message that names both: the point precedes decimals in some countries, and
-/// thousands in others. `None` for a number with one meaning, such as `1.5`, `0.125` and `1.1250`.
+/// The possible meanings of a number like `1.000`, as a message that names both: the point precedes decimals
+/// in some countries, and thousands in others. `None` for a number with one meaning, such as `1.5`, `0.125`
+/// and `1.1250`.
 #[must_use]
 pub fn two_readings(text: &str) -> Option<String> {
     let trimmed = text.trim();
-    let end = trimmed.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(trimmed.len());
+    let end = trimmed
+        .find(|c: char| !(c.is_ascii_digit() || c == '.'))
+        .unwrap_or(trimmed.len());
     let (number, unit) = trimmed.split_at(end);
     let (whole, fraction) = number.split_once('.')?;
+
     let is_group = fraction.len() == 3 && !fraction.contains('.');
     if !is_group || !(1..=3).contains(&whole.len()) || whole.starts_with('0') {
         return None;
     }
+
     let decimals = match fraction.trim_end_matches('0') {
         "" => whole.to_owned(),
         // A fourth decimal excludes the reading as thousands.
         decimals if decimals.len() == 3 => format!("{whole}.{decimals}0"),
         decimals => format!("{whole}.{decimals}"),
     };
+
     Some(format!(
         "{trimmed:?} can mean {whole}{fraction}{unit} or {decimals}{unit}; write the one that you mean"
     ))
@@ -65,9 +78,11 @@ fn without_separators(number: &str) -> Option<String> {
     let is_grouped = groups.len() == 1
         || ((1..=3).contains(&digits(groups[0])) || groups[0].contains('_'))
             && groups[1..].iter().all(|group| digits(group) == 3);
+
     let is_number = |part: &str| {
         part.chars().all(|c| c.is_ascii_digit() || c == '_') && !part.starts_with('_') && !part.ends_with('_')
     };
+
     let is_whole = groups.iter().all(|group| is_number(group) && !group.is_empty());
     (is_grouped && is_whole && is_number(fraction))
         .then(|| number.chars().filter(|c| !matches!(c, '_' | ',')).collect())
@@ -76,7 +91,10 @@ fn without_separators(number: &str) -> Option<String> {
 /// The names and lengths of units of time. The first name is used for output.
 const UNITS: [(&[&str], f64); 8] = [
     (&["ns", "nanosecond", "nanoseconds"], 1e-9),
-    (&["us", "\u{b5}s", "\u{3bc}s", "microsecond", "microseconds"], 1e-6),
+    (
+        &["us", "\u{b5}s", "\u{3bc}s", "microsecond", "microseconds"],
+        1e-6,
+    ),
     (&["ms", "msec", "millis", "millisecond", "milliseconds"], 1e-3),
     (&["s", "sec", "secs", "second", "seconds"], 1.0),
     (&["min", "mins", "minute", "minutes"], 60.0),
@@ -93,9 +111,12 @@ const UNITS: [(&[&str], f64); 8] = [
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("{text:?} is not a duration; write it with a unit: 500us, 20ms, 1.5s, 2min, 1h");
     let trimmed = text.trim();
-    let digits = trimmed.find(|c: char| !(c.is_ascii_digit() || c == '.')).ok_or_else(wrong)?;
+    let digits = trimmed
+        .find(|c: char| !(c.is_ascii_digit() || c == '.'))
+        .ok_or_else(wrong)?;
     let (number, unit) = trimmed.split_at(digits);
     let number: f64 = number.parse().map_err(|_| wrong())?;
+
     Duration::try_from_secs_f64(number * unit_seconds(unit).ok_or_else(wrong)?).map_err(|_| wrong())
 }
 
@@ -103,14 +124,22 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 #[must_use]
 pub fn unit_seconds(name: &str) -> Option<f64> {
     let name = name.trim().to_lowercase();
-    UNITS.iter().find(|(names, _)| names.contains(&name.as_str())).map(|(_, seconds)| *seconds)
+    UNITS
+        .iter()
+        .find(|(names, _)| names.contains(&name.as_str()))
+        .map(|(_, seconds)| *seconds)
 }
 
 /// Whether `text` is a variant of `name`, which is in kebab case: `Token_Bucket` matches `token-bucket`.
 #[must_use]
 pub fn is_name(text: &str, name: &str) -> bool {
-    let letters =
-        text.trim().chars().map(|c| if matches!(c, '_' | ' ') { '-' } else { c.to_ascii_lowercase() });
+    let letters = text.trim().chars().map(|c| {
+        if matches!(c, '_' | ' ') {
+            '-'
+        } else {
+            c.to_ascii_lowercase()
+        }
+    });
     letters.eq(name.chars())
 }
 
@@ -124,6 +153,7 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     if (1..=200).contains(&name.len()) && name.chars().all(is_legal) {
         return Ok(());
     }
+
     Err(format!(
         "{name:?} is not a valid name of {what}: 1 to 200 letters, digits, dots, dashes, colons or _"
     ))
@@ -148,6 +178,7 @@ mod tests {
         ] {
             assert_eq!(parse_count(text), Ok(count), "{text}");
         }
+
         for wrong in [
             "",
             "-1",
@@ -187,9 +218,14 @@ mod tests {
         ] {
             assert!(parse_count(text).unwrap_err().contains(readings), "{text}");
         }
+
         // Numbers with one meaning.
         assert_eq!((parse_count("0.500k"), parse_count("1.0")), (Ok(500), Ok(1)));
-        assert_eq!((parse_count("1234.000"), parse_count("1,000.000")), (Ok(1_234), Ok(1_000)));
+        assert_eq!(
+            (parse_count("1234.000"), parse_count("1,000.000")),
+            (Ok(1_234), Ok(1_000))
+        );
+
         // Times in milliseconds are often written in seconds, also by programs.
         assert_eq!(parse_duration("1.125s"), Ok(Duration::from_millis(1_125)));
     }
@@ -206,9 +242,19 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for wrong in
-            ["", "5", "s", "-1s", "nans", "1e400s", "five s", "1,5s", "9999999999999999999999h", "1 m"]
-        {
+
+        for wrong in [
+            "",
+            "5",
+            "s",
+            "-1s",
+            "nans",
+            "1e400s",
+            "five s",
+            "1,5s",
+            "9999999999999999999999h",
+            "1 m",
+        ] {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
     }
@@ -218,9 +264,12 @@ mod tests {
         for name in ["orders", "a", "shop:orders_2.v-1", &"x".repeat(200)] {
             assert_eq!(check_name("a store", name), Ok(()));
         }
+
         for name in ["", "a b", "{a}", "\u{e4}", "a/b", &"x".repeat(201)] {
             assert!(
-                check_name("a store", name).unwrap_err().contains("is not a valid name of a store"),
+                check_name("a store", name)
+                    .unwrap_err()
+                    .contains("is not a valid name of a store"),
                 "{name}"
             );
         }

@@ -18,8 +18,8 @@ use tokio_rustls::{
 
 use crate::{Config, Error, ErrorKind, Result, config::TlsFiles};
 
-/// Accepts a server that other nodes of its cluster have announced by address, also if its certificate is for a name in the
-/// configuration: managed clusters announce addresses, but have certificates for names.
+/// Accepts a server that other nodes of its cluster have announced by address, also if its certificate is for
+/// a name in the configuration: managed clusters announce addresses, but have certificates for names.
 #[derive(Debug)]
 struct ByName {
     verifier: Arc<WebPkiServerVerifier>,
@@ -36,10 +36,15 @@ impl ServerCertVerifier for ByName {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify = |name: &ServerName<'_>| {
-            self.verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+            self.verifier
+                .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
         };
+
         verify(server_name).or_else(|error| {
-            let names = self.names.iter().filter(|_| matches!(server_name, ServerName::IpAddress(_)));
+            let names = self
+                .names
+                .iter()
+                .filter(|_| matches!(server_name, ServerName::IpAddress(_)));
             names.map(verify).find_map(Result::ok).ok_or(error)
         })
     }
@@ -67,7 +72,8 @@ impl ServerCertVerifier for ByName {
     }
 }
 
-/// Creates the TLS connector for `config`, and reads its certificate files. Returns `None` if `config` does not use TLS.
+/// Creates the TLS connector for `config`, and reads its certificate files. Returns `None` if `config` does
+/// not use TLS.
 #[cfg(feature = "redis-tls")]
 pub(crate) fn connector(config: &Config) -> Result<Option<TlsConnector>> {
     let Some(tls) = config.tls() else { return Ok(None) };
@@ -92,16 +98,24 @@ pub(crate) fn verifier(config: &Config, tls: &TlsFiles) -> Result<Arc<dyn Server
             roots
         }
     };
+
     if roots.is_empty() {
-        return Err(bad("there are no trusted certificates: name a file with ?ca=".into()));
+        return Err(bad(
+            "there are no trusted certificates: name a file with ?ca=".into()
+        ));
     }
+
     let provider = Arc::new(ring::default_provider());
     let roots = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-    let verifier = roots.build().map_err(|error| bad(error.to_string().to_lowercase()))?;
+    let verifier = roots
+        .build()
+        .map_err(|error| bad(error.to_string().to_lowercase()))?;
+
     let name = |host: &String| match ServerName::try_from(host.clone()) {
         Ok(name @ ServerName::DnsName(_)) => Some(name),
         _ => None,
     };
+
     let nodes = config.nodes().iter().map(|(host, _)| host);
     let names = nodes.chain(&tls.hosts).filter_map(name).collect();
     Ok(Arc::new(ByName { verifier, names }))
@@ -119,6 +133,7 @@ pub(crate) fn connector_with(
         .map_err(|error| bad(error.to_string().to_lowercase()))?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
+
     let client = match (tls.cert.as_deref(), tls.key.as_deref()) {
         (Some(cert), Some(key)) => {
             let chain = certificates(cert).map_err(bad)?;
@@ -129,6 +144,7 @@ pub(crate) fn connector_with(
         }
         _ => builder.with_no_client_auth(),
     };
+
     Ok(TlsConnector::from(Arc::new(client)))
 }
 

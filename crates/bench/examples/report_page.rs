@@ -15,14 +15,20 @@ fn main() -> ExitCode {
 }
 
 fn page() -> Result<(), Box<dyn Error>> {
-    let path = std::env::args_os().nth(1).ok_or("name a report in JSON, as --json wrote it")?;
+    let path = std::env::args_os()
+        .nth(1)
+        .ok_or("name a report in JSON, as --json wrote it")?;
     let text = fs::read_to_string(path)?;
+
     let report: Report = serde_json::from_str(&text)?;
     if report.schema != SCHEMA_VERSION {
-        return Err(
-            format!("the report has schema {}, and this reads {SCHEMA_VERSION}", report.schema).into()
-        );
+        return Err(format!(
+            "the report has schema {}, and this reads {SCHEMA_VERSION}",
+            report.schema
+        )
+        .into());
     }
+
     print(&html::render(&report))?;
     Ok(())
 }

@@ -13,7 +13,10 @@ use crate::{
 };
 
 /// How to run: flags that every binary has.
-#[expect(clippy::doc_markdown, reason = "shown as help, where backticks would be noise")]
+#[expect(
+    clippy::doc_markdown,
+    reason = "shown as help, where backticks would be noise"
+)]
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Run", allow_negative_numbers = true)]
 pub struct RunArgs {
@@ -35,8 +38,8 @@ pub struct RunArgs {
     /// Time every Nth operation only
     #[arg(long, value_name = "N", default_value = "1", value_parser = positive_count)]
     pub sample_every: u64,
-    /// Start this many operations a second, whether or not earlier ones have ended (an open loop); latency counts from
-    /// when an operation was due
+    /// Start this many operations a second, whether or not earlier ones have ended (an open loop); latency
+    /// counts from when an operation was due
     #[arg(long, value_name = "PER_SECOND", value_parser = rate)]
     pub rate: Option<f64>,
     /// Spacing of operations at --rate: constant or poisson
@@ -51,8 +54,8 @@ pub struct RunArgs {
     /// Exit with 5 unless this share of the operations starts within 10 ms of when it is due
     #[arg(long, value_name = "SHARE", num_args = 0..=1, default_missing_value = "0.99", value_parser = share, requires = "rate", conflicts_with = "virtual_time")]
     pub hold_rate: Option<f64>,
-    /// Use a simulated clock and run operations one by one, at --rate or 10M a second: the same seed gives the same
-    /// outcomes
+    /// Use a simulated clock and run operations one by one, at --rate or 10M a second: the same seed gives
+    /// the same outcomes
     #[arg(long)]
     pub virtual_time: bool,
     /// Exit with 3 unless these bounds hold, like p99<5ms,error_rate<0.001,throughput>1M
@@ -66,19 +69,20 @@ pub struct RunArgs {
     pub output: Output,
 }
 
-/// Parses the flags of a binary. The error is its exit status: [`ExitStatus::Ok`] after `--help` and `--version`, and
-/// [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
+/// Parses the flags of a binary. The error is its exit status: [`ExitStatus::Ok`] after `--help` and
+/// `--version`, and [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
 pub(crate) fn parse<A: Parser>(arguments: impl IntoIterator<Item = OsString>) -> Result<A, ExitStatus> {
     let mut matches = matches(A::command(), arguments)?;
     A::from_arg_matches_mut(&mut matches).map_err(|error| refuse(&error.format(&mut A::command())))
 }
 
-/// Parses the flags of a `command` that is built at run time, in the same way as [`main`](crate::main) parses those of a binary.
+/// Parses the flags of a `command` that is built at run time, in the same way as [`main`](crate::main) parses
+/// those of a binary.
 ///
 /// # Errors
 ///
-/// The exit status of the program: [`ExitStatus::Ok`] after `--help` and `--version`, and [`ExitStatus::Usage`] for invalid flags,
-/// after printing the reason in one line.
+/// The exit status of the program: [`ExitStatus::Ok`] after `--help` and `--version`, and
+/// [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
 pub fn matches(
     command: Command,
     arguments: impl IntoIterator<Item = OsString>,
@@ -88,7 +92,10 @@ pub fn matches(
         crate::complain(&error);
         ExitStatus::Usage
     })?;
-    command.try_get_matches_from(arguments).map_err(|error| refuse(&error))
+
+    command
+        .try_get_matches_from(arguments)
+        .map_err(|error| refuse(&error))
 }
 
 /// Makes flags with a list of values accept them in any letter case.
@@ -107,9 +114,22 @@ fn refuse(error: &clap::Error) -> ExitStatus {
         let _ = error.print();
         return ExitStatus::Ok;
     }
+
     let text = error.to_string();
-    let what = text.split("\n\nUsage:").next().unwrap_or(&text).split("\n\nFor more").next().unwrap_or(&text);
-    let line = what.split_whitespace().collect::<Vec<_>>().join(" ").replacen(" tip: ", "; ", 1);
+    let what = text
+        .split("\n\nUsage:")
+        .next()
+        .unwrap_or(&text)
+        .split("\n\nFor more")
+        .next()
+        .unwrap_or(&text);
+
+    let line = what
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
+        .replacen(" tip: ", "; ", 1);
+
     crate::complain(&format!("{line}; see --help"));
     ExitStatus::Usage
 }
@@ -142,28 +162,48 @@ impl RunArgs {
     ///
     /// One line for the user, which gives the `reason`.
     pub fn require_real_time(&self, reason: &str) -> Result<(), String> {
-        if self.virtual_time { Err(format!("--virtual-time: {reason}; leave it out")) } else { Ok(()) }
+        if self.virtual_time {
+            Err(format!("--virtual-time: {reason}; leave it out"))
+        } else {
+            Ok(())
+        }
     }
 
     /// The configuration of the run. `virtual_clock` is the result of [`RunArgs::virtual_clock`].
     #[must_use]
     pub fn config(&self, virtual_clock: Option<ManualClock>) -> Config {
         interrupt::listen();
-        let plan = |rate| Plan { rate, arrivals: self.arrivals, shape: self.rate_shape };
+
+        let plan = |rate| Plan {
+            rate,
+            arrivals: self.arrivals,
+            shape: self.rate_shape,
+        };
+
         let late = if self.drop_late { Late::Drop } else { Late::Queue };
         let pacing = match (virtual_clock, self.rate) {
-            (Some(clock), rate) => Pacing::Virtual { plan: plan(rate.unwrap_or(VIRTUAL_RATE)), clock },
-            (None, Some(rate)) => Pacing::Open { plan: plan(rate), late },
+            (Some(clock), rate) => Pacing::Virtual {
+                plan: plan(rate.unwrap_or(VIRTUAL_RATE)),
+                clock,
+            },
+            (None, Some(rate)) => Pacing::Open {
+                plan: plan(rate),
+                late,
+            },
             (None, None) => Pacing::Closed,
         };
+
         let progress = match (self.quiet, std::io::stderr().is_terminal()) {
             (true, _) => Progress::Quiet,
             (false, true) => Progress::Terminal,
             (false, false) => Progress::Lines,
         };
+
         Config {
             pacing,
-            amount: self.duration.map_or(Amount::Requests(self.requests), Amount::Duration),
+            amount: self
+                .duration
+                .map_or(Amount::Requests(self.requests), Amount::Duration),
             warmup: self.warmup.map(Amount::Duration),
             concurrency: self.concurrency.unwrap_or_else(crate::cpus),
             seed: self.seed,
@@ -174,8 +214,8 @@ impl RunArgs {
         }
     }
 
-    /// Runs `workload`, calls `complete` to add the facts of the pattern to the report, checks the thresholds, and prints and writes the
-    /// report.
+    /// Runs `workload`, calls `complete` to add the facts of the pattern to the report, checks the
+    /// thresholds, and prints and writes the report.
     ///
     /// # Errors
     ///
@@ -206,7 +246,8 @@ impl RunArgs {
         workload: W,
         complete: impl FnOnce(&mut Report),
     ) -> Result<(Report, Run, ExitStatus), BoxError> {
-        let (machine, origin) = (Machine::this(), Origin::this());
+        let machine = Machine::this();
+        let origin = Origin::this();
         let classes = workload.classes();
         let harness = calibrate::calibrate(config)?;
         let run: Run = run(workload, config)?;
@@ -215,6 +256,7 @@ impl RunArgs {
         report.harness = harness.with_run(config, &run);
         self.describe(config, &mut report);
         complete(&mut report);
+
         let held = self.hold_rate.map(Threshold::rate_held);
         let thresholds: Vec<Threshold> = self.fail_on.iter().cloned().chain(held).collect();
         let status = report.judge(&thresholds);
@@ -227,14 +269,23 @@ impl RunArgs {
             Amount::Requests(requests) => report.add_flag("requests", requests),
             Amount::Duration(duration) => report.add_flag("duration", seconds(duration)),
         }
+
         report.add_flag("concurrency", config.concurrency);
         report.add_flag("seed", config.seed);
+
         let pacing = match &config.pacing {
             Pacing::Closed => "closed".to_owned(),
-            Pacing::Open { plan, late: Late::Queue } => format!("open, {plan}"),
-            Pacing::Open { plan, late: Late::Drop } => format!("open, {plan}, late dropped"),
+            Pacing::Open {
+                plan,
+                late: Late::Queue,
+            } => format!("open, {plan}"),
+            Pacing::Open {
+                plan,
+                late: Late::Drop,
+            } => format!("open, {plan}, late dropped"),
             Pacing::Virtual { plan, .. } => format!("virtual time, {plan}"),
         };
+
         report.add_flag("loop", pacing);
         if config.sample_every > 1 {
             report.add_flag("sample-every", config.sample_every);
@@ -270,11 +321,17 @@ fn rate(text: &str) -> Result<f64, String> {
     if let Some(readings) = two_readings(text) {
         return Err(readings);
     }
-    let rate = text.parse::<f64>().or_else(|_| parse_count(text).map(|count| count as f64))?;
+
+    let rate = text
+        .parse::<f64>()
+        .or_else(|_| parse_count(text).map(|count| count as f64))?;
+
     if rate.is_finite() && (0.001..=1e9).contains(&rate) {
         Ok(rate)
     } else {
-        Err(format!("{text:?} is not a rate from 0.001 to 1,000,000,000 a second"))
+        Err(format!(
+            "{text:?} is not a rate from 0.001 to 1,000,000,000 a second"
+        ))
     }
 }
 

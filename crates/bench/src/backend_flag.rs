@@ -1,4 +1,5 @@
-//! The flag `--backend` of all binaries: besides its listed values, it accepts the URL of a server, or a folder.
+//! The flag `--backend` of all binaries: besides its listed values, it accepts the URL of a server, or a
+//! folder.
 
 use std::ffi::OsString;
 
@@ -11,8 +12,13 @@ pub(crate) fn explained(command: Command) -> Command {
     if !has(&command, "backend") || !has(&command, "url") {
         return command;
     }
-    let also =
-        if has(&command, "folder") { "the URL of a server, or a folder" } else { "the URL of a server" };
+
+    let also = if has(&command, "folder") {
+        "the URL of a server, or a folder"
+    } else {
+        "the URL of a server"
+    };
+
     command.mut_args(|arg| match arg.get_help() {
         Some(help) if arg.get_long() == Some("backend") => {
             let help = format!("{help} ({also} works, too)");
@@ -22,7 +28,8 @@ pub(crate) fn explained(command: Command) -> Command {
     })
 }
 
-/// Replaces `--backend redis://host` by `--backend redis --url redis://host`, and `--backend ./data` by `--folder ./data`.
+/// Replaces `--backend redis://host` by `--backend redis --url redis://host`, and `--backend ./data` by
+/// `--folder ./data`.
 ///
 /// # Errors
 ///
@@ -41,12 +48,15 @@ pub(crate) fn expanded(
             expanded.extend(arguments);
             break;
         }
+
         command = command.find_subcommand(text).unwrap_or(command);
+
         let value = match text.strip_prefix("--backend") {
             Some("") => arguments.next(),
             Some(value) => value.strip_prefix('=').map(OsString::from),
             None => None,
         };
+
         match value {
             Some(value) => {
                 let known = value.to_str().map_or(Ok(None), |value| flags(command, value))?;
@@ -55,6 +65,7 @@ pub(crate) fn expanded(
             None => expanded.push(argument),
         }
     }
+
     Ok(expanded)
 }
 
@@ -63,8 +74,11 @@ fn flags(command: &Command, value: &str) -> Result<Option<Vec<OsString>>, String
     if value.contains("://") && has(command, "url") {
         let config = Config::parse(value).map_err(|error| format!("error: --backend: {error}"))?;
         let kind = config.scheme().as_str();
-        return Ok(Some(["--backend", kind, "--url", value].map(OsString::from).into()));
+        return Ok(Some(
+            ["--backend", kind, "--url", value].map(OsString::from).into(),
+        ));
     }
+
     if (value.starts_with('.') || value.contains('/')) && has(command, "folder") {
         return Ok(Some(["--folder", value].map(OsString::from).into()));
     }
@@ -84,27 +98,47 @@ mod tests {
     fn expand(line: &str) -> Result<String, String> {
         let flag = |name: &'static str| Arg::new(name).long(name);
         let list = Command::new("list").args(["backend", "url", "folder"].map(flag));
-        let command = Command::new("saga").args(["backend", "url"].map(flag)).subcommand(list);
+        let command = Command::new("saga")
+            .args(["backend", "url"].map(flag))
+            .subcommand(list);
+
         let expanded = expanded(&command, line.split(' ').map(OsString::from))?;
-        Ok(expanded.iter().map(|argument| argument.to_string_lossy()).collect::<Vec<_>>().join(" "))
+        Ok(expanded
+            .iter()
+            .map(|argument| argument.to_string_lossy())
+            .collect::<Vec<_>>()
+            .join(" "))
     }
 
     #[test]
     fn an_address_becomes_the_flags_that_a_command_has() {
         for (line, expected) in [
             ("saga --backend redis --url x", "saga --backend redis --url x"),
-            ("saga --backend redis://h --quiet", "saga --backend redis --url redis://h --quiet"),
-            ("saga --backend=valkey-cluster://h", "saga --backend redis-cluster --url valkey-cluster://h"),
+            (
+                "saga --backend redis://h --quiet",
+                "saga --backend redis --url redis://h --quiet",
+            ),
+            (
+                "saga --backend=valkey-cluster://h",
+                "saga --backend redis-cluster --url valkey-cluster://h",
+            ),
             ("saga --backend memory:", "saga --backend memory"),
             ("saga --backend ./data", "saga --backend ./data"),
             ("saga list --backend ./data", "saga list --folder ./data"),
-            ("saga list --backend scylla://h/shop", "saga list --backend scylla --url scylla://h/shop"),
+            (
+                "saga list --backend scylla://h/shop",
+                "saga list --backend scylla --url scylla://h/shop",
+            ),
             ("saga --backend", "saga --backend"),
             ("saga -- --backend redis://h", "saga -- --backend redis://h"),
         ] {
             assert_eq!(expand(line).as_deref(), Ok(expected), "{line}");
         }
+
         let error = expand("saga --backend redsi://u:secret@h").unwrap_err();
-        assert!(error.starts_with("error: --backend: ") && !error.contains("secret"), "{error}");
+        assert!(
+            error.starts_with("error: --backend: ") && !error.contains("secret"),
+            "{error}"
+        );
     }
 }

@@ -19,7 +19,10 @@ impl Workload for Noop {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[Class { name: "done", kind: ClassKind::Success }]
+        &[Class {
+            name: "done",
+            kind: ClassKind::Success,
+        }]
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
@@ -54,6 +57,7 @@ pub fn calibrate(config: &Config) -> Result<Harness, BoxError> {
     // Debug builds are not used for measurements, and the full length would take seconds.
     const ROUNDS: u64 = if cfg!(debug_assertions) { 1 } else { 5 };
     const OPERATIONS: u64 = if cfg!(debug_assertions) { 10_000 } else { 400_000 };
+
     let concurrency = config.concurrency.clamp(1, crate::cpus());
     let noop = Config {
         pacing: Pacing::Closed,
@@ -64,19 +68,26 @@ pub fn calibrate(config: &Config) -> Result<Harness, BoxError> {
         digest: false,
         ..config.clone()
     };
+
     let mut noop_ns = f64::INFINITY;
     // The minimum over some rounds, since noise only adds.
     for _ in 0..ROUNDS {
         let run = run(Noop, &noop)?;
         noop_ns = noop_ns.min(run.elapsed.as_secs_f64() * 1e9 * concurrency as f64 / OPERATIONS as f64);
     }
-    Ok(Harness { clock_ns: clock_ns(&config.clock), noop_ns, share: None })
+
+    Ok(Harness {
+        clock_ns: clock_ns(&config.clock),
+        noop_ns,
+        share: None,
+    })
 }
 
 /// The time of one reading of `clock` in nanoseconds: also the minimum over some rounds.
 #[inline]
 fn clock_ns(clock: &PreciseClock) -> f64 {
     const READINGS: u32 = 20_000;
+
     let round = || {
         let start = clock.now();
         for _ in 0..READINGS {
@@ -84,5 +95,6 @@ fn clock_ns(clock: &PreciseClock) -> f64 {
         }
         clock.now().since(start).as_secs_f64() * 1e9 / f64::from(READINGS)
     };
+
     (0..5).map(|_| round()).fold(f64::INFINITY, f64::min)
 }

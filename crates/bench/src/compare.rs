@@ -29,8 +29,8 @@ pub struct MeasureResult {
     pub measure: Measure,
     /// The result of the test.
     pub difference: Difference,
-    /// Whether the verdict depends on this measure. Only one measure decides, since each additional test is another
-    /// chance for a false result.
+    /// Whether the verdict depends on this measure. Only one measure decides, since each additional test is
+    /// another chance for a false result.
     pub decides: bool,
 }
 
@@ -54,14 +54,15 @@ pub struct Percentile {
     pub ns: [u64; 2],
 }
 
-/// With at least this many runs on each side, each pair of runs is one sample. Only such samples include the variation
-/// between runs.
+/// With at least this many runs on each side, each pair of runs is one sample. Only such samples include the
+/// variation between runs.
 const RUNS_AS_SAMPLES: usize = 8;
 
 impl Comparison {
     /// Compares `b` with `a`. Run the two in turn for the best result.
     ///
-    /// The samples are the intervals within the runs. With eight or more runs on each side, they are the pairs of runs.
+    /// The samples are the intervals within the runs. With eight or more runs on each side, they are the
+    /// pairs of runs.
     #[must_use]
     pub fn new(a: &[Report], b: &[Report], criterion: Criterion) -> Self {
         let decisive = decisive(&a.iter().chain(b).collect::<Vec<_>>());
@@ -70,11 +71,15 @@ impl Comparison {
             difference: measure.difference(a, b, &criterion),
             decides: measure == decisive,
         });
+
         let open = a.iter().chain(b).any(|report| report.response.is_some());
         Self {
             caveats: caveats(a, b),
             // In an open loop, the plan determines the throughput.
-            measures: measures.into_iter().filter(|m| !(open && m.measure == Measure::Throughput)).collect(),
+            measures: measures
+                .into_iter()
+                .filter(|m| !(open && m.measure == Measure::Throughput))
+                .collect(),
             percentiles: percentiles(a.first(), b.first()),
             criterion,
         }
@@ -83,21 +88,38 @@ impl Comparison {
     /// Returns `Regression` if the second side is worse in the deciding measure, otherwise `Ok`.
     #[must_use]
     pub fn status(&self) -> ExitStatus {
-        let worse = self.measures.iter().any(|result| result.decides && result.verdict() == Verdict::Worse);
-        if worse { ExitStatus::Regression } else { ExitStatus::Ok }
+        let worse = self
+            .measures
+            .iter()
+            .any(|result| result.decides && result.verdict() == Verdict::Worse);
+
+        if worse {
+            ExitStatus::Regression
+        } else {
+            ExitStatus::Ok
+        }
     }
 }
 
-/// Operations by processor time decide if the operations only compute, since this measure varies least on a shared
-/// machine. Otherwise throughput decides, and in an open loop latency.
+/// Operations by processor time decide if the operations only compute, since this measure varies least on a
+/// shared machine. Otherwise throughput decides, and in an open loop latency.
 fn decisive(reports: &[&Report]) -> Measure {
     if reports.iter().any(|report| report.response.is_some()) {
         return Measure::Latency;
     }
+
     let processors = |report: &Report| report.summary.concurrency.min(report.machine.cpus) as f64;
     let used: f64 = reports.iter().map(|report| report.summary.cpu_s).sum();
-    let had: f64 = reports.iter().map(|report| report.summary.elapsed_s * processors(report)).sum();
-    if used > 0.5 * had { Measure::ByProcessorTime } else { Measure::Throughput }
+    let had: f64 = reports
+        .iter()
+        .map(|report| report.summary.elapsed_s * processors(report))
+        .sum();
+
+    if used > 0.5 * had {
+        Measure::ByProcessorTime
+    } else {
+        Measure::Throughput
+    }
 }
 
 impl Measure {
@@ -125,16 +147,30 @@ impl Measure {
     /// The value and the weight of each interval of a run.
     fn within(self, report: &Report) -> Vec<(f64, f64)> {
         let series = &report.series;
-        let ratio = |count: u64, by: f64| if by > 0.0 { (count as f64 / by, by) } else { (0.0, 0.0) };
+        let ratio = |count: u64, by: f64| {
+            if by > 0.0 {
+                (count as f64 / by, by)
+            } else {
+                (0.0, 0.0)
+            }
+        };
+
         let operations = series.operations.iter().copied();
         match self {
-            Self::Throughput => operations.zip(&series.seconds).map(|(count, s)| ratio(count, *s)).collect(),
-            Self::ByProcessorTime => {
-                operations.zip(&series.cpu_s).map(|(count, s)| ratio(count, *s)).collect()
-            }
-            Self::Latency => {
-                series.mean_ns.iter().copied().zip(operations.map(|count| count as f64)).collect()
-            }
+            Self::Throughput => operations
+                .zip(&series.seconds)
+                .map(|(count, s)| ratio(count, *s))
+                .collect(),
+            Self::ByProcessorTime => operations
+                .zip(&series.cpu_s)
+                .map(|(count, s)| ratio(count, *s))
+                .collect(),
+            Self::Latency => series
+                .mean_ns
+                .iter()
+                .copied()
+                .zip(operations.map(|count| count as f64))
+                .collect(),
         }
     }
 
@@ -173,9 +209,18 @@ impl MeasureResult {
 
 fn percentiles(a: Option<&Report>, b: Option<&Report>) -> Vec<Percentile> {
     let latencies = a.and_then(Report::latency).zip(b.and_then(Report::latency));
-    let Some((a, b)) = latencies else { return Vec::new() };
+    let Some((a, b)) = latencies else {
+        return Vec::new();
+    };
+
     let shown = [0.5, 0.9, 0.99, 0.999, 0.9999];
-    let both = |quantile| Some(Percentile { quantile, ns: [a.at(quantile)?, b.at(quantile)?] });
+    let both = |quantile| {
+        Some(Percentile {
+            quantile,
+            ns: [a.at(quantile)?, b.at(quantile)?],
+        })
+    };
+
     shown.into_iter().filter_map(both).collect()
 }
 
@@ -183,15 +228,18 @@ fn percentiles(a: Option<&Report>, b: Option<&Report>) -> Vec<Percentile> {
 fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
     let mut caveats = Vec::new();
     let Some(first) = a.first() else { return caveats };
+
     let mut differs = |name: &str, left: &str, right: &str| {
         let caveat = format!("{name} differs: {left} and {right}");
         if left != right && !caveats.contains(&caveat) {
             caveats.push(caveat);
         }
     };
+
     for other in a.iter().chain(b) {
         differs("benchmark", &first.benchmark, &other.benchmark);
         differs("version", &first.version, &other.version);
+
         let machine = |report: &Report| {
             let machine = &report.machine;
             format!(
@@ -201,16 +249,26 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
                 machine.cpu.as_deref().unwrap_or("unknown processor")
             )
         };
+
         differs("machine", &machine(first), &machine(other));
+
         for flag in first.config.keys().chain(other.config.keys()) {
-            let value =
-                |report: &Report| report.config.get(flag).map_or("not set", String::as_str).to_owned();
+            let value = |report: &Report| {
+                report
+                    .config
+                    .get(flag)
+                    .map_or("not set", String::as_str)
+                    .to_owned()
+            };
+
             differs(flag, &value(first), &value(other));
         }
+
         if other.verdict.exit_code != 0 {
             differs("verdict", "ok", &other.verdict.text);
         }
     }
+
     caveats
 }
 
@@ -226,7 +284,11 @@ impl Comparison {
     /// Displays the comparison as text, with the levels of both sides.
     #[must_use]
     pub const fn show<'a>(&'a self, a: &'a [Report], b: &'a [Report]) -> Shown<'a> {
-        Shown { comparison: self, a, b }
+        Shown {
+            comparison: self,
+            a,
+            b,
+        }
     }
 }
 
@@ -235,14 +297,22 @@ impl Display for Shown<'_> {
         for caveat in &self.comparison.caveats {
             writeln!(f, "note: {caveat}")?;
         }
+
         let confidence = 100.0 * (1.0 - self.comparison.criterion.alpha);
-        writeln!(f, "  {:<28}{:>12}{:>12}{:>9}   {confidence} % interval", "", "A", "B", "B / A")?;
+        writeln!(
+            f,
+            "  {:<28}{:>12}{:>12}{:>9}   {confidence} % interval",
+            "", "A", "B", "B / A"
+        )?;
+
         for result in &self.comparison.measures {
             self.row(f, result)?;
         }
+
         for Percentile { quantile, ns: [a, b] } in &self.comparison.percentiles {
             let name = format!("latency p{}", 100.0 * quantile);
             let ratio = *b as f64 / (*a).max(1) as f64;
+
             writeln!(
                 f,
                 "  {name:<28}{:>12}{:>12}{ratio:>9.3}   not tested",
@@ -250,8 +320,12 @@ impl Display for Shown<'_> {
                 nanos(*b as f64)
             )?;
         }
+
         let decisive = self.comparison.measures.iter().find(|result| result.decides);
-        let Some(result) = decisive else { return writeln!(f, "\nnothing to compare") };
+        let Some(result) = decisive else {
+            return writeln!(f, "\nnothing to compare");
+        };
+
         let words = match (result.verdict(), result.difference.finding) {
             (Verdict::Better, _) => "B is better",
             (Verdict::Worse, _) => "B is worse",
@@ -264,6 +338,7 @@ impl Display for Shown<'_> {
                 "unclear: no difference shown, and none ruled out; run longer, or compare more runs"
             }
         };
+
         writeln!(
             f,
             "\nby {}, noise band {:.0} %: {words}",
@@ -280,10 +355,24 @@ impl Shown<'_> {
             (Some(level), Measure::Latency) => nanos(level),
             (Some(level), _) => format!("{}/s", quantity(level)),
         };
-        write!(f, "  {:<28}{:>12}{:>12}", result.measure.to_string(), level(self.a), level(self.b))?;
+
+        write!(
+            f,
+            "  {:<28}{:>12}{:>12}",
+            result.measure.to_string(),
+            level(self.a),
+            level(self.b)
+        )?;
+
         match result.difference.estimate {
             None => writeln!(f, "{:>9}   cannot tell", "-"),
-            Some(Estimate { ratio, ci_low, ci_high, p_value, .. }) => {
+            Some(Estimate {
+                ratio,
+                ci_low,
+                ci_high,
+                p_value,
+                ..
+            }) => {
                 writeln!(f, "{ratio:>9.3}   {ci_low:.3} to {ci_high:.3}, p = {p_value:.4}")
             }
         }

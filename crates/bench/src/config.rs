@@ -28,23 +28,34 @@ pub struct Config {
 }
 
 impl Config {
-    /// Adapts the configuration to operations that consist of `batch` requests each; the total number of requests stays
-    /// the same.
+    /// Adapts the configuration to operations that consist of `batch` requests each; the total number of
+    /// requests stays the same.
     #[must_use]
     pub fn in_batches(&self, batch: usize) -> Self {
         let divided = |amount| match amount {
             Amount::Requests(requests) => Amount::Requests(requests.div_ceil(batch as u64)),
             Amount::Duration(_) => amount,
         };
-        Self { amount: divided(self.amount), warmup: self.warmup.map(divided), ..self.clone() }
+
+        Self {
+            amount: divided(self.amount),
+            warmup: self.warmup.map(divided),
+            ..self.clone()
+        }
     }
 
-    /// Adapts the configuration to measure a single part: a closed loop of this amount, after 50 ms of warm-up, without
-    /// progress output.
+    /// Adapts the configuration to measure a single part: a closed loop of this amount, after 50 ms of
+    /// warm-up, without progress output.
     #[must_use]
     pub fn alone(&self, amount: Amount) -> Self {
         let warmup = Some(Amount::Duration(Duration::from_millis(50)));
-        Self { pacing: Pacing::Closed, amount, warmup, progress: Progress::Quiet, ..self.clone() }
+        Self {
+            pacing: Pacing::Closed,
+            amount,
+            warmup,
+            progress: Progress::Quiet,
+            ..self.clone()
+        }
     }
 }
 
@@ -60,8 +71,8 @@ pub enum Pacing {
         /// What happens to operations that cannot start when they are due.
         late: Late,
     },
-    /// Runs one operation after the other, on a clock that the runner moves to the due time of each. The outcome
-    /// depends only on the seed.
+    /// Runs one operation after the other, on a clock that the runner moves to the due time of each. The
+    /// outcome depends only on the seed.
     Virtual {
         /// When operations are due.
         plan: Plan,

@@ -6,9 +6,9 @@ use crate::{args::parse, complain};
 
 /// The complete `main` of a binary: parses its flags, calls `drive`, and returns the exit code.
 ///
-/// An error is printed in one line after the name of the binary, with its causes if `{:#}` shows them. The exit code is
-/// that of [`ExitStatus::Usage`] if the error is or was caused by a [`Usage`], and otherwise that of
-/// [`ExitStatus::Failed`].
+/// An error is printed in one line after the name of the binary, with its causes if `{:#}` shows them. The
+/// exit code is that of [`ExitStatus::Usage`] if the error is or was caused by a [`Usage`], and otherwise
+/// that of [`ExitStatus::Failed`].
 pub fn main<A, E>(drive: impl FnOnce(&A) -> Result<ExitStatus, E>) -> ExitCode
 where
     A: Parser,
@@ -18,26 +18,41 @@ where
     status.unwrap_or_else(|status| status).into()
 }
 
-/// Returns the status of the binary `name` whose work has ended with `result`; prints errors as [`main`] does.
+/// Returns the status of the binary `name` whose work has ended with `result`; prints errors as [`main`]
+/// does.
 pub fn ended<E>(name: &str, result: Result<ExitStatus, E>) -> ExitStatus
 where
     E: fmt::Display + AsRef<dyn Error + Send + Sync>,
 {
     result.unwrap_or_else(|error| {
         let first: &(dyn Error + 'static) = error.as_ref();
-        complain(&format!("{name}: {}", without_repetition(format!("{error:#}"), first)));
+        complain(&format!(
+            "{name}: {}",
+            without_repetition(format!("{error:#}"), first)
+        ));
+
         let is_usage = successors(Some(first), |&error| error.source()).any(<dyn Error>::is::<Usage>);
-        if is_usage { ExitStatus::Usage } else { ExitStatus::Failed }
+        if is_usage {
+            ExitStatus::Usage
+        } else {
+            ExitStatus::Failed
+        }
     })
 }
 
-/// Removes causes that repeat what was said before: drivers often quote a cause in the text of their error, and return it as well.
+/// Removes causes that repeat what was said before: drivers often quote a cause in the text of their error,
+/// and return it as well.
 fn without_repetition(text: String, first: &(dyn Error + 'static)) -> String {
-    let causes: Vec<_> = successors(Some(first), |&error| error.source()).map(ToString::to_string).collect();
+    let causes: Vec<_> = successors(Some(first), |&error| error.source())
+        .map(ToString::to_string)
+        .collect();
+
     if causes.len() < 2 || causes.join(": ") != text {
         return text;
     }
-    let (mut told, mut lower) = (String::new(), String::new());
+
+    let mut told = String::new();
+    let mut lower = String::new();
     for cause in causes {
         let new = cause.to_lowercase();
         if !lower.contains(&new) {
@@ -46,6 +61,7 @@ fn without_repetition(text: String, first: &(dyn Error + 'static)) -> String {
             lower.push_str(&new);
         }
     }
+
     told
 }
 
@@ -117,16 +133,19 @@ mod tests {
     fn a_cause_that_was_quoted_is_not_told_again() {
         #[derive(Debug)]
         struct Failed(&'static str, Option<Box<Self>>);
+
         impl fmt::Display for Failed {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(self.0)
             }
         }
+
         impl Error for Failed {
             fn source(&self) -> Option<&(dyn Error + 'static)> {
                 self.1.as_ref().map(|cause| &**cause as _)
             }
         }
+
         let refused = Failed("Connection refused", None);
         let driver = Failed("no broker answers", Some(Box::new(refused)));
         let error = Failed("no server: connection refused", Some(Box::new(driver)));
@@ -135,6 +154,7 @@ mod tests {
             without_repetition(whole.to_owned(), &error),
             "no server: connection refused: no broker answers"
         );
+
         // An error that shows its causes in its own way.
         assert_eq!(without_repetition("no server".to_owned(), &error), "no server");
     }

@@ -34,7 +34,10 @@ pub fn seconds(duration: Duration) -> String {
 #[must_use]
 pub fn nanos(nanos: f64) -> String {
     const UNITS: [(f64, &str); 4] = [(1e9, "s"), (1e6, "ms"), (1e3, "us"), (1.0, "ns")];
-    let (scale, unit) = UNITS.into_iter().find(|(scale, _)| nanos >= *scale).unwrap_or((1.0, "ns"));
+    let (scale, unit) = UNITS
+        .into_iter()
+        .find(|(scale, _)| nanos >= *scale)
+        .unwrap_or((1.0, "ns"));
     format!("{} {unit}", significant(nanos / scale))
 }
 
@@ -70,6 +73,7 @@ pub fn grouped(number: u64) -> String {
         }
         text.push(digit);
     }
+
     text
 }
 
@@ -85,21 +89,26 @@ pub fn separated(text: &str) -> String {
         let end = from.find(|c: char| !c.is_ascii_digit()).unwrap_or(from.len());
         let (digits, after) = from.split_at(end);
         out.push_str(before);
+
         let is_inside = |c: char| c.is_alphanumeric() || "_-.:/,@#".contains(c);
         let stands_alone = !out.ends_with(is_inside)
             && !after.starts_with(|c: char| c.is_alphanumeric() || "_-:".contains(c));
+
         match digits.parse::<u64>() {
             Ok(number) if digits.len() > 3 && !digits.starts_with('0') && stands_alone => {
                 out.push_str(&grouped(number));
             }
             _ => out.push_str(digits),
         }
+
         rest = after;
     }
+
     out + rest
 }
 
-/// Splits a text such as `sine:0.5:10` into its name in lower case, and its numbers. A malformed number is NaN.
+/// Splits a text such as `sine:0.5:10` into its name in lower case, and its numbers. A malformed number is
+/// NaN.
 pub(crate) fn name_and_numbers(text: &str) -> (String, Vec<f64>) {
     let lower = text.trim().to_lowercase();
     let mut parts = lower.split(':');
@@ -115,6 +124,7 @@ fn significant(value: f64) -> String {
     } else {
         2
     };
+
     format!("{value:.decimals$}")
 }
 
@@ -131,9 +141,21 @@ mod tests {
         assert_eq!((parse_share("5%"), parse_share("0.05")), (Ok(0.05), Ok(0.05)));
         assert!(parse_share("101%").is_err() && parse_share("nan").is_err() && parse_share("-1").is_err());
         assert_eq!(parse_duration("2min"), Ok(Duration::from_secs(120)));
-        for wrong in ["", "-1", "1.5", "x", "10MM", "1e9", "99999999999999999999", "9999999G", "k"] {
+
+        for wrong in [
+            "",
+            "-1",
+            "1.5",
+            "x",
+            "10MM",
+            "1e9",
+            "99999999999999999999",
+            "9999999G",
+            "k",
+        ] {
             assert!(parse_count(wrong).is_err(), "{wrong}");
         }
+
         for wrong in ["", "5", "s", "-1s", "nans", "1e400s", "five s"] {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
@@ -155,14 +177,20 @@ mod tests {
     fn long_numbers_in_a_text_get_separators_and_names_do_not() {
         for (text, shown) in [
             ("10000000", "10,000,000"),
-            ("64 of 100000 keys, 12345.678901 (250000)", "64 of 100,000 keys, 12,345.678901 (250,000)"),
+            (
+                "64 of 100000 keys, 12345.678901 (250000)",
+                "64 of 100,000 keys, 12,345.678901 (250,000)",
+            ),
             ("1,000,000 and 4096", "1,000,000 and 4,096"),
             ("open, 100000/s constant", "open, 100,000/s constant"),
             (
                 "127.0.0.1:17000/10000 run-1234567 a1234567 0012345",
                 "127.0.0.1:17000/10000 run-1234567 a1234567 0012345",
             ),
-            ("\u{e9}12345\u{e9} 99999999999999999999999", "\u{e9}12345\u{e9} 99999999999999999999999"),
+            (
+                "\u{e9}12345\u{e9} 99999999999999999999999",
+                "\u{e9}12345\u{e9} 99999999999999999999999",
+            ),
             ("", ""),
         ] {
             assert_eq!(separated(text), shown);

@@ -9,14 +9,24 @@ pub(crate) fn with_example(command: Command) -> Command {
 }
 
 fn add(command: Command, call: &str, outer: &str) -> Command {
-    let own = command.get_after_help().map(ToString::to_string).filter(|help| help.contains("Examples:\n"));
+    let own = command
+        .get_after_help()
+        .map(ToString::to_string)
+        .filter(|help| help.contains("Examples:\n"));
     let examples = own.as_deref().unwrap_or(outer);
     let command = command.mut_subcommands(|command| {
         let call = format!("{call} {}", command.get_name());
         add(command, &call, examples)
     });
-    // With clap's own flag, `--help` would use five lines for each flag as soon as one value has an explanation.
-    let flag = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).help("Print help");
+
+    // With clap's own flag, `--help` would use five lines for each flag as soon as one value has an
+    // explanation.
+    let flag = Arg::new("help")
+        .short('h')
+        .long("help")
+        .action(ArgAction::HelpShort)
+        .help("Print help");
+
     let command = command.disable_help_flag(true).arg(flag.help_heading(None));
     match first(examples, call) {
         // Apart from the example, this is clap's template.
@@ -27,10 +37,13 @@ fn add(command: Command, call: &str, outer: &str) -> Command {
     }
 }
 
-/// The first example of `call`, without its description. Examples with a brace are skipped, since a template would
-/// interpret it.
+/// The first example of `call`, without its description. Examples with a brace are skipped, since a template
+/// would interpret it.
 fn first<'a>(examples: &'a str, call: &str) -> Option<&'a str> {
-    let calls = examples.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+    let calls = examples
+        .lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+
     let is_own = |line: &&str| {
         let rest = line.strip_prefix(call);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')) && !line.contains('{')
@@ -42,15 +55,26 @@ fn first<'a>(examples: &'a str, call: &str) -> Option<&'a str> {
 fn a_command_and_its_subcommands_show_their_own_example() {
     let examples = "Examples:\n  links serve --port 1  a service\n  links bench\n\nlinks x";
     let mut command = with_example(
-        Command::new("links").after_help(examples).subcommands(["serve", "bench", "look"].map(Command::new)),
+        Command::new("links")
+            .after_help(examples)
+            .subcommands(["serve", "bench", "look"].map(Command::new)),
     );
+
     let mut begins = |name: Option<&str>| {
         let command = match name {
             Some(name) => command.find_subcommand_mut(name).map(Command::render_help),
             None => Some(command.render_help()),
         };
-        command.map(|help| help.to_string().lines().find(|line| !line.is_empty()).unwrap_or("").to_owned())
+
+        command.map(|help| {
+            help.to_string()
+                .lines()
+                .find(|line| !line.is_empty())
+                .unwrap_or("")
+                .to_owned()
+        })
     };
+
     assert_eq!(begins(None).as_deref(), Some("  links serve --port 1"));
     assert_eq!(begins(Some("bench")).as_deref(), Some("  links bench"));
     assert_eq!(begins(Some("look")).as_deref(), Some("Usage: look"));

@@ -39,6 +39,7 @@ pub fn render(report: &Report) -> String {
         GLOSSARY.to_owned(),
     ]
     .concat();
+
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
@@ -67,8 +68,18 @@ fn header(report: &Report) -> String {
         code if code == ExitStatus::Interrupted.code() => ("warn", "!"),
         _ => ("bad", "\u{2717}"),
     };
-    let notes: String = notes(report).iter().map(|note| format!("<li>{note}</li>\n")).collect();
-    let notes = if notes.is_empty() { notes } else { format!("<ul class=\"notes\">\n{notes}</ul>\n") };
+
+    let notes: String = notes(report)
+        .iter()
+        .map(|note| format!("<li>{note}</li>\n"))
+        .collect();
+
+    let notes = if notes.is_empty() {
+        notes
+    } else {
+        format!("<ul class=\"notes\">\n{notes}</ul>\n")
+    };
+
     format!(
         "<header>\n<p class=\"kicker\">Benchmark report</p>\n<h1>{name} <small>{version}</small></h1>\n\
          <p class=\"verdict {tone}\"><span class=\"mark\" aria-hidden=\"true\">{mark}</span>\
@@ -85,7 +96,8 @@ fn header(report: &Report) -> String {
 /// Capitalises the first letter.
 fn sentence(text: &str) -> String {
     let mut rest = text.chars();
-    rest.next().map_or_else(String::new, |first| first.to_uppercase().chain(rest).collect())
+    rest.next()
+        .map_or_else(String::new, |first| first.to_uppercase().chain(rest).collect())
 }
 
 /// The warnings that a reader needs to interpret the figures, as HTML.
@@ -93,12 +105,15 @@ fn notes(report: &Report) -> Vec<String> {
     let summary = &report.summary;
     let mut notes = Vec::new();
     for invariant in report.invariants.iter().filter(|invariant| !invariant.held) {
-        let (name, detail) = (shortened(&invariant.name, 200), shortened(&invariant.detail, 400));
+        let name = shortened(&invariant.name, 200);
+        let detail = shortened(&invariant.detail, 400);
         notes.push(format!("Invariant broken: {name}: {detail}"));
     }
+
     if summary.interrupted {
         notes.push("The run was interrupted: the figures below cover the part that ran.".to_owned());
     }
+
     if let Some(share) = summary.on_schedule.filter(|share| *share < 0.99) {
         notes.push(format!(
             "Only {} of the planned operations started within 10 ms of when they were due: the offered rate was \
@@ -106,6 +121,7 @@ fn notes(report: &Report) -> Vec<String> {
             percent(share)
         ));
     }
+
     let mean = report.service.as_ref().map_or(0.0, |service| service.mean_ns);
     if report.harness.clock_ns > 0.1 * mean && mean > 0.0 {
         notes.push(format!(
@@ -113,12 +129,14 @@ fn notes(report: &Report) -> Vec<String> {
             percent((report.harness.clock_ns / mean).min(1.0))
         ));
     }
+
     notes
 }
 
 fn ladder_and_checks(report: &Report) -> String {
     let ladder = latency_table::section(report);
     let checks = tables::checks(report) + &tables::harness(report);
+
     if latency_table::is_narrow(report) && !ladder.is_empty() {
         format!("<div class=\"columns\">\n{ladder}<div>\n{checks}</div>\n</div>\n")
     } else {

@@ -18,32 +18,39 @@ static WAITERS: Notify = Notify::const_new();
 /// Starts to listen. The first Ctrl-C ends runs with a partial report, and the second ends the process.
 pub(crate) fn listen() {
     static LISTENING: OnceLock<()> = OnceLock::new();
+
     LISTENING.get_or_init(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
         // Without a listener, Ctrl-C ends the process at once, as by default.
         let Ok(runtime) = runtime else { return };
         let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
+
         thread::spawn(move || {
             runtime.block_on(async {
                 let first = tokio::signal::ctrl_c();
                 let mut first = std::pin::pin!(first);
+
                 // Poll once, which installs the handler.
                 tokio::select! {
                     biased;
                     _ = &mut first => INTERRUPTED.store(true, Ordering::Relaxed),
                     () = std::future::ready(()) => {}
                 }
+
                 let _ = ready.send(());
                 if !is_set() && first.await.is_err() {
                     return;
                 }
+
                 INTERRUPTED.store(true, Ordering::Relaxed);
                 WAITERS.notify_waiters();
+
                 if tokio::signal::ctrl_c().await.is_ok() {
                     exit_at_once();
                 }
             });
         });
+
         let _ = is_ready.recv();
     });
 }
@@ -61,7 +68,10 @@ pub(crate) async fn wait() {
     }
 }
 
-#[expect(clippy::exit, reason = "the second Ctrl-C: the user no longer wants the report")]
+#[expect(
+    clippy::exit,
+    reason = "the second Ctrl-C: the user no longer wants the report"
+)]
 fn exit_at_once() -> ! {
     std::process::exit(i32::from(ExitStatus::Interrupted.code()))
 }

@@ -45,6 +45,7 @@ impl Keys {
         if count == 0 || count > 1 << 40 {
             return Err(KeysError(format!("{count} keys; use from 1 to 2^40")));
         }
+
         let chooser = match distribution {
             KeyDistribution::Uniform => Chooser::Uniform,
             KeyDistribution::Zipf { exponent } => Chooser::Zipf(Zipf::new(count, exponent)),
@@ -53,6 +54,7 @@ impl Keys {
                 Chooser::Hotspot { hot, share }
             }
         };
+
         Ok(Self { count, chooser })
     }
 
@@ -70,7 +72,11 @@ impl Keys {
             Chooser::Zipf(zipf) => zipf.sample(rng) - 1,
             Chooser::Hotspot { hot, share } => {
                 let cold = self.count - hot;
-                if cold == 0 || rng.unit() < *share { rng.below(*hot) } else { hot + rng.below(cold) }
+                if cold == 0 || rng.unit() < *share {
+                    rng.below(*hot)
+                } else {
+                    hot + rng.below(cold)
+                }
             }
         }
     }
@@ -82,11 +88,15 @@ impl FromStr for KeyDistribution {
     fn from_str(text: &str) -> Result<Self, KeysError> {
         let (name, numbers) = name_and_numbers(text);
         let within = |value: f64, range: std::ops::RangeInclusive<f64>| range.contains(&value);
+
         match (name.as_str(), numbers.as_slice()) {
             ("uniform", []) => Ok(Self::Uniform),
             ("zipf", []) => Ok(Self::Zipf { exponent: 0.99 }),
             ("zipf", &[exponent]) if within(exponent, 0.0..=10.0) => Ok(Self::Zipf { exponent }),
-            ("hotspot", []) => Ok(Self::Hotspot { fraction: 0.1, share: 0.9 }),
+            ("hotspot", []) => Ok(Self::Hotspot {
+                fraction: 0.1,
+                share: 0.9,
+            }),
             ("hotspot", &[fraction, share]) if within(fraction, 0.0..=1.0) && within(share, 0.0..=1.0) => {
                 Ok(Self::Hotspot { fraction, share })
             }
@@ -155,10 +165,19 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused_with_what_is_known() {
-        for text in ["zipf:-1", "zipf:x", "hotspot:2:0.5", "hot", "", "uniform:1", "zipf:nan"] {
+        for text in [
+            "zipf:-1",
+            "zipf:x",
+            "hotspot:2:0.5",
+            "hot",
+            "",
+            "uniform:1",
+            "zipf:nan",
+        ] {
             let error = text.parse::<KeyDistribution>().unwrap_err();
             assert!(error.to_string().contains("uniform, zipf"), "{error}");
         }
+
         assert!(Keys::new(0, KeyDistribution::Uniform).is_err());
     }
 }

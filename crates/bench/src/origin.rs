@@ -12,7 +12,8 @@ pub struct Origin {
     pub command: String,
     /// The start of the run in UTC: `2026-12-21T09:30:00Z`.
     pub began: String,
-    /// The commit that the binary was built from; unknown for debug builds, and for builds outside a repository.
+    /// The commit that the binary was built from; unknown for debug builds, and for builds outside a
+    /// repository.
     pub commit: Option<String>,
     /// The build profile: `dist`, `release` or `debug`.
     pub profile: String,
@@ -25,19 +26,25 @@ impl Origin {
         Self {
             command: command(env::args_os().map(|argument| argument.to_string_lossy().into_owned())),
             began: timestamp(clock_gettime(ClockId::Realtime).tv_sec),
-            commit: option_env!("BENCH_COMMIT").filter(|commit| !commit.is_empty()).map(str::to_owned),
+            commit: option_env!("BENCH_COMMIT")
+                .filter(|commit| !commit.is_empty())
+                .map(str::to_owned),
             profile: env!("BENCH_PROFILE").to_owned(),
         }
     }
 
     /// Formats `commit 0123456789ab, release build, 2026-12-21T09:30:00Z`.
     pub(crate) fn build_and_time(&self) -> String {
-        let commit = self.commit.as_ref().map_or_else(String::new, |commit| format!("commit {commit}, "));
+        let commit = self
+            .commit
+            .as_ref()
+            .map_or_else(String::new, |commit| format!("commit {commit}, "));
         format!("{commit}{} build, {}", self.profile, self.began)
     }
 }
 
-/// The command line: the name of the program without its path, and its arguments, quoted where a shell needs it.
+/// The command line: the name of the program without its path, and its arguments, quoted where a shell needs
+/// it.
 fn command(arguments: impl Iterator<Item = String>) -> String {
     let mut words = Vec::new();
     for (place, argument) in arguments.enumerate() {
@@ -48,6 +55,7 @@ fn command(arguments: impl Iterator<Item = String>) -> String {
         };
         words.push(quoted(&word));
     }
+
     words.join(" ")
 }
 
@@ -70,16 +78,23 @@ fn quoted(word: &str) -> String {
 
 /// Formats seconds since 1970 as a date and time.
 fn timestamp(seconds: i64) -> String {
-    let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+    let days = seconds.div_euclid(86_400);
+    let second = seconds.rem_euclid(86_400);
+
     // Years begin in March here, so that a leap day is the last day of its year. Eras have 400 years.
     let since_era = days + 719_468;
-    let (era, day) = (since_era.div_euclid(146_097), since_era.rem_euclid(146_097));
+    let era = since_era.div_euclid(146_097);
+    let day = since_era.rem_euclid(146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let march_month = (5 * day + 2) / 153;
-    let (month, day) = ((march_month + 2) % 12 + 1, day - (153 * march_month + 2) / 5 + 1);
+    let month = (march_month + 2) % 12 + 1;
+    let day = day - (153 * march_month + 2) / 5 + 1;
+
     let year = year + 400 * era + i64::from(month <= 2);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
+    let hour = second / 3_600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
 
@@ -104,13 +119,28 @@ mod tests {
     #[test]
     fn a_command_can_be_pasted_and_tells_no_password() {
         let of = |arguments: &[&str]| command(arguments.iter().map(ToString::to_string));
-        assert_eq!(of(&["/home/me/patterns", "cache", "--rows", "1k"]), "patterns cache --rows 1k");
-        assert_eq!(of(&["a", "--quota", "10/s burst 5", ""]), "a --quota '10/s burst 5' ''");
+        assert_eq!(
+            of(&["/home/me/patterns", "cache", "--rows", "1k"]),
+            "patterns cache --rows 1k"
+        );
+        assert_eq!(
+            of(&["a", "--quota", "10/s burst 5", ""]),
+            "a --quota '10/s burst 5' ''"
+        );
         assert_eq!(of(&["a", "it's"]), r"a 'it'\''s'");
-        for url in ["redis://me:secret@host:1", "--url=redis://me:sec/r@et@host:1", "redis://:secret@a,b"] {
+
+        for url in [
+            "redis://me:secret@host:1",
+            "--url=redis://me:sec/r@et@host:1",
+            "redis://:secret@a,b",
+        ] {
             let text = of(&["a", url]);
-            assert!(!text.contains("sec") && !text.contains("me") && text.contains("redis://"), "{text}");
+            assert!(
+                !text.contains("sec") && !text.contains("me") && text.contains("redis://"),
+                "{text}"
+            );
         }
+
         assert_eq!(of(&["a", "--url=redis://host:1/2"]), "a --url=redis://host:1/2");
     }
 }

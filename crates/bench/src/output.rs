@@ -32,8 +32,16 @@ impl Output {
 
     /// Returns an error if two reports would go to the same file.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let paths: Vec<&PathBuf> = [&self.json, &self.report, &self.hgrm].into_iter().flatten().collect();
-        match paths.iter().enumerate().find(|(place, path)| paths[..*place].contains(path)) {
+        let paths: Vec<&PathBuf> = [&self.json, &self.report, &self.hgrm]
+            .into_iter()
+            .flatten()
+            .collect();
+
+        match paths
+            .iter()
+            .enumerate()
+            .find(|(place, path)| paths[..*place].contains(path))
+        {
             Some((_, path)) => Err(format!("two reports cannot both go to {}", path.display())),
             None => Ok(()),
         }
@@ -52,9 +60,11 @@ impl Output {
         if let Some(path) = &self.json {
             write_file(path, |out| Ok(serde_json::to_writer_pretty(out, report)?))?;
         }
+
         if let Some(path) = &self.report {
             write_file(path, |out| out.write_all(html::render(report).as_bytes()))?;
         }
+
         if let Some(path) = &self.hgrm {
             let latency = run.records.response().unwrap_or_else(|| run.records.service());
             write_file(path, |out| write_hgrm(out, &latency, NANOS_PER_MICRO))?;
@@ -95,5 +105,6 @@ fn write_file(
         write(&mut out)?;
         out.flush()
     };
+
     attempt().map_err(|error: io::Error| format!("{}: {error}", path.display()).into())
 }

@@ -7,9 +7,9 @@ use crate::{
 
 /// The due times of operations in an open loop, which are decided before the run.
 ///
-/// Late responses do not slow the plan down, just as independent users do not wait for each other. Latency counts from
-/// the time when an operation was due, so a stall affects every operation that it delayed (G. Tene, "How not to measure
-/// latency", 2013: coordinated omission).
+/// Late responses do not slow the plan down, just as independent users do not wait for each other. Latency
+/// counts from the time when an operation was due, so a stall affects every operation that it delayed (G.
+/// Tene, "How not to measure latency", 2013: coordinated omission).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Plan {
     /// Operations a second.
@@ -56,8 +56,8 @@ pub struct Schedule {
     plan: Plan,
     rng: Rng,
     index: u64,
-    /// The number of operations due so far in the ideal, continuous plan; with Poisson arrivals, the sum of exponential
-    /// gaps.
+    /// The number of operations due so far in the ideal, continuous plan; with Poisson arrivals, the sum of
+    /// exponential gaps.
     mass: f64,
 }
 
@@ -65,7 +65,12 @@ impl Plan {
     /// The infinite sequence of due times for `seed`.
     #[must_use]
     pub const fn schedule(&self, seed: u64) -> Schedule {
-        Schedule { plan: *self, rng: Rng::new(seed, u64::MAX), index: 0, mass: 0.0 }
+        Schedule {
+            plan: *self,
+            rng: Rng::new(seed, u64::MAX),
+            index: 0,
+            mass: 0.0,
+        }
     }
 
     /// The time in seconds at which `mass` operations are due: the inverse of the integral of the rate.
@@ -81,16 +86,24 @@ impl Plan {
                 }
             }
             Shape::Sine { swing, period } => {
-                // mass(t) = rate * (t + swing * period / TAU * (1 - cos(TAU * t / period))) is strictly increasing and
-                // stays within one swing of its mean line, so use bisection there.
+                // mass(t) = rate * (t + swing * period / TAU * (1 - cos(TAU * t / period))) is strictly
+                // increasing and stays within one swing of its mean line, so use bisection there.
                 let mass_at =
                     |t: f64| self.rate * (t + swing * period / TAU * (1.0 - (TAU * t / period).cos()));
+
                 let mean = mass / self.rate;
-                let (mut low, mut high) = ((mean - 2.0 * swing * period / TAU).max(0.0), mean);
+                let mut low = (mean - 2.0 * swing * period / TAU).max(0.0);
+
+                let mut high = mean;
                 for _ in 0..64 {
                     let middle = f64::midpoint(low, high);
-                    if mass_at(middle) < mass { low = middle } else { high = middle }
+                    if mass_at(middle) < mass {
+                        low = middle;
+                    } else {
+                        high = middle;
+                    }
                 }
+
                 high
             }
         }
@@ -108,6 +121,7 @@ impl Iterator for Schedule {
                 self.mass
             }
         };
+
         self.index += 1;
         Some((self.plan.time_of(mass) * 1e9) as u64)
     }
@@ -118,9 +132,15 @@ impl FromStr for Arrivals {
 
     fn from_str(text: &str) -> Result<Self, PlanError> {
         let known = [("constant", Self::Constant), ("poisson", Self::Poisson)];
-        let known = known.into_iter().find(|(name, _)| is_name(text, name)).map(|(_, arrivals)| arrivals);
+        let known = known
+            .into_iter()
+            .find(|(name, _)| is_name(text, name))
+            .map(|(_, arrivals)| arrivals);
+
         known.ok_or_else(|| {
-            PlanError(format!("{text:?} is not a distribution of arrivals; use constant or poisson"))
+            PlanError(format!(
+                "{text:?} is not a distribution of arrivals; use constant or poisson"
+            ))
         })
     }
 }
@@ -151,7 +171,9 @@ impl fmt::Display for Plan {
             Arrivals::Constant => "constant",
             Arrivals::Poisson => "poisson",
         };
+
         write!(f, "{}/s {arrivals}", self.rate)?;
+
         match self.shape {
             Shape::Flat => Ok(()),
             Shape::Ramp { seconds } => write!(f, " ramp:{seconds}"),
@@ -177,7 +199,11 @@ mod tests {
     use super::*;
 
     fn due(arrivals: Arrivals, shape: &str, count: usize) -> Vec<u64> {
-        let plan = Plan { rate: 1_000.0, arrivals, shape: shape.parse().unwrap() };
+        let plan = Plan {
+            rate: 1_000.0,
+            arrivals,
+            shape: shape.parse().unwrap(),
+        };
         plan.schedule(1).take(count).collect()
     }
 
@@ -191,9 +217,13 @@ mod tests {
     #[test]
     fn poisson_gaps_have_the_mean_and_the_spread_of_an_exponential() {
         let due = due(Arrivals::Poisson, "flat", 200_000);
-        let gaps: Vec<f64> = due.windows(2).map(|pair| (pair[1] - pair[0]) as f64 / 1e6).collect();
+        let gaps: Vec<f64> = due
+            .windows(2)
+            .map(|pair| (pair[1] - pair[0]) as f64 / 1e6)
+            .collect();
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;
+
         assert!((mean - 1.0).abs() < 0.01, "{mean}");
         assert!((variance - 1.0).abs() < 0.03, "{variance}");
     }

@@ -23,13 +23,19 @@ impl Machine {
     #[must_use]
     pub fn this() -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-        let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+        let model = cpuinfo
+            .lines()
+            .find_map(|line| line.strip_prefix("model name")?.split_once(": "));
         let loadavg = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+
         Self {
             os: format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH),
             cpu: model.map(|(_, name)| name.trim().to_owned()),
             cpus: cpus(),
-            load: loadavg.split_whitespace().next().and_then(|load| load.parse().ok()),
+            load: loadavg
+                .split_whitespace()
+                .next()
+                .and_then(|load| load.parse().ok()),
         }
     }
 }

@@ -1,7 +1,8 @@
 use hdrhistogram::Histogram;
 use parking_lot::{Mutex, MutexGuard};
 
-/// A histogram of latencies in nanoseconds, from 1 ns to an hour, with three significant digits. It takes 264 KB.
+/// A histogram of latencies in nanoseconds, from 1 ns to an hour, with three significant digits. It takes 264
+/// KB.
 pub(crate) fn histogram() -> Histogram<u64> {
     const HOUR: u64 = 3_600_000_000_000;
     Histogram::new_with_bounds(1, HOUR, 3).unwrap_or_else(|error| unreachable!("constant bounds: {error}"))
@@ -23,8 +24,8 @@ pub(crate) struct Timing {
     pub(crate) response: Option<u64>,
 }
 
-/// Collects the records of workers in a few shards. The memory therefore does not grow with the number of workers, and
-/// locks are rarely contended.
+/// Collects the records of workers in a few shards. The memory therefore does not grow with the number of
+/// workers, and locks are rarely contended.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     shards: Box<[Mutex<Shard>]>,
@@ -73,8 +74,16 @@ const MESSAGES: usize = 3;
 
 impl Recorder {
     pub(crate) fn new(shards: usize, classes: usize) -> Self {
-        let shard = || Mutex::new(Shard { totals: Totals::default(), records: Records::new(classes) });
-        Self { shards: (0..shards).map(|_| shard()).collect() }
+        let shard = || {
+            Mutex::new(Shard {
+                totals: Totals::default(),
+                records: Records::new(classes),
+            })
+        };
+
+        Self {
+            shards: (0..shards).map(|_| shard()).collect(),
+        }
     }
 
     /// Adds the records of a worker.
@@ -106,7 +115,9 @@ impl Recorder {
 
     /// The totals since the start.
     pub(crate) fn totals(&self) -> Totals {
-        self.shards.iter().fold(Totals::default(), |sum, shard| sum.plus(shard.lock().totals))
+        self.shards
+            .iter()
+            .fold(Totals::default(), |sum, shard| sum.plus(shard.lock().totals))
     }
 
     /// Moves the records of all shards to `into`. `spare` must be empty, and is empty again afterwards.
@@ -131,13 +142,20 @@ impl Recorder {
 
 impl Records {
     pub(crate) fn new(classes: usize) -> Self {
-        Self { classes: vec![None; classes] }
+        Self {
+            classes: vec![None; classes],
+        }
     }
 
     #[inline]
     fn class(&mut self, class: u8) -> &mut ClassRecord {
         self.classes[usize::from(class)].get_or_insert_with(|| {
-            Box::new(ClassRecord { count: 0, service: histogram(), response: None, messages: Vec::new() })
+            Box::new(ClassRecord {
+                count: 0,
+                service: histogram(),
+                response: None,
+                messages: Vec::new(),
+            })
         })
     }
 
@@ -145,10 +163,18 @@ impl Records {
     fn add(&mut self, Record { class, timing }: Record) {
         let record = self.class(class);
         record.count += 1;
-        let Some(Timing { service, response }) = timing else { return };
+
+        let Some(Timing { service, response }) = timing else {
+            return;
+        };
+
         record.service.saturating_record(service);
+
         if let Some(response) = response {
-            record.response.get_or_insert_with(histogram).saturating_record(response);
+            record
+                .response
+                .get_or_insert_with(histogram)
+                .saturating_record(response);
         }
     }
 
@@ -171,6 +197,7 @@ impl Records {
                     response.reset();
                 }
             }
+
             record.count = 0;
             record.messages.clear();
         }
@@ -187,17 +214,26 @@ impl Records {
 
     /// The response times of all classes in one histogram; `None` in a closed loop.
     pub(crate) fn response(&self) -> Option<Histogram<u64>> {
-        let any = self.classes.iter().flatten().any(|record| record.response.is_some());
+        let any = self
+            .classes
+            .iter()
+            .flatten()
+            .any(|record| record.response.is_some());
         any.then(|| self.sum(|record| record.response.as_ref()))
     }
 
     fn sum(&self, of: impl Fn(&ClassRecord) -> Option<&Histogram<u64>>) -> Histogram<u64> {
         let mut sum = histogram();
-        for part in
-            self.classes.iter().flatten().filter(|record| record.count > 0).filter_map(|record| of(record))
+        for part in self
+            .classes
+            .iter()
+            .flatten()
+            .filter(|record| record.count > 0)
+            .filter_map(|record| of(record))
         {
             add(&mut sum, part);
         }
+
         sum
     }
 }
@@ -212,6 +248,7 @@ impl ClassRecord {
                 (Some(_), None) => {}
             }
         }
+
         self.count += other.count;
         let room = MESSAGES - self.messages.len();
         self.messages.extend(other.messages.iter().take(room).cloned());
@@ -222,9 +259,13 @@ impl Totals {
     #[inline]
     const fn add(&mut self, Record { timing, .. }: Record) {
         self.operations += 1;
-        let Some(Timing { service, response }) = timing else { return };
+        let Some(Timing { service, response }) = timing else {
+            return;
+        };
+
         self.timed += 1;
         self.service_nanos += service;
+
         if let Some(response) = response {
             self.response_nanos += response;
         }
@@ -244,5 +285,6 @@ impl Totals {
 
 /// Adds `more` to `sum`.
 pub(crate) fn add(sum: &mut Histogram<u64>, more: &Histogram<u64>) {
-    sum.add(more).unwrap_or_else(|error| unreachable!("all histograms have the same bounds: {error}"));
+    sum.add(more)
+        .unwrap_or_else(|error| unreachable!("all histograms have the same bounds: {error}"));
 }

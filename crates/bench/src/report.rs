@@ -10,13 +10,14 @@ use crate::{
 
 mod text;
 
-/// The version of the JSON format of a [`Report`]. It increases when a field is removed or changes its meaning.
+/// The version of the JSON format of a [`Report`]. It increases when a field is removed or changes its
+/// meaning.
 pub const SCHEMA_VERSION: u32 = 1;
 
 /// The complete results of a run.
 ///
-/// The JSON format is versioned and described by `crates/bench/report.schema.json`. The names of times end with their
-/// unit: `_s` for seconds, `_ns` for nanoseconds.
+/// The JSON format is versioned and described by `crates/bench/report.schema.json`. The names of times end
+/// with their unit: `_s` for seconds, `_ns` for nanoseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// [`SCHEMA_VERSION`].
@@ -43,7 +44,8 @@ pub struct Report {
     /// Other measured times of the pattern, such as the delivery time of a message.
     #[serde(default)]
     pub stages: Vec<StageReport>,
-    /// The phases of the run, if it followed a script. The times of the timeline are then those of the script.
+    /// The phases of the run, if it followed a script. The times of the timeline are then those of the
+    /// script.
     #[serde(default)]
     pub script: Option<Script>,
     /// The run over time, for plots.
@@ -91,7 +93,8 @@ pub struct Summary {
     pub peak_rss_bytes: Option<u64>,
     /// Whether the run was interrupted.
     pub interrupted: bool,
-    /// A digest of all inputs, if requested. The same seed gives the same digest, whatever the order of operations.
+    /// A digest of all inputs, if requested. The same seed gives the same digest, whatever the order of
+    /// operations.
     pub input_digest: Option<String>,
 }
 
@@ -174,11 +177,11 @@ pub struct ScriptPhase {
 pub struct Harness {
     /// The time of one clock reading. Every service time includes it.
     pub clock_ns: f64,
-    /// The time of one operation that does nothing, on one processor. It includes timing and recording, but not the
-    /// choice of an input.
+    /// The time of one operation that does nothing, on one processor. It includes timing and recording, but
+    /// not the choice of an input.
     pub noop_ns: f64,
-    /// The share of the workers' time that was spent outside of operations: creating inputs, recording and settling. In
-    /// an open loop, it excludes the wait for the plan.
+    /// The share of the workers' time that was spent outside of operations: creating inputs, recording and
+    /// settling. In an open loop, it excludes the wait for the plan.
     pub share: Option<f64>,
 }
 
@@ -204,7 +207,10 @@ impl Fact {
     /// Creates a fact.
     #[must_use]
     pub fn new(name: &str, value: impl Display) -> Self {
-        Self { name: name.to_owned(), value: value.to_string() }
+        Self {
+            name: name.to_owned(),
+            value: value.to_string(),
+        }
     }
 }
 
@@ -229,7 +235,8 @@ pub struct Verdict {
 }
 
 impl Report {
-    /// Creates the report on `run`. [`Report::judge`](crate::Report::judge) adds the thresholds and the verdict.
+    /// Creates the report on `run`. [`Report::judge`](crate::Report::judge) adds the thresholds and the
+    /// verdict.
     #[must_use]
     pub fn new(
         benchmark: &str,
@@ -245,7 +252,9 @@ impl Report {
                 kind: class.kind,
                 count: record.as_ref().map_or(0, |record| record.count),
                 service: record.as_ref().and_then(|record| Latency::of(&record.service)),
-                response: record.as_ref().and_then(|record| Latency::of(record.response.as_ref()?)),
+                response: record
+                    .as_ref()
+                    .and_then(|record| Latency::of(record.response.as_ref()?)),
                 messages: record
                     .iter()
                     .flat_map(|record| &record.messages)
@@ -253,6 +262,7 @@ impl Report {
                     .collect(),
             })
             .collect();
+
         Self {
             schema: SCHEMA_VERSION,
             benchmark: benchmark.to_owned(),
@@ -273,7 +283,10 @@ impl Report {
             facts: Vec::new(),
             invariants: run.invariants.clone(),
             thresholds: Vec::new(),
-            verdict: Verdict { exit_code: 0, text: "ok".to_owned() },
+            verdict: Verdict {
+                exit_code: 0,
+                text: "ok".to_owned(),
+            },
         }
     }
 
@@ -302,7 +315,14 @@ impl Report {
     /// The configuration with separated thousands. The seed is unchanged, so that it can be copied.
     pub(crate) fn shown_config(&self) -> impl Iterator<Item = (&str, String)> {
         self.config.iter().map(|(name, value)| {
-            (name.as_str(), if name == "seed" { value.clone() } else { separated(value) })
+            (
+                name.as_str(),
+                if name == "seed" {
+                    value.clone()
+                } else {
+                    separated(value)
+                },
+            )
         })
     }
 
@@ -312,6 +332,7 @@ impl Report {
         if held < self.invariants.len() {
             return "the run was not correct, so its other figures do not count".to_owned();
         }
+
         match (self.verdict.exit_code, held) {
             (0, 0) => "the run is complete".to_owned(),
             (0, 1) => "the run is complete, and its invariant held".to_owned(),
@@ -337,13 +358,18 @@ impl Report {
 impl Summary {
     fn new(classes: &[ClassReport], config: &Config, run: &Run) -> Self {
         let operations = run.totals.operations;
-        let errors: u64 =
-            classes.iter().filter(|class| class.kind == ClassKind::Error).map(|class| class.count).sum();
+        let errors: u64 = classes
+            .iter()
+            .filter(|class| class.kind == ClassKind::Error)
+            .map(|class| class.count)
+            .sum();
+
         let elapsed_s = run.elapsed.as_secs_f64();
         let open = match &config.pacing {
             Pacing::Open { plan, .. } => Some(plan),
             Pacing::Closed | Pacing::Virtual { .. } => None,
         };
+
         Self {
             operations,
             planned: run.planned,
@@ -371,10 +397,14 @@ impl Harness {
         let known = matches!(config.pacing, Pacing::Closed) && run.totals.timed > 0;
         let busy = run.totals.service_nanos as f64 / 1e9 * run.totals.operations as f64
             / run.totals.timed.max(1) as f64;
+
         // At most one worker runs on each processor, unless operations wait.
         let slots = config.concurrency.min(crate::cpus()) as f64;
         let share = 1.0 - busy / (run.elapsed.as_secs_f64() * slots).max(f64::MIN_POSITIVE);
-        Self { share: (known && share > 0.0).then_some(share), ..self }
+        Self {
+            share: (known && share > 0.0).then_some(share),
+            ..self
+        }
     }
 }
 
@@ -388,8 +418,12 @@ impl Latency {
         if histogram.is_empty() {
             return None;
         }
-        let at =
-            |quantile| Quantile { quantile, ns: histogram.value_at_quantile(quantile).min(histogram.max()) };
+
+        let at = |quantile| Quantile {
+            quantile,
+            ns: histogram.value_at_quantile(quantile).min(histogram.max()),
+        };
+
         Some(Self {
             count: histogram.len(),
             mean_ns: histogram.mean(),
@@ -404,19 +438,24 @@ impl Latency {
     /// The latency at a quantile of the table.
     #[must_use]
     pub fn at(&self, quantile: f64) -> Option<u64> {
-        self.percentiles.iter().find(|point| (point.quantile - quantile).abs() < 1e-9).map(|point| point.ns)
+        self.percentiles
+            .iter()
+            .find(|point| (point.quantile - quantile).abs() < 1e-9)
+            .map(|point| point.ns)
     }
 }
 
 /// Quantiles with equal distances on an axis of nines, as far as `count` operations reach.
 fn spectrum(count: u64) -> Vec<f64> {
     const PER_NINE: i32 = 10;
+
     let nines = (count as f64).log10().clamp(1.0, 9.0);
     let mut quantiles: Vec<f64> = (0..)
         .map(|step| f64::from(step) / f64::from(PER_NINE))
         .take_while(|nine| *nine <= nines)
         .map(|nine| 1.0 - 10_f64.powf(-nine))
         .collect();
+
     quantiles.push(1.0);
     quantiles
 }

@@ -1,8 +1,8 @@
-/// The random numbers of one operation: `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014), seeded from the seed of the run
-/// and the index of the operation.
+/// The random numbers of one operation: `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014), seeded from the seed
+/// of the run and the index of the operation.
 ///
-/// A run seeds a generator for every operation, up to ten million times a second, so seeding must be free. The
-/// statistical quality is sufficient for choosing keys.
+/// A run seeds a generator for every operation, up to ten million times a second, so seeding must be free.
+/// The statistical quality is sufficient for choosing keys.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 

@@ -50,8 +50,8 @@ impl Run {
 
 /// Runs `workload` on a new Tokio runtime until it completes or Ctrl-C is pressed.
 ///
-/// After Ctrl-C, operations in progress have two seconds to finish; a second Ctrl-C ends the process. A run that begins
-/// after Ctrl-C ends at once.
+/// After Ctrl-C, operations in progress have two seconds to finish; a second Ctrl-C ends the process. A run
+/// that begins after Ctrl-C ends at once.
 ///
 /// # Errors
 ///
@@ -63,8 +63,12 @@ pub fn run<W: Workload>(workload: W, config: &Config) -> Result<Run, BoxError> {
 fn run_dyn(workload: Arc<dyn DynWorkload>, config: &Config) -> Result<Run, BoxError> {
     let threads = crate::cpus().min(config.concurrency.max(1));
     interrupt::listen();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        .build()?;
     let result = runtime.block_on(run_in_runtime(workload, config));
+
     // A task of a driver that hangs must not delay the report.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
@@ -78,8 +82,10 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
         }
         workers.push(Arc::clone(&workload).worker(id).await?);
     }
+
     let start = config.clock.now();
     let mut operations = 0;
+
     let mut interrupted = false;
     if let Some(amount) = config.warmup {
         let warmup = Phase::new(workload.classes(), config, amount, WARMUP_INDEX);
@@ -88,20 +94,34 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
         operations += outcome.totals.operations;
         workers = done;
     }
+
     interrupted |= interrupt::is_set();
-    let amount = if interrupted { Amount::Requests(0) } else { config.amount };
+
+    let amount = if interrupted {
+        Amount::Requests(0)
+    } else {
+        config.amount
+    };
+
     let cpu_before = crate::process::cpu_seconds();
     let phase = Phase::new(workload.classes(), config, amount, 0);
     let (mut run, _workers) = phase.run(workers, config, Some(config.progress)).await?;
     run.cpu_seconds = crate::process::cpu_seconds() - cpu_before;
     run.interrupted |= interrupted;
     operations += run.totals.operations;
+
     let elapsed = config.clock.now().since(start);
-    run.invariants = workload.verify(&RunFacts { operations, elapsed, interrupted: run.interrupted });
+    run.invariants = workload.verify(&RunFacts {
+        operations,
+        elapsed,
+        interrupted: run.interrupted,
+    });
+
     Ok(run)
 }
 
-/// Operations of the warm-up are numbered from here, so that the measured operations are the same with and without it.
+/// Operations of the warm-up are numbered from here, so that the measured operations are the same with and
+/// without it.
 const WARMUP_INDEX: u64 = 1 << 62;
 
 /// The state that the workers of one phase share. A phase is the warm-up or the measurement.
@@ -129,6 +149,7 @@ impl Phase {
             Amount::Requests(count) => (count, None),
             Amount::Duration(duration) => (u64::MAX - first, Some(duration)),
         };
+
         Arc::new(Self {
             classes,
             clock: config.clock.clone(),
@@ -157,6 +178,7 @@ impl Phase {
         let sampling = Sampling::start(Arc::clone(&self), progress);
         let mut tasks = JoinSet::new();
         let mut planned = (self.duration.is_none()).then(|| self.end - first);
+
         let mut pacer = None;
         match &config.pacing {
             Pacing::Closed => {
@@ -171,14 +193,19 @@ impl Phase {
                 virtual_time::spawn(&self, workers, *plan, clock.clone(), &mut tasks);
             }
         }
+
         let (workers, interrupted) = self.join(tasks).await?;
         let elapsed = self.clock.now().since(start);
         let sampler = sampling.finish();
+
         if let (None, Some(pacer)) = (planned, pacer) {
             // The pacer counts the due operations, and may still run when the last worker has finished.
-            pacer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            pacer
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             planned = Some(self.due.load(Ordering::Relaxed));
         }
+
         let run = Run {
             totals: sampler.totals,
             records: sampler.total,
@@ -191,6 +218,7 @@ impl Phase {
             cpu_seconds: 0.0,
             invariants: Vec::new(),
         };
+
         Ok((run, workers))
     }
 
@@ -200,6 +228,7 @@ impl Phase {
         mut tasks: JoinSet<Box<dyn DynWorker>>,
     ) -> Result<(Vec<Box<dyn DynWorker>>, bool), BoxError> {
         const GRACE: Duration = Duration::from_secs(2);
+
         let mut workers = Vec::with_capacity(tasks.len());
         let mut interrupted = false;
         loop {
@@ -247,10 +276,15 @@ struct Sampling {
 impl Sampling {
     fn start(phase: Arc<Phase>, progress: Option<crate::Progress>) -> Self {
         const STEP: Duration = Duration::from_millis(10);
+
         let (done, stopped) = std::sync::mpsc::sync_channel(1);
         // Read this before a worker claims an operation.
         let operations = phase.end - phase.next.load(Ordering::Relaxed);
-        let goal = progress::RunLength { operations, duration: phase.duration };
+        let goal = progress::RunLength {
+            operations,
+            duration: phase.duration,
+        };
+
         let thread = thread::spawn(move || {
             let mut sampler = Sampler::new(phase.clock.clone(), phase.classes.len());
             let mut display = progress.map(|progress| progress::Display::new(progress, goal));
@@ -260,19 +294,23 @@ impl Sampling {
                     display.step(&mut sampler, phase.classes);
                 }
             }
+
             sampler.finish(&phase.recorder);
             if let Some(display) = &mut display {
                 display.finish();
             }
             sampler
         });
+
         Self { thread, done }
     }
 
     fn finish(self) -> Sampler {
         // Sending fails only if the thread has panicked, which `join` reports.
         let _ = self.done.send(());
-        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        self.thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
 
@@ -287,7 +325,10 @@ impl Buffer {
     const MOST: usize = 64;
 
     fn new(now: Time) -> Self {
-        Self { records: Vec::with_capacity(Self::MOST), flushed: now }
+        Self {
+            records: Vec::with_capacity(Self::MOST),
+            flushed: now,
+        }
     }
 
     #[inline]

@@ -33,8 +33,8 @@ pub struct Series {
     pub operations: Vec<u64>,
     /// The mean latency of each interval in nanoseconds; zero if no operation was timed.
     pub mean_ns: Vec<f64>,
-    /// The processor time of this process in each interval, in seconds. On a shared machine, operations by processor
-    /// time vary far less than operations by time.
+    /// The processor time of this process in each interval, in seconds. On a shared machine, operations by
+    /// processor time vary far less than operations by time.
     pub cpu_s: Vec<f64>,
 }
 
@@ -47,6 +47,7 @@ impl Series {
         self.operations.push(operations);
         self.mean_ns.push(mean_ns);
         self.cpu_s.push(cpu_s);
+
         if self.seconds.len() >= Self::MOST {
             self.merge_neighbours();
         }
@@ -59,11 +60,16 @@ impl Series {
             operations: self.operations.chunks(2).map(|pair| pair.iter().sum()).collect(),
             mean_ns: (self.mean_ns.chunks(2).zip(self.operations.chunks(2)))
                 .map(|(means, counts)| {
-                    let sum: f64 = means.iter().zip(counts).map(|(mean, count)| mean * *count as f64).sum();
+                    let sum: f64 = means
+                        .iter()
+                        .zip(counts)
+                        .map(|(mean, count)| mean * *count as f64)
+                        .sum();
                     sum / (counts.iter().sum::<u64>() as f64).max(1.0)
                 })
                 .collect(),
         };
+
         *self = merged;
     }
 }
@@ -110,7 +116,11 @@ impl Sampler {
             interval_start: start,
             step_start: start,
             totals: Totals::default(),
-            second: Second { operations: 0, start, latency: histogram() },
+            second: Second {
+                operations: 0,
+                start,
+                latency: histogram(),
+            },
             cpu_seconds: cpu_seconds(),
         }
     }
@@ -136,29 +146,50 @@ impl Sampler {
 
     /// The figures since the last call.
     pub(crate) fn second(&mut self) -> Second {
-        let next = Second { operations: 0, start: self.clock.now(), latency: histogram() };
+        let next = Second {
+            operations: 0,
+            start: self.clock.now(),
+            latency: histogram(),
+        };
         std::mem::replace(&mut self.second, next)
     }
 
     /// The length of an interval: first 0.1 s, then a second, and then longer, to keep the timeline short.
     fn interval_seconds(&self, now: Time) -> f64 {
         let elapsed = now.since(self.start).as_secs_f64();
-        if elapsed < 10.0 { 0.1 } else { 10_f64.powf((elapsed / 1_000.0).max(1.0).log10().floor()) }
+        if elapsed < 10.0 {
+            0.1
+        } else {
+            10_f64.powf((elapsed / 1_000.0).max(1.0).log10().floor())
+        }
     }
 
     fn end_step(&mut self, now: Time, totals: Totals) {
         let before = std::mem::replace(&mut self.totals, totals);
         let seconds = now.since(self.step_start).as_secs_f64();
         self.step_start = now;
+
         let timed = totals.timed - before.timed;
         let nanos = match totals.response_nanos - before.response_nanos {
             0 => totals.service_nanos - before.service_nanos,
             response => response,
         };
-        let mean = if timed == 0 { 0.0 } else { nanos as f64 / timed as f64 };
+
+        let mean = if timed == 0 {
+            0.0
+        } else {
+            nanos as f64 / timed as f64
+        };
+
         if seconds > 0.0 {
             let cpu = cpu_seconds();
-            self.series.push(seconds, totals.operations - before.operations, mean, cpu - self.cpu_seconds);
+            self.series.push(
+                seconds,
+                totals.operations - before.operations,
+                mean,
+                cpu - self.cpu_seconds,
+            );
+
             self.cpu_seconds = cpu;
         }
     }
@@ -166,16 +197,30 @@ impl Sampler {
     fn end_interval(&mut self, now: Time, recorder: &Recorder) {
         recorder.take(&mut self.spare, &mut self.interval);
         let operations = self.interval.count();
-        let latency = self.interval.response().unwrap_or_else(|| self.interval.service());
+        let latency = self
+            .interval
+            .response()
+            .unwrap_or_else(|| self.interval.service());
         let seconds = now.since(self.interval_start).as_secs_f64();
+
         self.timeline.push(Sample {
             at_s: now.since(self.start).as_secs_f64(),
-            ops_per_s: if seconds > 0.0 { operations as f64 / seconds } else { 0.0 },
-            counts: self.interval.classes.iter().map(|class| class.as_ref().map_or(0, |c| c.count)).collect(),
+            ops_per_s: if seconds > 0.0 {
+                operations as f64 / seconds
+            } else {
+                0.0
+            },
+            counts: self
+                .interval
+                .classes
+                .iter()
+                .map(|class| class.as_ref().map_or(0, |c| c.count))
+                .collect(),
             p50_ns: latency.value_at_quantile(0.5),
             p99_ns: latency.value_at_quantile(0.99),
             max_ns: latency.max(),
         });
+
         self.second.operations += operations;
         add(&mut self.second.latency, &latency);
         self.total.merge(&self.interval);

@@ -36,10 +36,10 @@
 //!   batches but without the correction for correlation; up to 6 % when batches are merged until their lag-1
 //!   correlation vanishes; and up to 34 % with the variance of Newey and West and the automatic lag of
 //!   Andrews, which is too short if the level drifts.
-//! * Plain means instead of trimmed ones give as few false differences, and detect more true ones if the noise
-//!   is even (93 instead of 77 % of differences of 5 % in one recording). But a single burst can hide a
-//!   difference (22 instead of 80 % in another recording). Medians and 90th percentiles of batches mostly have
-//!   a higher variance.
+//! * Plain means instead of trimmed ones give as few false differences, and detect more true ones if the
+//!   noise is even (93 instead of 77 % of differences of 5 % in one recording). But a single burst can hide a
+//!   difference (22 instead of 80 % in another recording). Medians and 90th percentiles of batches mostly
+//!   have a higher variance.
 //!
 //! # Limits
 //!
@@ -58,17 +58,17 @@
 //! | Redis GET, one in flight | throughput | 20 s | 0.029 | 11 % |
 //! | map behind one mutex | throughput | 20 s | 0.13 | 1 % |
 //!
-//! So on a shared machine, longer runs and operations by processor time reveal differences that the throughput
-//! hides. The throughput of a contended lock varies too much to detect small differences; the result is then
-//! [`Finding::Unclear`].
+//! So on a shared machine, longer runs and operations by processor time reveal differences that the
+//! throughput hides. The throughput of a contended lock varies too much to detect small differences; the
+//! result is then [`Finding::Unclear`].
 //!
 //! A single run only contains the noise within it. Changes of the environment between runs are reported as
-//! differences. For example, nine runs of the histogram loop had between one and two cores available: 8 of the
-//! 36 pairs differed in throughput, by a factor of up to 2, and none in operations by processor time. With
-//! Redis, 7 and 6 of 36 pairs differed. So alternate the runs, A B A B, under the same load.
+//! differences. For example, nine runs of the histogram loop had between one and two cores available: 8 of
+//! the 36 pairs differed in throughput, by a factor of up to 2, and none in operations by processor time.
+//! With Redis, 7 and 6 of 36 pairs differed. So alternate the runs, A B A B, under the same load.
 //!
-//! A disturbance that is caused by the program itself is trimmed as well if it is a single one and affects less
-//! than a fifth of the run. So compare the high percentiles, too.
+//! A disturbance that is caused by the program itself is trimmed as well if it is a single one and affects
+//! less than a fifth of the run. So compare the high percentiles, too.
 
 mod student_t;
 
@@ -91,15 +91,16 @@ const MAX_CORRELATION: f64 = 0.9;
 pub struct Samples {
     /// The compared values, such as throughput or mean latency of an interval. They must not be negative.
     pub value: Vec<f64>,
-    /// The weight of each sample: the length of the interval, or its number of operations. A sample with weight 0 is
-    /// ignored, whatever its value: an interval without operations has no latency.
+    /// The weight of each sample: the length of the interval, or its number of operations. A sample with
+    /// weight 0 is ignored, whatever its value: an interval without operations has no latency.
     pub weight: Vec<f64>,
 }
 
 /// The conditions for reporting a difference.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Criterion {
-    /// The probability that two equal runs are reported as different. The confidence interval covers `1 - alpha`.
+    /// The probability that two equal runs are reported as different. The confidence interval covers
+    /// `1 - alpha`.
     pub alpha: f64,
     /// A ratio this close to 1 is never reported as a difference, however certain it is.
     pub noise: f64,
@@ -108,7 +109,10 @@ pub struct Criterion {
 impl Default for Criterion {
     /// `alpha` is 0.005, half of the acceptable error rate, since recorded noise is worse than in theory.
     fn default() -> Self {
-        Self { alpha: 0.005, noise: 0.02 }
+        Self {
+            alpha: 0.005,
+            noise: 0.02,
+        }
     }
 }
 
@@ -132,7 +136,8 @@ pub struct Estimate {
     pub ci_high: f64,
     /// The probability of a ratio at least this far from 1 if both runs had the same level.
     pub p_value: f64,
-    /// The standard error of the logarithm of the ratio. To find a difference of 5 %, it must be about 0.01 or less.
+    /// The standard error of the logarithm of the ratio. To find a difference of 5 %, it must be about 0.01
+    /// or less.
     pub standard_error: f64,
 }
 
@@ -171,20 +176,32 @@ pub enum Reason {
 #[must_use]
 pub fn difference(a: &Samples, b: &Samples, criterion: &Criterion) -> Difference {
     match estimate(a, b, criterion) {
-        Ok(estimate) => Difference { finding: finding(&estimate, criterion), estimate: Some(estimate) },
-        Err(reason) => Difference { finding: Finding::CannotTell(reason), estimate: None },
+        Ok(estimate) => Difference {
+            finding: finding(&estimate, criterion),
+            estimate: Some(estimate),
+        },
+        Err(reason) => Difference {
+            finding: Finding::CannotTell(reason),
+            estimate: None,
+        },
     }
 }
 
-/// Compares runs that were taken in turn. Each pair has a level of `a` and the level of `b` measured next to it, so
-/// slow changes of the machine affect both. An answer requires at least 8 pairs.
+/// Compares runs that were taken in turn. Each pair has a level of `a` and the level of `b` measured next to
+/// it, so slow changes of the machine affect both. An answer requires at least 8 pairs.
 ///
 /// This is Student's t-test on the trimmed mean of the log ratios of the pairs.
 #[must_use]
 pub fn paired_difference(pairs: &[(f64, f64)], criterion: &Criterion) -> Difference {
     match paired_estimate(pairs, criterion) {
-        Ok(estimate) => Difference { finding: finding(&estimate, criterion), estimate: Some(estimate) },
-        Err(reason) => Difference { finding: Finding::CannotTell(reason), estimate: None },
+        Ok(estimate) => Difference {
+            finding: finding(&estimate, criterion),
+            estimate: Some(estimate),
+        },
+        Err(reason) => Difference {
+            finding: Finding::CannotTell(reason),
+            estimate: None,
+        },
     }
 }
 
@@ -193,27 +210,41 @@ fn paired_estimate(pairs: &[(f64, f64)], criterion: &Criterion) -> Result<Estima
     if pairs.len() < MIN_SAMPLES {
         return Err(Reason::TooFewSamples);
     }
+
     if pairs.iter().any(|(a, b)| *a == 0.0 || *b == 0.0) {
         return Err(Reason::ZeroLevel);
     }
+
     let mut ratios: Vec<f64> = pairs.iter().map(|(a, b)| (b / a).ln()).collect();
     if !ratios.iter().all(|ratio| ratio.is_finite()) {
         return Err(Reason::InvalidSample);
     }
+
     let (mean, kept) = winsorize(&mut ratios);
     let center = average(&ratios);
-    let squares: f64 = ratios.iter().map(|ratio| (ratio - center) * (ratio - center)).sum();
-    Ok(test(mean, squares / (kept * (kept - 1.0)), kept - 1.0, criterion.alpha))
+    let squares: f64 = ratios
+        .iter()
+        .map(|ratio| (ratio - center) * (ratio - center))
+        .sum();
+
+    Ok(test(
+        mean,
+        squares / (kept * (kept - 1.0)),
+        kept - 1.0,
+        criterion.alpha,
+    ))
 }
 
-/// Returns the trimmed mean of `values` and the number of values kept for it. Replaces the trimmed values by the
-/// nearest ones that were kept.
+/// Returns the trimmed mean of `values` and the number of values kept for it. Replaces the trimmed values by
+/// the nearest ones that were kept.
 fn winsorize(values: &mut [f64]) -> (f64, f64) {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let cut = (sorted.len() as f64 * TRIM) as usize;
     let kept = &sorted[cut..sorted.len() - cut];
-    let (low, high) = (kept[0], kept[kept.len() - 1]);
+    let low = kept[0];
+    let high = kept[kept.len() - 1];
+
     for value in values {
         *value = value.clamp(low, high);
     }
@@ -227,8 +258,12 @@ fn test(log_ratio: f64, variance: f64, freedom: f64, alpha: f64) -> Estimate {
     let (p_value, reach) = if variance == 0.0 {
         (if log_ratio == 0.0 { 1.0 } else { 0.0 }, 0.0)
     } else {
-        (two_sided_p(log_ratio / standard_error, freedom), critical_value(alpha, freedom) * standard_error)
+        (
+            two_sided_p(log_ratio / standard_error, freedom),
+            critical_value(alpha, freedom) * standard_error,
+        )
     };
+
     Estimate {
         ratio: log_ratio.exp(),
         ci_low: (log_ratio - reach).exp(),
@@ -241,12 +276,18 @@ fn test(log_ratio: f64, variance: f64, freedom: f64, alpha: f64) -> Estimate {
 impl Criterion {
     fn check(&self) -> Result<(), Reason> {
         let valid = self.alpha > 0.0 && self.alpha < 1.0 && self.noise >= 0.0 && self.noise.is_finite();
-        if valid { Ok(()) } else { Err(Reason::InvalidCriterion) }
+        if valid {
+            Ok(())
+        } else {
+            Err(Reason::InvalidCriterion)
+        }
     }
 }
 
 fn finding(estimate: &Estimate, criterion: &Criterion) -> Finding {
-    let (low, high) = (1.0 - criterion.noise, 1.0 + criterion.noise);
+    let low = 1.0 - criterion.noise;
+    let high = 1.0 + criterion.noise;
+
     let significant = estimate.p_value < criterion.alpha;
     if significant && estimate.ratio < low {
         Finding::Lower
@@ -261,18 +302,22 @@ fn finding(estimate: &Estimate, criterion: &Criterion) -> Finding {
 
 fn estimate(a: &Samples, b: &Samples, criterion: &Criterion) -> Result<Estimate, Reason> {
     criterion.check()?;
-    let (a, b) = (Level::of(a)?, Level::of(b)?);
+    let a = Level::of(a)?;
+    let b = Level::of(b)?;
     let variance = a.variance + b.variance;
+
     let log_ratio = (b.mean / a.mean).ln();
     if !(log_ratio.is_finite() && variance.is_finite()) {
         return Err(Reason::InvalidSample);
     }
+
     let freedom = if variance == 0.0 {
         1.0
     } else {
         let share = a.variance / variance;
         1.0 / (share * share / a.freedom + (1.0 - share) * (1.0 - share) / b.freedom)
     };
+
     Ok(test(log_ratio, variance, freedom, criterion.alpha))
 }
 
@@ -289,15 +334,23 @@ impl Level {
     fn of(series: &Samples) -> Result<Self, Reason> {
         let mut batches = batch_means(series)?;
         let count = batches.len();
+
         let (mean, kept) = winsorize(&mut batches);
         if mean == 0.0 {
             return Err(Reason::ZeroLevel);
         }
+
         let center = average(&batches);
         let deviation: Vec<f64> = batches.iter().map(|batch| (batch - center) / mean).collect();
         let squares: f64 = deviation.iter().map(|d| d * d).sum();
         let products: f64 = deviation.windows(2).map(|pair| pair[0] * pair[1]).sum();
-        let correlation = if squares > 0.0 { products / squares + 1.0 / count as f64 } else { 0.0 };
+
+        let correlation = if squares > 0.0 {
+            products / squares + 1.0 / count as f64
+        } else {
+            0.0
+        };
+
         let correlation = correlation.clamp(0.0, MAX_CORRELATION);
         let widening = (1.0 + correlation) / (1.0 - correlation);
 
@@ -314,17 +367,30 @@ fn batch_means(series: &Samples) -> Result<Vec<f64>, Reason> {
     if series.value.len() != series.weight.len() {
         return Err(Reason::LengthMismatch);
     }
-    let samples = series.value.iter().zip(&series.weight).filter(|&(_, &weight)| weight != 0.0);
+
+    let samples = series
+        .value
+        .iter()
+        .zip(&series.weight)
+        .filter(|&(_, &weight)| weight != 0.0);
+
     let samples: Vec<(f64, f64)> = samples.map(|(&value, &weight)| (value, weight)).collect();
     let is_valid = |x: f64| x.is_finite() && x >= 0.0;
-    if !samples.iter().all(|&(value, weight)| is_valid(value) && is_valid(weight)) {
+
+    if !samples
+        .iter()
+        .all(|&(value, weight)| is_valid(value) && is_valid(weight))
+    {
         return Err(Reason::InvalidSample);
     }
+
     if samples.len() < MIN_SAMPLES {
         return Err(Reason::TooFewSamples);
     }
+
     let count = samples.len().min(BATCHES);
     let bound = |batch: usize| batch * samples.len() / count;
+
     let means: Vec<f64> = (0..count)
         .map(|batch| {
             let samples = &samples[bound(batch)..bound(batch + 1)];
@@ -332,8 +398,13 @@ fn batch_means(series: &Samples) -> Result<Vec<f64>, Reason> {
             samples.iter().map(|(value, weight)| value * weight).sum::<f64>() / total
         })
         .collect();
+
     // The sums of huge values may overflow.
-    if means.iter().all(|mean| mean.is_finite()) { Ok(means) } else { Err(Reason::InvalidSample) }
+    if means.iter().all(|mean| mean.is_finite()) {
+        Ok(means)
+    } else {
+        Err(Reason::InvalidSample)
+    }
 }
 
 fn average(values: &[f64]) -> f64 {

@@ -9,8 +9,8 @@ use crate::{
     format::{grouped, nanos},
 };
 
-/// Measures how long one stage of an operation takes, such as a call of a store, a load, or a database write. Every nth
-/// call is timed.
+/// Measures how long one stage of an operation takes, such as a call of a store, a load, or a database write.
+/// Every nth call is timed.
 #[derive(Debug)]
 pub struct Stage {
     clock: PreciseClock,
@@ -42,12 +42,21 @@ impl Stage {
     /// Returns an error if there is not enough memory for the histograms.
     pub fn new(every: u64) -> Result<Self, BoxError> {
         const HOUR: u64 = 3_600_000_000_000;
+
         let shard = || {
             let histogram = Mutex::new(Histogram::new_with_bounds(1, HOUR, 3)?);
-            Ok(Shard { calls: AtomicU64::new(0), histogram })
+            Ok(Shard {
+                calls: AtomicU64::new(0),
+                histogram,
+            })
         };
+
         let shards = (0..SHARDS).map(|_| shard()).collect::<Result<_, BoxError>>()?;
-        Ok(Self { clock: PreciseClock::new(), every, shards })
+        Ok(Self {
+            clock: PreciseClock::new(),
+            every,
+            shards,
+        })
     }
 
     /// Counts a call; returns the start time if this call is timed.
@@ -83,19 +92,28 @@ impl Stage {
     /// The number of calls so far.
     #[must_use]
     pub fn calls(&self) -> u64 {
-        self.shards.iter().map(|shard| shard.calls.load(Ordering::Relaxed)).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.calls.load(Ordering::Relaxed))
+            .sum()
     }
 
-    /// The mean of the timed calls in nanoseconds, without the slowest 1 %, which other processes cause. `None` if no
-    /// call was timed.
+    /// The mean of the timed calls in nanoseconds, without the slowest 1 %, which other processes cause.
+    /// `None` if no call was timed.
     #[must_use]
     pub fn typical_ns(&self) -> Option<f64> {
         let all = self.all()?;
         let slow = all.value_at_quantile(0.99);
-        let counted = all.iter_recorded().filter(|step| step.value_iterated_to() <= slow);
+        let counted = all
+            .iter_recorded()
+            .filter(|step| step.value_iterated_to() <= slow);
+
         let (sum, count) = counted.fold((0.0, 0.0), |(sum, count), step| {
             let calls = step.count_since_last_iteration() as f64;
-            (sum + all.median_equivalent(step.value_iterated_to()) as f64 * calls, count + calls)
+            (
+                sum + all.median_equivalent(step.value_iterated_to()) as f64 * calls,
+                count + calls,
+            )
         });
         (count > 0.0).then(|| sum / count)
     }
@@ -105,7 +123,13 @@ impl Stage {
     pub fn fact(&self, name: &str) -> Option<Fact> {
         let all = self.all()?;
         let at = |quantile| nanos(all.value_at_quantile(quantile).min(all.max()) as f64);
-        let timed = if self.every > 1 { format!(", every {}th timed", self.every) } else { String::new() };
+
+        let timed = if self.every > 1 {
+            format!(", every {}th timed", self.every)
+        } else {
+            String::new()
+        };
+
         let value = format!(
             "p50 {}, p99 {}, p99.9 {}, max {} ({} calls{timed})",
             at(0.5),
@@ -114,13 +138,17 @@ impl Stage {
             nanos(all.max() as f64),
             grouped(self.calls()),
         );
+
         Some(Fact::new(name, value))
     }
 
     /// The distribution for [`Report::stages`](crate::Report::stages); `None` if no call was timed.
     #[must_use]
     pub fn report(&self, name: &str) -> Option<StageReport> {
-        Some(StageReport { name: name.to_owned(), latency: Latency::of(&self.all()?)? })
+        Some(StageReport {
+            name: name.to_owned(),
+            latency: Latency::of(&self.all()?)?,
+        })
     }
 
     fn all(&self) -> Option<Histogram<u64>> {
@@ -133,6 +161,7 @@ impl Stage {
                 Some(all) => all.add(&*histogram).ok()?,
             }
         }
+
         all.filter(|all| !all.is_empty())
     }
 

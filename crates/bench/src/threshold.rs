@@ -81,34 +81,61 @@ impl Threshold {
             Comparison::Greater => found > self.bound,
             Comparison::GreaterOrEqual => found >= self.bound,
         });
-        ThresholdResult { text: self.text.clone(), kept, found }
+
+        ThresholdResult {
+            text: self.text.clone(),
+            kept,
+            found,
+        }
     }
 }
 
 impl Report {
-    /// Checks the invariants and `thresholds`, and sets the verdict. A violated invariant takes precedence, since it
-    /// invalidates the other figures.
+    /// Checks the invariants and `thresholds`, and sets the verdict. A violated invariant takes precedence,
+    /// since it invalidates the other figures.
     pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
         self.thresholds = thresholds.iter().map(|threshold| threshold.judge(self)).collect();
         let broken = self.invariants.iter().find(|invariant| !invariant.held);
+
         let crossed = |rate: bool| {
             let of_kind =
                 |(threshold, _): &(&Threshold, &ThresholdResult)| (threshold.metric == Metric::Rate) == rate;
+
             let pairs = thresholds.iter().zip(&self.thresholds);
-            pairs.filter(of_kind).find(|(_, result)| !result.kept).map(|(_, result)| result.text.clone())
+            pairs
+                .filter(of_kind)
+                .find(|(_, result)| !result.kept)
+                .map(|(_, result)| result.text.clone())
         };
+
         let (status, text) = if let Some(invariant) = broken {
-            (ExitStatus::Invariant, format!("invariant broken: {}", invariant.name))
+            (
+                ExitStatus::Invariant,
+                format!("invariant broken: {}", invariant.name),
+            )
         } else if self.summary.interrupted {
-            (ExitStatus::Interrupted, "interrupted: the figures cover a part of the run".to_owned())
+            (
+                ExitStatus::Interrupted,
+                "interrupted: the figures cover a part of the run".to_owned(),
+            )
         } else if let Some(text) = crossed(true) {
-            (ExitStatus::Rate, format!("the offered rate was not sustained: {text} does not hold"))
+            (
+                ExitStatus::Rate,
+                format!("the offered rate was not sustained: {text} does not hold"),
+            )
         } else if let Some(text) = crossed(false) {
-            (ExitStatus::Threshold, format!("threshold crossed: {text} does not hold"))
+            (
+                ExitStatus::Threshold,
+                format!("threshold crossed: {text} does not hold"),
+            )
         } else {
             (ExitStatus::Ok, "ok".to_owned())
         };
-        self.verdict = Verdict { exit_code: status.code(), text };
+
+        self.verdict = Verdict {
+            exit_code: status.code(),
+            text,
+        };
         status
     }
 }
@@ -119,32 +146,47 @@ impl FromStr for Threshold {
     fn from_str(text: &str) -> Result<Self, ThresholdError> {
         let text = text.trim();
         let wrong = |why: &str| ThresholdError(format!("{text:?}: {why}"));
-        let at = text.find(['<', '>']).ok_or_else(|| wrong("no < or > in it; write it like p99<5ms"))?;
+        let at = text
+            .find(['<', '>'])
+            .ok_or_else(|| wrong("no < or > in it; write it like p99<5ms"))?;
         let (name, rest) = text.split_at(at);
         let name = name.trim().to_lowercase();
+
         let (comparison, bound) = match (&rest[..1], rest[1..].strip_prefix('=')) {
             ("<", Some(bound)) => (Comparison::LessOrEqual, bound),
             ("<", None) => (Comparison::Less, &rest[1..]),
             (_, Some(bound)) => (Comparison::GreaterOrEqual, bound),
             (_, None) => (Comparison::Greater, &rest[1..]),
         };
+
         let Some(&(_, metric)) = METRICS.iter().find(|(known, _)| *known == name) else {
             return Err(wrong(&format!(
                 "unknown metric; known: {}",
                 METRICS.map(|(name, _)| name).join(", ")
             )));
         };
+
         let bound = match metric {
             Metric::Quantile(_) | Metric::Mean => parse_duration(bound)
                 .map(|duration| duration.as_secs_f64() * 1e9)
                 .map_err(|error| wrong(&error))?,
             Metric::ErrorRate | Metric::Rate => {
-                let share = bound.trim().parse().ok().filter(|share| (0.0..=1.0).contains(share));
+                let share = bound
+                    .trim()
+                    .parse()
+                    .ok()
+                    .filter(|share| (0.0..=1.0).contains(share));
                 share.ok_or_else(|| wrong("the bound is not a share from 0 to 1"))?
             }
             Metric::Throughput => crate::format::parse_count(bound).map_err(|error| wrong(&error))? as f64,
         };
-        Ok(Self { text: text.to_owned(), metric, comparison, bound })
+
+        Ok(Self {
+            text: text.to_owned(),
+            metric,
+            comparison,
+            bound,
+        })
     }
 }
 
@@ -166,7 +208,14 @@ mod tests {
 
     #[test]
     fn reads_what_help_shows() {
-        for text in ["p99<5ms", "p99.9 <= 1s", "error_rate<0.001", "rate>=0.99", "throughput>1M", "max<2us"] {
+        for text in [
+            "p99<5ms",
+            "p99.9 <= 1s",
+            "error_rate<0.001",
+            "rate>=0.99",
+            "throughput>1M",
+            "max<2us",
+        ] {
             text.parse::<Threshold>().unwrap();
         }
     }

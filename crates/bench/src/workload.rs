@@ -8,12 +8,13 @@ use crate::Rng;
 /// The error with which a workload ends the run. It is printed with its causes, and the exit code is 1.
 pub type BoxError = Box<dyn error::Error + Send + Sync>;
 
-/// A workload that the runner drives: it calls [`op`](Workload::op) from several workers, and times each call.
+/// A workload that the runner drives: it calls [`op`](Workload::op) from several workers, and times each
+/// call.
 pub trait Workload: Send + Sync + 'static {
     /// The private state of a worker, such as a connection or a buffer.
     type Worker: Send;
-    /// The input of an operation. It depends only on the seed and the index of the operation, so the operations are the
-    /// same for any number of workers.
+    /// The input of an operation. It depends only on the seed and the index of the operation, so the
+    /// operations are the same for any number of workers.
     type Input: Hash + Send + Sync;
     /// The raw result of an operation.
     type Output: Send;
@@ -27,8 +28,8 @@ pub trait Workload: Send + Sync + 'static {
     /// Creates the input of operation `index`; not timed in a closed loop.
     fn input(&self, index: u64, rng: &mut Rng) -> Self::Input;
 
-    /// In an open loop, receives the due time of the worker's next operation, for measurements that extend beyond the
-    /// end of the operation.
+    /// In an open loop, receives the due time of the worker's next operation, for measurements that extend
+    /// beyond the end of the operation.
     fn due(&self, _worker: &mut Self::Worker, _due: Time) {}
 
     /// Executes the operation. Only this call is timed.
@@ -37,11 +38,12 @@ pub trait Workload: Send + Sync + 'static {
     fn op(&self, worker: &mut Self::Worker, input: &Self::Input)
     -> impl Future<Output = Self::Output> + Send;
 
-    /// Checks the result of an operation, records what [`verify`](Workload::verify) needs, and returns the outcome; not
-    /// timed.
+    /// Checks the result of an operation, records what [`verify`](Workload::verify) needs, and returns the
+    /// outcome; not timed.
     fn settle(&self, worker: &mut Self::Worker, input: Self::Input, output: Self::Output) -> Outcome;
 
-    /// Checks the invariants after the last operation. If one is violated, the report gives no verdict on performance.
+    /// Checks the invariants after the last operation. If one is violated, the report gives no verdict on
+    /// performance.
     fn verify(&self, run: &RunFacts) -> Vec<Invariant>;
 }
 
@@ -110,6 +112,10 @@ impl Invariant {
     /// Creates the result of a check.
     #[must_use]
     pub fn new(name: &str, held: bool, detail: String) -> Self {
-        Self { name: name.to_owned(), held, detail }
+        Self {
+            name: name.to_owned(),
+            held,
+            detail,
+        }
     }
 }

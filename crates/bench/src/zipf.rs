@@ -2,12 +2,12 @@
 
 use crate::Rng;
 
-/// Samples ranks exactly, in about 10 ns, by composition and rejection (L. Devroye, "Non-Uniform Random Variate
-/// Generation", 1986, II.4).
+/// Samples ranks exactly, in about 10 ns, by composition and rejection (L. Devroye, "Non-Uniform Random
+/// Variate Generation", 1986, II.4).
 ///
 /// Ranks are grouped so that the weight hardly decreases within a group. A group is drawn with a probability
-/// proportional to its size times the weight of its first rank. A rank is then drawn uniformly from the group, and
-/// accepted with the ratio of its weight to that of the first.
+/// proportional to its size times the weight of its first rank. A rank is then drawn uniformly from the
+/// group, and accepted with the ratio of its weight to that of the first.
 #[derive(Clone, Debug)]
 pub(crate) struct Zipf {
     exponent: f64,
@@ -19,8 +19,8 @@ struct Group {
     /// The first rank of the group, counted from 1.
     first: u64,
     size: u64,
-    /// For the alias method (A. Walker, 1974; M. Vose, 1991): selects this group below the threshold, and otherwise
-    /// `alias`.
+    /// For the alias method (A. Walker, 1974; M. Vose, 1991): selects this group below the threshold, and
+    /// otherwise `alias`.
     threshold: u64,
     alias: u32,
 }
@@ -35,11 +35,21 @@ impl Zipf {
         let mut first = 1;
         while first <= count {
             let size = (first / WIDTH).clamp(1, count - first + 1);
-            groups.push(Group { first, size, threshold: u64::MAX, alias: 0 });
+            groups.push(Group {
+                first,
+                size,
+                threshold: u64::MAX,
+                alias: 0,
+            });
+
             first += size;
         }
-        let weights =
-            groups.iter().map(|group| group.size as f64 * (group.first as f64).powf(-exponent)).collect();
+
+        let weights = groups
+            .iter()
+            .map(|group| group.size as f64 * (group.first as f64).powf(-exponent))
+            .collect();
+
         for ((threshold, alias), group) in alias_table(weights).into_iter().zip(&mut groups) {
             group.threshold = threshold;
             group.alias = alias;
@@ -54,14 +64,21 @@ impl Zipf {
             // The high half of the product selects an entry, and the low half is uniform within it.
             let product = u128::from(rng.next_u64()) * self.groups.len() as u128;
             let group = &self.groups[(product >> 64) as usize];
-            let group =
-                if product as u64 <= group.threshold { group } else { &self.groups[group.alias as usize] };
+            let group = if product as u64 <= group.threshold {
+                group
+            } else {
+                &self.groups[group.alias as usize]
+            };
+
             if group.size == 1 {
                 return group.first;
             }
+
             let beyond = rng.below(group.size);
-            // The weight is convex and thus above its tangent, so most ranks are accepted without computing a power.
+            // The weight is convex and thus above its tangent, so most ranks are accepted without computing a
+            // power.
             let keep = rng.unit();
+
             let fall = beyond as f64 / group.first as f64;
             if keep <= 1.0 - self.exponent * fall || keep <= (1.0 + fall).powf(-self.exponent) {
                 return group.first + beyond;
@@ -70,12 +87,13 @@ impl Zipf {
     }
 }
 
-/// The table for the alias method. Each entry has the share that it keeps for itself, scaled to 2^64, and the entry
-/// that receives the rest.
+/// The table for the alias method. Each entry has the share that it keeps for itself, scaled to 2^64, and the
+/// entry that receives the rest.
 fn alias_table(weights: Vec<f64>) -> Vec<(u64, u32)> {
     let mean = weights.iter().sum::<f64>() / weights.len() as f64;
     let mut shares: Vec<f64> = weights.into_iter().map(|weight| weight / mean).collect();
     let mut table: Vec<(u64, u32)> = (0..).zip(&shares).map(|(place, _)| (u64::MAX, place)).collect();
+
     let (mut poor, mut rich): (Vec<usize>, Vec<usize>) =
         (0..shares.len()).partition(|place| shares[*place] < 1.0);
     while let (Some(small), Some(large)) = (poor.pop(), rich.last().copied()) {
@@ -86,6 +104,7 @@ fn alias_table(weights: Vec<f64>) -> Vec<(u64, u32)> {
             poor.push(large);
         }
     }
+
     table
 }
 
@@ -98,23 +117,32 @@ mod tests {
         for exponent in [0.0, 0.5, 0.99, 1.0, 2.5, 10.0] {
             const COUNT: u64 = 5_000;
             const DRAWS: u64 = 2_000_000;
+
             let zipf = Zipf::new(COUNT, exponent);
             let mut counts = vec![0_u64; COUNT as usize];
             for draw in 0..DRAWS {
                 counts[zipf.sample(&mut Rng::new(3, draw)) as usize - 1] += 1;
             }
+
             let sum: f64 = (1..=COUNT).map(|rank| (rank as f64).powf(-exponent)).sum();
             // Pearson's test over ranges of ranks that expect at least 50 draws each.
-            let (mut squares, mut cells, mut expected, mut seen) = (0.0, 0.0, 0.0, 0.0);
+            let mut squares = 0.0;
+            let mut cells = 0.0;
+            let mut expected = 0.0;
+
+            let mut seen = 0.0;
             for rank in 1..=COUNT {
                 expected += DRAWS as f64 * (rank as f64).powf(-exponent) / sum;
                 seen += counts[rank as usize - 1] as f64;
+
                 if expected >= 50.0 {
                     squares += (seen - expected) * (seen - expected) / expected;
                     cells += 1.0;
-                    (expected, seen) = (0.0, 0.0);
+                    expected = 0.0;
+                    seen = 0.0;
                 }
             }
+
             // Mean and deviation of a chi-squared of as many degrees of freedom.
             let deviation = (squares - cells) / f64::sqrt(2.0 * cells);
             assert!(deviation < 4.0, "exponent {exponent}: {deviation} deviations off");

@@ -22,7 +22,12 @@ impl Source<String, String> for Slow {
 
     async fn load(&self, _: &String) -> Result<Row<String>> {
         let (version, value) = self.row.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let slow = self.may_answer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let slow = self
+            .may_answer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+
         if let Some(answer) = slow {
             self.has_read.notify_one();
             let _ = answer.await;
@@ -46,14 +51,17 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             has_read: Notify::new(),
             may_answer: Mutex::new(Some(may_answer)),
         };
+
         let store = Memory::builder().capacity(100).build()?;
         let cache = Cache::builder(source, store).protocol(protocol).build()?;
         let key = "price".to_owned();
 
         let reader = tokio::spawn({
-            let (cache, key) = (cache.clone(), key.clone());
+            let cache = cache.clone();
+            let key = key.clone();
             async move { cache.get(&key).await }
         });
+
         cache.source().has_read.notified().await;
         cache.write(&key, "new".to_owned()).await?;
         let _ = answer.send(());
@@ -62,5 +70,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let kept = cache.get(&key).await?.unwrap_or_default();
         println!("{protocol:<13} the database has \"new\", the cache answers \"{kept}\"");
     }
+
     Ok(())
 }

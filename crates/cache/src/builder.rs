@@ -68,18 +68,33 @@ impl<S, T> Builder<S, T> {
             batch: 64,
             pending: 1024,
         };
-        Self { name: None, table: None, source, store, settings, seed: None, front: OptionalFilter::NONE }
+
+        Self {
+            name: None,
+            table: None,
+            source,
+            store,
+            settings,
+            seed: None,
+            front: OptionalFilter::NONE,
+        }
     }
 
     /// Names the cache in metrics, as the label `name`, and in logs.
     pub fn name(self, name: &str) -> Self {
-        Self { name: Some(name.into()), ..self }
+        Self {
+            name: Some(name.into()),
+            ..self
+        }
     }
 
-    /// Declares which rows the source provides. Caches of this process that declare the same `table` may share their
-    /// entries, whatever their sources are; see [`build`](Self::build).
+    /// Declares which rows the source provides. Caches of this process that declare the same `table` may
+    /// share their entries, whatever their sources are; see [`build`](Self::build).
     pub fn table(self, table: &str) -> Self {
-        Self { table: Some(table.to_owned()), ..self }
+        Self {
+            table: Some(table.to_owned()),
+            ..self
+        }
     }
 
     /// Sets how reads and writes are coordinated; [`Protocol::Lease`] by default.
@@ -94,11 +109,11 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Sets how long a stale entry is still served while it is refreshed in the background. By default stale entries
-    /// are not served.
+    /// Sets how long a stale entry is still served while it is refreshed in the background. By default stale
+    /// entries are not served.
     ///
-    /// Only [`Protocol::Lease`] refreshes entries before they expire. A stale entry is old, but no write through this
-    /// cache has changed its row: an invalidation removes the entry.
+    /// Only [`Protocol::Lease`] refreshes entries before they expire. A stale entry is old, but no write
+    /// through this cache has changed its row: an invalidation removes the entry.
     pub const fn stale_for(mut self, stale_for: Duration) -> Self {
         self.settings.stale_for = stale_for;
         self
@@ -110,15 +125,15 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Shortens each lifetime randomly by up to this fraction, so that entries that were filled together do not expire
-    /// together. The default is a tenth.
+    /// Shortens each lifetime randomly by up to this fraction, so that entries that were filled together do
+    /// not expire together. The default is a tenth.
     pub const fn jitter(mut self, fraction: f64) -> Self {
         self.settings.jitter = fraction;
         self
     }
 
-    /// Sets how early an entry may be refreshed before it becomes stale (the beta of XFetch). At 1, the default, this
-    /// happens about one load time before its end. At 0, it never happens.
+    /// Sets how early an entry may be refreshed before it becomes stale (the beta of XFetch). At 1, the
+    /// default, this happens about one load time before its end. At 0, it never happens.
     pub const fn early_refresh(mut self, beta: f64) -> Self {
         self.settings.early_refresh = beta;
         self
@@ -132,8 +147,9 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Sets how long a load may take. It is then dropped, all reads that wait for it fail with `Timeout`, and the next
-    /// read loads again. The default is a hundred times the [`lease`](Self::lease), which is five minutes.
+    /// Sets how long a load may take. It is then dropped, all reads that wait for it fail with `Timeout`, and
+    /// the next read loads again. The default is a hundred times the [`lease`](Self::lease), which is five
+    /// minutes.
     ///
     /// A load is dropped at an `await`. One that blocks its thread cannot be interrupted.
     pub const fn load_timeout(mut self, timeout: Duration) -> Self {
@@ -141,18 +157,18 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Sets how long an invalidation refuses fills that are not newer than the write; three seconds by default. Choose
-    /// a time that is longer than the lag of the database's replicas.
+    /// Sets how long an invalidation refuses fills that are not newer than the write; three seconds by
+    /// default. Choose a time that is longer than the lag of the database's replicas.
     ///
-    /// If two writes may have the same version ([`Floor::at`](crate::Floor::at)), a row is not cached for this time
-    /// after a write.
+    /// If two writes may have the same version ([`Floor::at`](crate::Floor::at)), a row is not cached for
+    /// this time after a write.
     pub const fn floor(mut self, floor: Duration) -> Self {
         self.settings.floor = floor;
         self
     }
 
-    /// Sets how durable an invalidation must be; [`Ack::None`] by default. Retries of queued invalidations do not wait
-    /// for replicas or disks.
+    /// Sets how durable an invalidation must be; [`Ack::None`] by default. Retries of queued invalidations do
+    /// not wait for replicas or disks.
     pub const fn ack(mut self, ack: Ack) -> Self {
         self.settings.ack = ack;
         self
@@ -176,8 +192,8 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Makes random choices (jitter, early refreshes, names of leases) the same in every run, for tests. Two caches on
-    /// one store must not have the same seed.
+    /// Makes random choices (jitter, early refreshes, names of leases) the same in every run, for tests. Two
+    /// caches on one store must not have the same seed.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
@@ -185,14 +201,17 @@ impl<S, T> Builder<S, T> {
 
     /// Checks `filter` before every read. `hasher` must be the hasher that the filter was built with.
     ///
-    /// If the filter denies a key, the row is absent, and neither the store nor the database is queried. Each write
-    /// first adds its key to the filter, then writes to the database, then invalidates the entry. If the filter cannot
-    /// add the key, nothing is written. The filter must therefore know all existing rows, by a rebuild or by
-    /// announcements, including rows that other programs write. If the filter fails, every key is treated as possibly
-    /// present. [`Cache::close`] does not close the filter.
+    /// If the filter denies a key, the row is absent, and neither the store nor the database is queried. Each
+    /// write first adds its key to the filter, then writes to the database, then invalidates the entry. If
+    /// the filter cannot add the key, nothing is written. The filter must therefore know all existing rows,
+    /// by a rebuild or by announcements, including rows that other programs write. If the filter fails, every
+    /// key is treated as possibly present. [`Cache::close`] does not close the filter.
     #[cfg(feature = "filters")]
     pub fn filter(self, filter: Arc<dyn filters::DynMembership>, hasher: impl filters::KeyHasher) -> Self {
-        Self { front: OptionalFilter::new(filter, hasher), ..self }
+        Self {
+            front: OptionalFilter::new(filter, hasher),
+            ..self
+        }
     }
 
     /// Builds the cache.
@@ -204,14 +223,14 @@ impl<S, T> Builder<S, T> {
     /// | under a name, from [`open`](crate::open()) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
     /// | on Redis without a prefix | also a table that is not `None`, a clone of the same `Arc`, or a source without fields |
     ///
-    /// It is also enough that both declare the same [`table`](Self::table). On Redis, a name must not begin with that of
-    /// a cache of text keys and a colon.
+    /// It is also enough that both declare the same [`table`](Self::table). On Redis, a name must not begin
+    /// with that of a cache of text keys and a colon.
     ///
     /// # Errors
     ///
-    /// `Config` for invalid times or fractions, for a filter with another hasher, and if another cache of this process
-    /// stores other rows under the same keys on the same server. `Unsupported` for an [`Ack`] that the store cannot
-    /// provide.
+    /// `Config` for invalid times or fractions, for a filter with another hasher, and if another cache of
+    /// this process stores other rows under the same keys on the same server. `Unsupported` for an [`Ack`]
+    /// that the store cannot provide.
     pub fn build<K: Key, V: Clone + Send + Sync + 'static>(self) -> Result<Cache<K, V, S, T>>
     where
         S: Source<K, V>,
@@ -219,9 +238,11 @@ impl<S, T> Builder<S, T> {
     {
         let capability = self.store.capability();
         let fail = |kind, message: &str| Err(Error::new(kind, capability.backend, "build", message));
+
         if let Some(message) = self.settings.wrong() {
             return fail(ErrorKind::Config, message);
         }
+
         if !capability.gives(self.settings.ack) {
             let hint = match self.settings.ack {
                 Ack::Fsync { .. } => "; use a RedisStore from RedisBuilder::build_with_fsync",
@@ -230,14 +251,18 @@ impl<S, T> Builder<S, T> {
             let message = format!("this store cannot give {:?}{hint}", self.settings.ack);
             return fail(ErrorKind::Unsupported, &message);
         }
+
         self.front.check()?;
 
         let label = self.name.unwrap_or_default();
         let rng = self.seed.map_or_else(SeededRng::new, SeededRng::seeded);
+
         let inner = Arc::new(Inner {
             source: self.source,
             store: self.store,
-            refreshes: Arc::new(Semaphore::new(self.settings.refreshes.min(Semaphore::MAX_PERMITS))),
+            refreshes: Arc::new(Semaphore::new(
+                self.settings.refreshes.min(Semaphore::MAX_PERMITS),
+            )),
             pending: InvalidationQueue::new(self.settings.pending),
             settings: self.settings,
             flights: Flights::new(),
@@ -253,7 +278,12 @@ impl<S, T> Builder<S, T> {
 
         // The source has its final address only now.
         let rows = SourceId::of(&inner.source, self.table);
-        if !names::register(&inner.registration, inner.store.place(), inner.store.unnamed(), rows) {
+        if !names::register(
+            &inner.registration,
+            inner.store.place(),
+            inner.store.unnamed(),
+            rows,
+        ) {
             return fail(ErrorKind::Config, SHARED);
         }
 
@@ -278,6 +308,7 @@ impl Settings {
     fn wrong(&self) -> Option<&'static str> {
         let least = Duration::from_millis(1);
         let fraction = |number: f64| (0.0..1.0).contains(&number);
+
         if self.ttl < least || self.negative_ttl.is_some_and(|ttl| ttl < least) {
             Some("a lifetime must be at least a millisecond")
         } else if !fraction(self.jitter) {

@@ -60,8 +60,8 @@ pub struct Cache<K: Key, V, S, T>(pub(crate) Arc<Inner<K, V, S, T>>);
 pub(crate) struct Inner<K: Key, V, S, T> {
     /// Identifies the cache in logs; empty if it has no name.
     pub(crate) name: Arc<str>,
-    /// Reserves the names of the entries for these rows. It refers to the source and the store by their addresses, so it
-    /// is dropped before them.
+    /// Reserves the names of the entries for these rows. It refers to the source and the store by their
+    /// addresses, so it is dropped before them.
     pub(crate) registration: Arc<()>,
     pub(crate) source: S,
     pub(crate) store: T,
@@ -94,20 +94,20 @@ impl<S, T> Cache<String, (), S, T> {
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Cache<K, V, S, T> {
     /// Returns the value of `key`, or `None` if there is no row.
     ///
-    /// After a miss, the row is loaded from the database. All concurrent reads of the key share one load, in this
-    /// process and in other processes on the same store. A failed load is not cached. If the store fails, every read is
-    /// a miss.
+    /// After a miss, the row is loaded from the database. All concurrent reads of the key share one load, in
+    /// this process and in other processes on the same store. A failed load is not cached. If the store
+    /// fails, every read is a miss.
     ///
-    /// A load starts in the task of its caller, and moves to a task of its own when it or the store first waits. It
-    /// therefore must not use task-local values. It must not block either, or a timeout around this call fires late. Use
-    /// [`spawn_blocking`](tokio::task::spawn_blocking) for a driver that blocks.
+    /// A load starts in the task of its caller, and moves to a task of its own when it or the store first
+    /// waits. It therefore must not use task-local values. It must not block either, or a timeout around this
+    /// call fires late. Use [`spawn_blocking`](tokio::task::spawn_blocking) for a driver that blocks.
     ///
     /// # Errors
     ///
-    /// Returns the errors of the database. A read that waited for the load of another caller gets an error with the
-    /// original one as its source, or `Unavailable` if that load panicked. `Timeout` if the load exceeds
-    /// [`Builder::load_timeout`]. `Invalid` if the load itself reads the cache and in the end depends on its own result;
-    /// the error names the keys of the cycle. `Closed` after [`close`](Self::close).
+    /// Returns the errors of the database. A read that waited for the load of another caller gets an error
+    /// with the original one as its source, or `Unavailable` if that load panicked. `Timeout` if the load
+    /// exceeds [`Builder::load_timeout`]. `Invalid` if the load itself reads the cache and in the end depends
+    /// on its own result; the error names the keys of the cycle. `Closed` after [`close`](Self::close).
     ///
     /// # Cancel safety
     ///
@@ -117,6 +117,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             if !self.0.filter.is_off() && self.0.denied(key).await {
                 return self.0.still_open("get").map(|()| None);
             }
+
             let canonical = self.0.source.canonical_key(key);
             let key = canonical.as_ref().unwrap_or(key);
             if !self.0.pending.holds(key) {
@@ -129,12 +130,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 // The store was not queried, so it could not report that it is closed.
                 self.0.still_open("get")?;
             }
+
             self.0.counters.misses.one();
             self.0.load(key).await
         }
     }
 
-    /// Returns the values of `keys`, in order. This queries the store once, and loads several missing rows at a time.
+    /// Returns the values of `keys`, in order. This queries the store once, and loads several missing rows at
+    /// a time.
     ///
     /// # Errors
     ///
@@ -148,59 +151,80 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             if self.0.filter.is_off() {
                 return self.get_all(keys).await;
             }
+
             let denied = self.0.filter.absent(keys).await.unwrap_or_else(|_| {
                 self.0.counters.filter_errors.one();
                 vec![false; keys.len()]
             });
+
             let left: Vec<K> = keys
                 .iter()
                 .zip(&denied)
                 .filter(|(_, denied)| !**denied)
                 .map(|(key, _)| key.clone())
                 .collect();
+
             let mut values = self.get_all(&left).await.into_iter();
             let value = |denied| {
                 if denied {
                     self.0.counters.filtered.one();
                     return self.0.still_open("get_many").map(|()| None);
                 }
-                values.next().unwrap_or_else(|| Err(self.0.closed("get_many", ENDED)))
+
+                values
+                    .next()
+                    .unwrap_or_else(|| Err(self.0.closed("get_many", ENDED)))
             };
+
             denied.into_iter().map(value).collect()
         }
     }
 
     async fn get_all(&self, keys: &[K]) -> Vec<Result<Option<V>>> {
-        // Check for queued invalidations before the store is queried. Its answer may be older than one that is
-        // delivered in the meantime.
+        // Check for queued invalidations before the store is queried. Its answer may be older than one that
+        // is delivered in the meantime.
         if let Err(closed) = self.0.still_open("get_many") {
             let again = |_| Err(Error::new(closed.kind(), closed.backend(), "get_many", CLOSED));
             return keys.iter().map(again).collect();
         }
+
         let keys = &*self.0.canonical_keys(keys);
         let held: Vec<bool> = keys.iter().map(|key| self.0.pending.holds(key)).collect();
         let entries = self.0.store.get_many(keys).await;
         let mut values = Vec::with_capacity(keys.len());
+
         let mut missing = Vec::new();
         for (index, (key, entry)) in keys.iter().zip(entries).enumerate() {
-            let entry = if held[index] || self.0.pending.holds(key) { Ok(None) } else { entry };
-            values.push(match entry.or_else(|error| self.0.store_failed(error).map(|()| None)) {
-                Ok(Some(entry)) => Ok(self.0.serve(key, entry)),
-                Ok(None) => {
-                    missing.push(index);
-                    Err(self.0.closed("get_many", ENDED))
-                }
-                Err(closed) => Err(closed),
-            });
+            let entry = if held[index] || self.0.pending.holds(key) {
+                Ok(None)
+            } else {
+                entry
+            };
+
+            values.push(
+                match entry.or_else(|error| self.0.store_failed(error).map(|()| None)) {
+                    Ok(Some(entry)) => Ok(self.0.serve(key, entry)),
+                    Ok(None) => {
+                        missing.push(index);
+                        Err(self.0.closed("get_many", ENDED))
+                    }
+                    Err(closed) => Err(closed),
+                },
+            );
         }
+
         let mut missing = missing.into_iter();
         let mut loads = JoinSet::new();
         loop {
             for index in missing.by_ref().take(self.0.settings.batch - loads.len()) {
-                let (inner, key) = (Arc::clone(&self.0), keys[index].clone());
+                let inner = Arc::clone(&self.0);
+                let key = keys[index].clone();
                 inner.counters.misses.one();
-                loads.spawn(deadlock::inherit(Box::pin(async move { (index, inner.load(&key).await) })));
+                loads.spawn(deadlock::inherit(Box::pin(async move {
+                    (index, inner.load(&key).await)
+                })));
             }
+
             match loads.join_next().await {
                 None => return values,
                 Some(Ok((index, value))) => values[index] = value,
@@ -217,8 +241,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// Each [`WriteError`] states whether the database has the row, and how long old values may be read. After
-    /// [`close`](Self::close) it is [`WriteError::Closed`], and the database is not changed.
+    /// Each [`WriteError`] states whether the database has the row, and how long old values may be read.
+    /// After [`close`](Self::close) it is [`WriteError::Closed`], and the database is not changed.
     ///
     /// # Cancel safety
     ///
@@ -241,14 +265,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     async fn write_or_delete(&self, key: &K, value: Option<V>) -> Result<Acks, WriteError> {
-        let (inner, key) = (Arc::clone(&self.0), key.clone());
+        let inner = Arc::clone(&self.0);
+        let key = key.clone();
         // A caller that is dropped between the write and the invalidation would leave a stale entry.
         let written = to_its_end(Box::pin(async move { inner.write(&key, value.as_ref()).await })).await;
         written.unwrap_or_else(|| Err(WriteError::Source(self.0.closed("write", ENDED))))
     }
 
-    /// Invalidates the entry of `key` after another program has written the row. `floor` states which versions are
-    /// stale, as far as the caller knows.
+    /// Invalidates the entry of `key` after another program has written the row. `floor` states which
+    /// versions are stale, as far as the caller knows.
     ///
     /// # Errors
     ///
@@ -271,8 +296,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.0.counters.read()
     }
 
-    /// Returns why the last refused value was not cached: it is too large, or its codec cannot restore it. Such a row
-    /// is loaded for each read, and counted in [`Stats::not_kept`].
+    /// Returns why the last refused value was not cached: it is too large, or its codec cannot restore it.
+    /// Such a row is loaded for each read, and counted in [`Stats::not_kept`].
     #[must_use]
     pub fn not_kept(&self) -> Option<String> {
         self.0.not_kept.lock().clone()
@@ -284,9 +309,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.0.pending.len()
     }
 
-    /// Returns the cases in which this configuration may leave a stale entry until it expires. Two cases exist in every
-    /// configuration and are not listed: a process that dies between a write and its invalidation, and a failover to a
-    /// replica that had not acknowledged the invalidation.
+    /// Returns the cases in which this configuration may leave a stale entry until it expires. Two cases
+    /// exist in every configuration and are not listed: a process that dies between a write and its
+    /// invalidation, and a failover to a replica that had not acknowledged the invalidation.
     #[must_use]
     pub fn gaps(&self) -> Vec<Gap> {
         let Settings { protocol, ack, .. } = self.0.settings;
@@ -294,9 +319,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         if protocol != Protocol::Lease {
             gaps.push(Gap::Protocol(protocol));
         }
+
         if self.0.source.reads() == Reads::MayLag {
             gaps.push(Gap::ReplicaLag);
         }
+
         let no_replica = matches!(ack, Ack::None | Ack::Replicas(0) | Ack::Fsync { replicas: 0, .. });
         if no_replica && self.0.store.capability().replicas {
             gaps.push(Gap::Failover);
@@ -323,8 +350,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         async move { self.0.store.health().await }
     }
 
-    /// Closes the cache and its store, and thereby every cache on that store. Later calls fail without access to the
-    /// database:
+    /// Closes the cache and its store, and thereby every cache on that store. Later calls fail without access
+    /// to the database:
     ///
     /// | | after `close` |
     /// |---|---|
@@ -334,8 +361,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// | a running write | finishes. If the database already has the row, the result is [`WriteError::NotInvalidated`] with `queued: false`, and the old entry remains until it expires |
     /// | queued invalidations | are no longer delivered |
     ///
-    /// If the store is closed directly, the cache notices this when a call to the store fails. If that call is part of
-    /// a write, the database has already been changed.
+    /// If the store is closed directly, the cache notices this when a call to the store fails. If that call
+    /// is part of a write, the database has already been changed.
     ///
     /// # Errors
     ///
@@ -348,11 +375,17 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         async move {
             self.0.closed.store(true, Ordering::Release);
             self.0.store.close().await?;
+
             match self.0.pending.len() {
                 0 => Ok(()),
                 waiting => {
                     let message = format!("{waiting} invalidations were not delivered");
-                    Err(Error::new(ErrorKind::Conflict, self.0.backend(), "close", message))
+                    Err(Error::new(
+                        ErrorKind::Conflict,
+                        self.0.backend(),
+                        "close",
+                        message,
+                    ))
                 }
             }
         }
@@ -367,9 +400,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         if entry.value.is_none() {
             self.counters.negative_hits.one();
         }
+
         if entry.fresh_ms <= 0 {
             self.counters.stale_hits.one();
         }
+
         let rng = || fraction(self.rng.next());
         if freshness::is_due(entry.fresh_ms, entry.load_ms, self.settings.early_refresh, rng) {
             self.refresh(key, entry.fresh_until);
@@ -385,6 +420,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 canonical.to_mut()[index] = key;
             }
         }
+
         canonical
     }
 
@@ -392,13 +428,19 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     async fn denied(&self, key: &K) -> bool {
         let denied = match self.filter.absent_at_once(key) {
             Some(denied) => Ok(denied),
-            None => self.filter.absent(std::slice::from_ref(key)).await.map(|denied| denied == [true]),
+            None => self
+                .filter
+                .absent(std::slice::from_ref(key))
+                .await
+                .map(|denied| denied == [true]),
         };
+
         match denied {
             Ok(true) => self.counters.filtered.one(),
             Ok(false) => {}
             Err(_) => self.counters.filter_errors.one(),
         }
+
         matches!(denied, Ok(true))
     }
 
@@ -424,7 +466,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     pub(crate) fn still_open(&self, op: &'static str) -> Result<()> {
-        if self.is_closed() { Err(self.closed(op, CLOSED)) } else { Ok(()) }
+        if self.is_closed() {
+            Err(self.closed(op, CLOSED))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns whether `error` says that the store is closed, and remembers that.

@@ -12,8 +12,8 @@ pub(crate) mod lossless;
 
 /// Converts values to bytes and back.
 ///
-/// Entries that were written with another [`fingerprint`](Self::fingerprint) are misses. Two releases with different
-/// types can therefore run side by side: each loads the rows that the other one has cached.
+/// Entries that were written with another [`fingerprint`](Self::fingerprint) are misses. Two releases with
+/// different types can therefore run side by side: each loads the rows that the other one has cached.
 pub trait Codec<V>: Send + Sync + 'static {
     /// Returns a number that identifies the format. It must change when older bytes can no longer be read.
     fn fingerprint(&self) -> u64;
@@ -31,7 +31,8 @@ pub trait Codec<V>: Send + Sync + 'static {
 
 /// For values that already are bytes: [`Bytes`], which are read without a copy, `Vec<u8>` and `String`.
 ///
-/// All three types share one format and one fingerprint. Bytes that are not valid UTF-8 cannot be read as a `String`.
+/// All three types share one format and one fingerprint. Bytes that are not valid UTF-8 cannot be read as a
+/// `String`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Raw;
 
@@ -68,7 +69,8 @@ raw! {
 
 /// Encodes values as JSON with serde. Feature `json`.
 ///
-/// Values that JSON cannot restore are refused, and so are never cached: numbers that are not finite, and `Some(None)`.
+/// Values that JSON cannot restore are refused, and so are never cached: numbers that are not finite, and
+/// `Some(None)`.
 #[cfg(feature = "json")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Json {
@@ -77,18 +79,21 @@ pub struct Json {
 
 #[cfg(feature = "json")]
 impl Json {
-    /// Uses the path of the Rust type as the fingerprint. If the type is renamed or moved, every entry becomes a miss;
-    /// a new compiler may have the same effect. Use [`named`](Self::named) if you deploy often.
+    /// Uses the path of the Rust type as the fingerprint. If the type is renamed or moved, every entry
+    /// becomes a miss; a new compiler may have the same effect. Use [`named`](Self::named) if you deploy
+    /// often.
     #[must_use]
     pub const fn new() -> Self {
         Self { fingerprint: None }
     }
 
-    /// Uses `name` and `version` as the fingerprint. Choose a new version for a change that serde cannot detect, such
-    /// as a field that keeps its name and type but has a new meaning.
+    /// Uses `name` and `version` as the fingerprint. Choose a new version for a change that serde cannot
+    /// detect, such as a field that keeps its name and type but has a new meaning.
     #[must_use]
     pub fn named(name: &str, version: u32) -> Self {
-        Self { fingerprint: Some(Self::print(name, version)) }
+        Self {
+            fingerprint: Some(Self::print(name, version)),
+        }
     }
 
     fn print(name: &str, version: u32) -> u64 {
@@ -107,12 +112,14 @@ impl Default for Json {
 #[cfg(feature = "json")]
 impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     fn fingerprint(&self) -> u64 {
-        self.fingerprint.unwrap_or_else(|| Self::print(std::any::type_name::<V>(), 0))
+        self.fingerprint
+            .unwrap_or_else(|| Self::print(std::any::type_name::<V>(), 0))
     }
 
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()> {
         lossless::check(value)
             .map_err(|message| crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message))?;
+
         serde_json::to_writer(out, value).map_err(|error| {
             crate::Error::new(
                 crate::ErrorKind::Invalid,
@@ -144,9 +151,13 @@ mod tests {
     fn raw_is_what_it_was() {
         for text in ["", "text"] {
             assert_eq!(round(&Raw, &text.to_owned()).as_deref(), Some(text));
-            assert_eq!(round(&Raw, &text.as_bytes().to_vec()).as_deref(), Some(text.as_bytes()));
+            assert_eq!(
+                round(&Raw, &text.as_bytes().to_vec()).as_deref(),
+                Some(text.as_bytes())
+            );
             assert_eq!(round(&Raw, &Bytes::from(text)).as_deref(), Some(text.as_bytes()));
         }
+
         assert_eq!(Codec::<String>::decode(&Raw, Bytes::from_static(&[0xff])), None);
     }
 
@@ -155,12 +166,17 @@ mod tests {
     fn json_is_known_by_its_name_and_version() {
         let value = vec![(1_u32, "one".to_owned())];
         assert_eq!(round(&Json::new(), &value), Some(value));
-        assert_eq!(Codec::<u8>::decode(&Json::new(), Bytes::from_static(b"256")), None);
+        assert_eq!(
+            Codec::<u8>::decode(&Json::new(), Bytes::from_static(b"256")),
+            None
+        );
+
         let of = |codec: Json| Codec::<u8>::fingerprint(&codec);
         assert_eq!(of(Json::named("user", 1)), of(Json::named("user", 1)));
         assert_ne!(of(Json::named("user", 1)), of(Json::named("user", 2)));
         assert_ne!(of(Json::named("user", 1)), of(Json::named("users", 1)));
         assert_ne!(of(Json::new()), Codec::<u16>::fingerprint(&Json::new()));
+
         let refused = |value: &Option<f64>| Json::new().encode(value, &mut Vec::new()).is_err();
         assert!(
             refused(&Some(f64::INFINITY))
@@ -168,8 +184,15 @@ mod tests {
                 && !refused(&None)
                 && !refused(&Some(0.5))
         );
+
         assert!(Json::new().encode(&Some(None::<u8>), &mut Vec::new()).is_err());
-        assert!(Json::new().encode(&vec![(1, Some("text".to_owned())), (2, None)], &mut Vec::new()).is_ok());
+
+        assert!(
+            Json::new()
+                .encode(&vec![(1, Some("text".to_owned())), (2, None)], &mut Vec::new())
+                .is_ok()
+        );
+
         let keys = std::collections::HashMap::from([(vec![1], 1)]);
         let error =
             Codec::<std::collections::HashMap<Vec<u8>, u8>>::encode(&Json::new(), &keys, &mut Vec::new());

@@ -1,9 +1,9 @@
 //! The conformance suite: the cases that every backend of this crate must pass.
 //!
-//! Each case gets a [`Fixture`]: a store, and control over the store's time. A case panics when the store breaks the
-//! [contract](crate::Store). A store may drop any key at any time, but these cases require that it does not do so
-//! during the test. All times are whole seconds, and ten or more where nothing may expire by itself. This leaves enough
-//! time for a server that also expires keys by its own clock.
+//! Each case gets a [`Fixture`]: a store, and control over the store's time. A case panics when the store
+//! breaks the [contract](crate::Store). A store may drop any key at any time, but these cases require that it
+//! does not do so during the test. All times are whole seconds, and ten or more where nothing may expire by
+//! itself. This leaves enough time for a server that also expires keys by its own clock.
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 
@@ -40,7 +40,15 @@ backends::conformance_case!(Fixture, Capability);
 /// Returns all cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    let all = [reads::cases, leases::cases, fills::cases, floors::cases, writes::cases, whole::cases];
+    let all = [
+        reads::cases,
+        leases::cases,
+        fills::cases,
+        floors::cases,
+        writes::cases,
+        whole::cases,
+    ];
+
     all.into_iter().flat_map(|cases| cases()).collect()
 }
 
@@ -53,7 +61,11 @@ impl Fixture {
         time: Arc<dyn Time>,
         prefix: impl Into<Arc<str>>,
     ) -> Self {
-        Self { store, time, prefix: prefix.into() }
+        Self {
+            store,
+            time,
+            prefix: prefix.into(),
+        }
     }
 
     fn key(&self, key: &str) -> String {
@@ -61,7 +73,10 @@ impl Fixture {
     }
 
     async fn advance(&self, by: Duration) {
-        self.time.advance(by).await.unwrap_or_else(|error| panic!("the time did not move: {error}"));
+        self.time
+            .advance(by)
+            .await
+            .unwrap_or_else(|error| panic!("the time did not move: {error}"));
     }
 
     async fn get(&self, key: &str) -> Option<Entry<String>> {
@@ -70,7 +85,9 @@ impl Fixture {
 
     /// Returns the entry, which must exist.
     async fn entry(&self, key: &str) -> Entry<String> {
-        self.get(key).await.unwrap_or_else(|| panic!("nothing is known of {key:?}"))
+        self.get(key)
+            .await
+            .unwrap_or_else(|| panic!("nothing is known of {key:?}"))
     }
 
     async fn value(&self, key: &str) -> Option<String> {
@@ -78,7 +95,18 @@ impl Fixture {
     }
 
     async fn wish(&self, key: &str, number: u64, ttl: Duration, seen: Option<u64>) -> Leased<Entry<String>> {
-        done(self.store.lease(&self.key(key), Wish { token: token(number), ttl, seen }).await)
+        done(
+            self.store
+                .lease(
+                    &self.key(key),
+                    Wish {
+                        token: token(number),
+                        ttl,
+                        seen,
+                    },
+                )
+                .await,
+        )
     }
 
     /// Requests a lease of a minute, without a previously seen entry.
@@ -106,7 +134,11 @@ impl Fixture {
     }
 
     async fn invalidate(&self, key: &str, floor: Floor, keep: Duration) {
-        let acks = done(self.store.invalidate(&self.key(key), floor, keep, Ack::None).await);
+        let acks = done(
+            self.store
+                .invalidate(&self.key(key), floor, keep, Ack::None)
+                .await,
+        );
         assert!(acks.satisfy(Ack::None));
     }
 
@@ -135,10 +167,20 @@ fn version(version: u64) -> Version {
 /// Creates a row that is fresh for 30 seconds and kept for 60.
 fn row(value: &str, of: u64) -> Fill<String> {
     let value = Some(value.to_owned());
-    Fill { value, version: version(of), fresh: MINUTE / 2, keep: MINUTE, load_time: Duration::ZERO }
+    Fill {
+        value,
+        version: version(of),
+        fresh: MINUTE / 2,
+        keep: MINUTE,
+        load_time: Duration::ZERO,
+    }
 }
 
 /// Creates the absence of a row, with the same times.
 fn no_row() -> Fill<String> {
-    Fill { value: None, version: Version::ABSENT, ..row("", 0) }
+    Fill {
+        value: None,
+        version: Version::ABSENT,
+        ..row("", 0)
+    }
 }

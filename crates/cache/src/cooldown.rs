@@ -33,13 +33,20 @@ struct Cooldown {
 
 impl<K: Key> Cooldowns<K> {
     pub(crate) fn new() -> Self {
-        Self { count: AtomicUsize::new(0), keys: Mutex::default() }
+        Self {
+            count: AtomicUsize::new(0),
+            keys: Mutex::default(),
+        }
     }
 
     /// Returns whether refreshes of `key` are paused.
     pub(crate) fn holds(&self, key: &K) -> bool {
         self.count.load(Ordering::Relaxed) > 0
-            && self.keys.lock().get(key).is_some_and(|rest| Instant::now() < rest.until)
+            && self
+                .keys
+                .lock()
+                .get(key)
+                .is_some_and(|rest| Instant::now() < rest.until)
     }
 
     /// Records a failed load of `key`. The pause depends on a random number.
@@ -48,9 +55,11 @@ impl<K: Key> Cooldowns<K> {
         let mut keys = self.keys.lock();
         let mut backoff = keys.get(key).map_or(BACKOFF, |rest| rest.backoff);
         let until = now + backoff.pause_by(random);
+
         if keys.len() >= MOST {
             keys.retain(|_, rest| now < rest.until);
         }
+
         if keys.len() < MOST {
             keys.insert(key.clone(), Cooldown { until, backoff });
         }

@@ -11,8 +11,8 @@ tokio::task_local! {
     static LOAD: u64;
 }
 
-/// The flights that each load waits for, with their keys. This covers all caches of the process, but only loads that
-/// read a cache.
+/// The flights that each load waits for, with their keys. This covers all caches of the process, but only
+/// loads that read a cache.
 static WAITS: Mutex<Option<Graph>> = Mutex::new(None);
 
 type Graph = HashMap<u64, Vec<(u64, String)>>;
@@ -36,20 +36,28 @@ pub(crate) fn is_loading() -> bool {
     LOAD.try_with(|_| ()).is_ok()
 }
 
-/// Records that the load in the current task waits for `flight`, until the returned guard is dropped. Returns `None`
-/// outside of a load.
+/// Records that the load in the current task waits for `flight`, until the returned guard is dropped. Returns
+/// `None` outside of a load.
 ///
 /// Returns an error that names the keys if this would create a cycle.
 pub(crate) fn waits(flight: u64, key: &impl fmt::Debug) -> Result<Option<WaitGuard>, String> {
-    let Ok(load) = LOAD.try_with(|load| *load) else { return Ok(None) };
+    let Ok(load) = LOAD.try_with(|load| *load) else {
+        return Ok(None);
+    };
+
     let key = format!("{key:?}");
     let mut waits = WAITS.lock();
+
     let waits = waits.get_or_insert_default();
     if let Some(mut names) = path(waits, flight, load) {
         let own = names.last().unwrap_or(&key).clone();
         names.insert(0, key);
-        return Err(format!("a cycle: the load of {own} reads {}", names.join(", whose load reads ")));
+        return Err(format!(
+            "a cycle: the load of {own} reads {}",
+            names.join(", whose load reads ")
+        ));
     }
+
     waits.entry(load).or_default().push((flight, key));
     Ok(Some(WaitGuard { load, flight }))
 }
@@ -59,6 +67,7 @@ fn path(waits: &Graph, from: u64, to: u64) -> Option<Vec<String>> {
     if from == to {
         return Some(Vec::new());
     }
+
     // The graph has no cycle yet, so this ends. Each flight is still visited only once.
     let mut before: HashMap<u64, (u64, &str)> = HashMap::new();
     let mut open = vec![from];
@@ -67,16 +76,20 @@ fn path(waits: &Graph, from: u64, to: u64) -> Option<Vec<String>> {
             if before.contains_key(next) {
                 continue;
             }
+
             before.insert(*next, (flight, key));
+
             if *next == to {
                 let steps = std::iter::successors(before.get(next), |(flight, _)| before.get(flight));
                 let mut names: Vec<_> = steps.map(|(_, key)| (*key).to_owned()).collect();
                 names.reverse();
                 return Some(names);
             }
+
             open.push(*next);
         }
     }
+
     None
 }
 

@@ -11,27 +11,31 @@ use crate::{Ack, Acks};
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// The database refused the write, or its answer was lost ([`Retry::Ambiguous`](crate::Retry::Ambiguous)). In both
-    /// cases the entry was invalidated, or its invalidation was queued after a failure.
+    /// The database refused the write, or its answer was lost
+    /// ([`Retry::Ambiguous`](crate::Retry::Ambiguous)). In both cases the entry was invalidated, or its
+    /// invalidation was queued after a failure.
     Source(Error),
     /// The cache was closed before the write. Nothing was written or invalidated.
     Closed(Error),
     /// The filter in front of the cache could not add the key. Nothing was written or invalidated.
     NotAnnounced(Error),
-    /// The database has the row and the entry is invalidated, but less durably than requested. After a failover, the
-    /// old entry may return until it expires. Call [`Cache::invalidate`](crate::Cache::invalidate) to try again.
+    /// The database has the row and the entry is invalidated, but less durably than requested. After a
+    /// failover, the old entry may return until it expires. Call
+    /// [`Cache::invalidate`](crate::Cache::invalidate) to try again.
     Under {
         /// The durability that was reached.
         got: Acks,
         /// The requested durability.
         want: Ack,
     },
-    /// The database has the row, but the entry could not be invalidated. Other processes may read the old value.
+    /// The database has the row, but the entry could not be invalidated. Other processes may read the old
+    /// value.
     NotInvalidated {
         /// The error of the store.
         error: Error,
-        /// `true` if the invalidation is retried in the background. This process does not use the entry until then.
-        /// `false` if the queue was full or the cache was closed; the old entry is then served until it expires.
+        /// `true` if the invalidation is retried in the background. This process does not use the entry until
+        /// then. `false` if the queue was full or the cache was closed; the old entry is then served until it
+        /// expires.
         queued: bool,
     },
 }
@@ -42,13 +46,22 @@ impl fmt::Display for WriteError {
             Self::Source(error) => write!(f, "the database did not confirm the write: {error}"),
             Self::Closed(error) => write!(f, "nothing was written: {error}"),
             Self::NotAnnounced(error) => {
-                write!(f, "nothing was written, since the filter in front did not accept the key: {error}")
+                write!(
+                    f,
+                    "nothing was written, since the filter in front did not accept the key: {error}"
+                )
             }
             Self::Under { got, want } => {
-                write!(f, "written, but the invalidation is less durable than {want:?}: {got:?}")
+                write!(
+                    f,
+                    "written, but the invalidation is less durable than {want:?}: {got:?}"
+                )
             }
             Self::NotInvalidated { error, queued: true } => {
-                write!(f, "written, but the invalidation failed and will be retried: {error}")
+                write!(
+                    f,
+                    "written, but the invalidation failed and will be retried: {error}"
+                )
             }
             Self::NotInvalidated { error, queued: false } => {
                 write!(
@@ -72,8 +85,8 @@ impl std::error::Error for WriteError {
     }
 }
 
-/// As a response of axum, a write that the database did not confirm has the status of its [`Error`]. One that is in the database is 500,
-/// which does not invite the client to repeat it.
+/// As a response of axum, a write that the database did not confirm has the status of its [`Error`]. One that
+/// is in the database is 500, which does not invite the client to repeat it.
 #[cfg(feature = "http")]
 impl backends::http::IntoResponse for WriteError {
     fn into_response(self) -> backends::http::Response {
@@ -95,5 +108,14 @@ fn a_client_is_not_invited_to_repeat_a_write_that_is_in_the_database() {
 
     let down = || Error::later("down");
     assert_eq!(WriteError::Source(down()).into_response().status(), 503);
-    assert_eq!(WriteError::NotInvalidated { error: down(), queued: true }.into_response().status(), 500);
+
+    assert_eq!(
+        WriteError::NotInvalidated {
+            error: down(),
+            queued: true
+        }
+        .into_response()
+        .status(),
+        500
+    );
 }

@@ -101,11 +101,13 @@ mod on {
             thread_local! {
                 static BYTES: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
             }
+
             let hash = |bytes: &mut Vec<u8>| {
                 bytes.clear();
                 key.encode(bytes);
                 (self.hash)(bytes)
             };
+
             // If encoding a key reads the cache, the inner call needs a buffer of its own.
             BYTES.with(|bytes| match bytes.try_borrow_mut() {
                 Ok(mut bytes) => hash(&mut bytes),
@@ -118,13 +120,19 @@ mod on {
         pub(crate) fn new(membership: Arc<dyn DynMembership>, hasher: impl KeyHasher) -> Self {
             let fingerprint = filters::fingerprint(&hasher);
             Self {
-                filter: Some(Filter { membership, fingerprint, hash: Arc::new(move |key| hasher.hash(key)) }),
+                filter: Some(Filter {
+                    membership,
+                    fingerprint,
+                    hash: Arc::new(move |key| hasher.hash(key)),
+                }),
             }
         }
 
         /// Checks that the filter was built with this hasher.
         pub(crate) fn check(&self) -> Result<()> {
-            self.filter.as_ref().map_or(Ok(()), |filter| filter.membership.asked_with(filter.fingerprint))
+            self.filter
+                .as_ref()
+                .map_or(Ok(()), |filter| filter.membership.asked_with(filter.fingerprint))
         }
 
         #[inline]
@@ -134,10 +142,16 @@ mod on {
 
         /// Returns which of `keys` certainly have no row in the database.
         pub(crate) async fn absent<K: Key>(&self, keys: &[K]) -> Result<Vec<bool>> {
-            let Some(filter) = &self.filter else { return Ok(vec![false; keys.len()]) };
+            let Some(filter) = &self.filter else {
+                return Ok(vec![false; keys.len()]);
+            };
+
             let hashes: Vec<u64> = keys.iter().map(|key| filter.hash(key)).collect();
             let answers = filter.membership.check(&hashes).await?;
-            Ok(answers.into_iter().map(|answer| answer == Answer::Absent).collect())
+            Ok(answers
+                .into_iter()
+                .map(|answer| answer == Answer::Absent)
+                .collect())
         }
 
         /// Returns the same for one key, if that needs no round trip.
@@ -149,9 +163,14 @@ mod on {
 
         /// Adds a key before its row is written.
         pub(crate) async fn announce<K: Key>(&self, key: &K) -> Result<AnnouncedKey> {
-            let Some(filter) = &self.filter else { return Ok(AnnouncedKey { announced: None }) };
+            let Some(filter) = &self.filter else {
+                return Ok(AnnouncedKey { announced: None });
+            };
+
             let hash = filter.hash(key);
-            Ok(AnnouncedKey { announced: Some(filter.membership.announce(&[hash]).await?) })
+            Ok(AnnouncedKey {
+                announced: Some(filter.membership.announce(&[hash]).await?),
+            })
         }
     }
 }

@@ -33,7 +33,8 @@ type Shard<K, V> = Mutex<HashMap<K, Arc<Flight<V>>>>;
 struct Flight<V> {
     /// Unique in this process.
     number: u64,
-    /// The time from which callers no longer wait for this flight. `None` if the load has a timeout of its own.
+    /// The time from which callers no longer wait for this flight. `None` if the load has a timeout of its
+    /// own.
     deadline: Option<Instant>,
     /// The number of steps that have begun.
     steps: AtomicU64,
@@ -49,16 +50,16 @@ struct Progress<V> {
     result: Option<FlightResult<V>>,
 }
 
-/// A numbered step of a flight, begun before a read. The result of that read is current for every caller that joined
-/// before the step began.
+/// A numbered step of a flight, begun before a read. The result of that read is current for every caller that
+/// joined before the step began.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step(u64);
 
 /// The result of a flight for its followers.
 #[derive(Clone, Debug)]
 pub(crate) enum FlightResult<V> {
-    /// The value that was read in a step. A write may have finished since then, so followers that joined after the step
-    /// began must look again.
+    /// The value that was read in a step. A write may have finished since then, so followers that joined
+    /// after the step began must look again.
     Value(Option<V>, Step),
     /// The load failed.
     Failed(Arc<Error>),
@@ -93,7 +94,10 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
     pub(crate) fn new() -> Self {
         let shards = thread::available_parallelism().map_or(4, usize::from) * 8;
         let shards = (0..shards.next_power_of_two()).map(|_| Arc::default()).collect();
-        Self { shards, hasher: DefaultHashBuilder::default() }
+        Self {
+            shards,
+            hasher: DefaultHashBuilder::default(),
+        }
     }
 
     /// Joins the flight for `key`, or begins one.
@@ -101,13 +105,16 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
         self.join_during(key, None)
     }
 
-    /// Like [`join`](Self::join), but replaces a flight whose deadline is not after the start of `period`. A new flight
-    /// has the end of `period` as its deadline.
+    /// Like [`join`](Self::join), but replaces a flight whose deadline is not after the start of `period`. A
+    /// new flight has the end of `period` as its deadline.
     pub(crate) fn join_during(&self, key: &K, period: Option<&Range<Instant>>) -> Role<K, V> {
         let shard = self.shard(key);
         let mut flights = shard.lock();
         if let Some(flight) = flights.get(key)
-            && flight.deadline.zip(period).is_none_or(|(deadline, period)| period.start < deadline)
+            && flight
+                .deadline
+                .zip(period)
+                .is_none_or(|(deadline, period)| period.start < deadline)
         {
             flight.progress.lock().has_followers = true;
             return Role::Follower(Follower {
@@ -115,15 +122,26 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
                 came_after: flight.steps.load(SeqCst),
             });
         }
+
         let flight = Arc::new(Flight {
             number: next_number(),
             deadline: period.map(|period| period.end),
             steps: AtomicU64::new(0),
-            progress: Mutex::new(Progress { has_followers: false, result: None }),
+            progress: Mutex::new(Progress {
+                has_followers: false,
+                result: None,
+            }),
             landed: Notify::new(),
         });
+
         flights.insert(key.clone(), Arc::clone(&flight));
-        Role::Leader(Leader { shard: Arc::clone(shard), key: key.clone(), flight, result: None })
+
+        Role::Leader(Leader {
+            shard: Arc::clone(shard),
+            key: key.clone(),
+            flight,
+            result: None,
+        })
     }
 
     /// Returns whether a load of `key` is in progress.
@@ -168,7 +186,10 @@ impl<K: Eq + Hash, V> Leader<K, V> {
 
     /// Returns whether callers can still join the flight: it was neither detached nor replaced.
     pub(crate) fn is_attached(&self) -> bool {
-        self.shard.lock().get(&self.key).is_some_and(|flight| Arc::ptr_eq(flight, &self.flight))
+        self.shard
+            .lock()
+            .get(&self.key)
+            .is_some_and(|flight| Arc::ptr_eq(flight, &self.flight))
     }
 
     /// Returns whether a caller has joined the flight so far.
@@ -186,12 +207,23 @@ impl<K: Eq + Hash, V> Drop for Leader<K, V> {
     fn drop(&mut self) {
         // If the flight was detached, another one may have replaced it.
         let mut flights = self.shard.lock();
-        if flights.get(&self.key).is_some_and(|flight| Arc::ptr_eq(flight, &self.flight)) {
+        if flights
+            .get(&self.key)
+            .is_some_and(|flight| Arc::ptr_eq(flight, &self.flight))
+        {
             flights.remove(&self.key);
         }
+
         drop(flights);
-        let without_result =
-            || if thread::panicking() { FlightResult::Panicked } else { FlightResult::Nothing };
+
+        let without_result = || {
+            if thread::panicking() {
+                FlightResult::Panicked
+            } else {
+                FlightResult::Nothing
+            }
+        };
+
         let mut progress = self.flight.progress.lock();
         // No caller can join any more, so a flight without followers needs no result.
         if progress.has_followers {
@@ -206,13 +238,16 @@ impl<K: Eq + Hash, V> Drop for Leader<K, V> {
 fn next_number() -> u64 {
     const BLOCK: u64 = 1 << 16;
     static TAKEN: AtomicU64 = AtomicU64::new(0);
+
     thread_local! {
         static NEXT: Cell<u64> = const { Cell::new(0) };
     }
+
     let mut number = NEXT.get();
     if number.is_multiple_of(BLOCK) {
         number = TAKEN.fetch_add(BLOCK, Relaxed);
     }
+
     NEXT.set(number + 1);
     number
 }
@@ -228,14 +263,15 @@ impl<V: Clone> Follower<V> {
         self.flight.deadline
     }
 
-    /// Waits for the end of the flight. Returns its result, or `Nothing` if that is too old for this follower.
-    /// Cancel-safe.
+    /// Waits for the end of the flight. Returns its result, or `Nothing` if that is too old for this
+    /// follower. Cancel-safe.
     pub(crate) async fn wait(self) -> FlightResult<V> {
         // Created before the look, so that no result is missed in between.
         let landed = self.flight.landed.notified();
         if let Some(flight_result) = self.result() {
             return flight_result;
         }
+
         landed.await;
         self.result().unwrap_or(FlightResult::Nothing)
     }
@@ -253,6 +289,8 @@ impl<V: Clone> Follower<V> {
 impl<K, V> fmt::Debug for Flights<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let in_flight: usize = self.shards.iter().map(|shard| shard.lock().len()).sum();
-        f.debug_struct("Flights").field("in_flight", &in_flight).finish_non_exhaustive()
+        f.debug_struct("Flights")
+            .field("in_flight", &in_flight)
+            .finish_non_exhaustive()
     }
 }

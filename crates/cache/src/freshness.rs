@@ -2,28 +2,33 @@
 
 use std::time::Duration;
 
-/// The maximum time before the end of an entry, in load times, at which it can be refreshed. `-ln(2^-53)` is below 37.
+/// The maximum time before the end of an entry, in load times, at which it can be refreshed. `-ln(2^-53)` is
+/// below 37.
 const HORIZON: f64 = 37.0;
 
-/// Returns whether an entry that is fresh for another `fresh_ms` should be refreshed now (XFetch; Vattani, Chierichetti
-/// and Lowenstein, VLDB 2015). This is more likely near its end, and if its load takes long. `chance` returns a number
-/// above zero and at most one, and is called only if it matters.
+/// Returns whether an entry that is fresh for another `fresh_ms` should be refreshed now (XFetch; Vattani,
+/// Chierichetti and Lowenstein, VLDB 2015). This is more likely near its end, and if its load takes long.
+/// `chance` returns a number above zero and at most one, and is called only if it matters.
 #[inline]
 pub(crate) fn is_due(fresh_ms: i64, load_ms: u32, beta: f64, rng: impl FnOnce() -> f64) -> bool {
     if fresh_ms <= 0 {
         return true;
     }
+
     // A load that is too short to measure still takes some time.
     let ahead = f64::from(load_ms.max(1)) * beta;
     let left = fresh_ms as f64;
     left <= ahead * HORIZON && left <= ahead * -rng().ln()
 }
 
-/// Shortens `ttl` by up to the fraction `jitter`, so that entries that were filled together do not expire together.
+/// Shortens `ttl` by up to the fraction `jitter`, so that entries that were filled together do not expire
+/// together.
 #[inline]
 pub(crate) fn jittered(ttl: Duration, jitter: f64, rng: f64) -> Duration {
     // `Duration::mul_f64` takes 70 instructions to round exactly.
-    ttl.saturating_sub(Duration::from_nanos((ttl.as_secs_f64() * 1e9 * jitter * rng) as u64))
+    ttl.saturating_sub(Duration::from_nanos(
+        (ttl.as_secs_f64() * 1e9 * jitter * rng) as u64,
+    ))
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
 
-#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+#![allow(
+    clippy::missing_panics_doc,
+    reason = "each function panics if its property is broken"
+)]
 
 use bytes::Bytes;
 

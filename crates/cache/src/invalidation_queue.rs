@@ -49,24 +49,40 @@ pub(crate) enum PushResult {
 
 impl<K: Key> InvalidationQueue<K> {
     pub(crate) fn new(capacity: usize) -> Self {
-        let state =
-            State { waiting: HashMap::new(), order: VecDeque::new(), pushes: 0, is_delivering: false };
-        Self { capacity, count: AtomicUsize::new(0), state: Mutex::new(state) }
+        let state = State {
+            waiting: HashMap::new(),
+            order: VecDeque::new(),
+            pushes: 0,
+            is_delivering: false,
+        };
+
+        Self {
+            capacity,
+            count: AtomicUsize::new(0),
+            state: Mutex::new(state),
+        }
     }
 
     pub(crate) fn push(&self, key: &K, floor: Floor) -> PushResult {
         let mut state = self.state.lock();
         state.pushes += 1;
         let push = state.pushes;
+
         if let Some(present) = state.waiting.get_mut(key) {
-            *present = QueuedInvalidation { floor: floor.max(present.floor), push };
+            *present = QueuedInvalidation {
+                floor: floor.max(present.floor),
+                push,
+            };
         } else if state.waiting.len() >= self.capacity {
             return PushResult::Full;
         } else {
-            state.waiting.insert(key.clone(), QueuedInvalidation { floor, push });
+            state
+                .waiting
+                .insert(key.clone(), QueuedInvalidation { floor, push });
             state.order.push_back(key.clone());
             self.count.fetch_add(1, Ordering::Release);
         }
+
         if std::mem::replace(&mut state.is_delivering, true) {
             PushResult::Queued
         } else {
@@ -87,7 +103,11 @@ impl<K: Key> InvalidationQueue<K> {
     /// Returns the next invalidation. `None` also records that the delivering task ends.
     pub(crate) fn peek(&self) -> Option<(K, QueuedInvalidation)> {
         let mut state = self.state.lock();
-        let first = state.order.front().and_then(|key| Some((key.clone(), *state.waiting.get(key)?)));
+        let first = state
+            .order
+            .front()
+            .and_then(|key| Some((key.clone(), *state.waiting.get(key)?)));
+
         state.is_delivering = first.is_some();
         first
     }
@@ -98,11 +118,13 @@ impl<K: Key> InvalidationQueue<K> {
         let mut state = self.state.lock();
         if state.waiting.get(key) == Some(&waiting) {
             state.waiting.remove(key);
+
             if state.order.front() == Some(key) {
                 state.order.pop_front();
             } else {
                 state.order.retain(|other| other != key);
             }
+
             self.count.fetch_sub(1, Ordering::Release);
         }
     }
@@ -133,14 +155,26 @@ mod tests {
         assert_eq!(pending.push(&1, floor(5)), PushResult::QueuedFirst);
         assert_eq!(pending.push(&2, floor(1)), PushResult::Full);
         assert_eq!(pending.push(&1, floor(3)), PushResult::Queued);
+
         let (key, waiting) = pending.peek().unwrap();
         assert_eq!((key, waiting.floor), (1, floor(5)));
         assert_eq!(pending.push(&1, floor(5)), PushResult::Queued);
         pending.delivered(&1, waiting);
-        assert!(pending.holds(&1), "one more write asked for it while it was on its way");
+        assert!(
+            pending.holds(&1),
+            "one more write asked for it while it was on its way"
+        );
         pending.delivered(&1, pending.peek().unwrap().1);
-        assert_eq!((pending.holds(&1), pending.peek(), pending.len()), (false, None, 0));
-        assert_eq!(pending.push(&1, floor(8)), PushResult::QueuedFirst, "the last delivery has ended");
+        assert_eq!(
+            (pending.holds(&1), pending.peek(), pending.len()),
+            (false, None, 0)
+        );
+
+        assert_eq!(
+            pending.push(&1, floor(8)),
+            PushResult::QueuedFirst,
+            "the last delivery has ended"
+        );
     }
 
     #[test]
@@ -149,11 +183,15 @@ mod tests {
         for key in 1..4 {
             pending.push(&key, Floor::UNKNOWN);
         }
+
         pending.pass();
         let (key, waiting) = pending.peek().unwrap();
         assert_eq!(key, 2);
         pending.delivered(&2, waiting);
-        let turns: Vec<u64> = (0..3).map(|_| (pending.peek().unwrap().0, pending.pass()).0).collect();
+
+        let turns: Vec<u64> = (0..3)
+            .map(|_| (pending.peek().unwrap().0, pending.pass()).0)
+            .collect();
         assert_eq!(turns, [3, 1, 3]);
     }
 }

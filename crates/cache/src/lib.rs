@@ -1,6 +1,7 @@
-// How a read travels: `Cache::get` queries the `Store`. After a miss it joins a flight, which takes the lease of the key,
-// loads the row from the `Source` and fills the entry. A write goes to the `Source` first, and then invalidates the entry,
-// which revokes the lease. `SimpleCache` has the same flights, leases and stores, but its callers bring their loads.
+// How a read travels: `Cache::get` queries the `Store`. After a miss it joins a flight, which takes the lease
+// of the key, loads the row from the `Source` and fills the entry. A write goes to the `Source` first, and
+// then invalidates the entry, which revokes the lease. `SimpleCache` has the same flights, leases and stores,
+// but its callers bring their loads.
 
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "redis", feature = "scylla")), doc = include_str!("../README.md"))]
@@ -50,7 +51,8 @@ pub use crate::postgres::PostgresSource;
 pub use crate::redis::{RedisBuilder, RedisStats, RedisStore};
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlSource;
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
+/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
+/// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
 pub use backends::{self, Ack, Backend, Error, ErrorKind, Result, Retry};

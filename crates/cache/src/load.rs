@@ -48,6 +48,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                     if !std::mem::replace(&mut waited, true) {
                         self.counters.coalesced.one();
                     }
+
                     match follower.wait().await {
                         FlightResult::Value(value, _) => return Ok(value),
                         FlightResult::Failed(error) => return Err(shared(&error)),
@@ -73,11 +74,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 // Let the other callers that look again join before the load begins.
                 tokio::task::yield_now().await;
             }
+
             let (value, flight_result) = inner.lead(&leader).await;
             leader.land(flight_result);
             value
         }));
-        to_its_end(load).await.unwrap_or_else(|| Err(self.closed("get", ENDED)))
+
+        to_its_end(load)
+            .await
+            .unwrap_or_else(|| Err(self.closed("get", ENDED)))
     }
 
     /// Loads the row. Returns the result for the leader, and that for its followers.
@@ -86,13 +91,18 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             Protocol::Lease => self.right_to_fill(leader).await,
             Protocol::DeleteAfter | Protocol::DeleteFirst => LeaseAnswer::None,
         };
+
         let lease = match right {
             LeaseAnswer::Filled(value, step) => return (Ok(value.clone()), FlightResult::Value(value, step)),
             LeaseAnswer::Lease(lease) => Some(lease),
             LeaseAnswer::None => None,
         };
+
         match self.load_and_fill(lease, leader).await {
-            Ok(loaded) => (Ok(loaded.value.clone()), FlightResult::Value(loaded.value, loaded.step)),
+            Ok(loaded) => (
+                Ok(loaded.value.clone()),
+                FlightResult::Value(loaded.value, loaded.step),
+            ),
             Err(error) => {
                 let error = Arc::new(error);
                 (Err(shared(&error)), FlightResult::Failed(error))
@@ -100,7 +110,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
-    /// Requests the lease until it is granted, another process has filled the entry, or the wait was too long.
+    /// Requests the lease until it is granted, another process has filled the entry, or the wait was too
+    /// long.
     pub(crate) async fn right_to_fill<'a>(
         self: &'a Arc<Self>,
         leader: &'a Leader<K, V>,
@@ -110,12 +121,34 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         if self.pending.holds(key) {
             return LeaseAnswer::None;
         }
-        let (mut patience, mut backoff) = (None, BACKOFF);
+
+        let mut patience = None;
+        let mut backoff = BACKOFF;
         loop {
-            // Create the guard first: if this call is dropped during the request, the lease may already be granted.
-            let mut lease = Lease { inner: self, key, token: self.rng.token(), ends: true };
-            let (token, step) = (lease.token, leader.step());
-            match self.store.lease(key, Wish { token, ttl: self.settings.lease, seen: None }).await {
+            // Create the guard first: if this call is dropped during the request, the lease may already be
+            // granted.
+            let mut lease = Lease {
+                inner: self,
+                key,
+                token: self.rng.token(),
+                ends: true,
+            };
+
+            let token = lease.token;
+            let step = leader.step();
+
+            match self
+                .store
+                .lease(
+                    key,
+                    Wish {
+                        token,
+                        ttl: self.settings.lease,
+                        seen: None,
+                    },
+                )
+                .await
+            {
                 Ok(Leased::Granted) => return LeaseAnswer::Lease(lease),
                 Ok(Leased::Filled(entry)) => {
                     lease.ends = false;
@@ -127,8 +160,13 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                     {
                         return LeaseAnswer::None;
                     }
-                    tokio::time::sleep(backoff.pause_by(self.rng.next()).min(Duration::from_millis(for_ms)))
-                        .await;
+
+                    tokio::time::sleep(
+                        backoff
+                            .pause_by(self.rng.next())
+                            .min(Duration::from_millis(for_ms)),
+                    )
+                    .await;
                 }
                 Err(_) => {
                     self.counters.store_errors.one();
@@ -144,18 +182,26 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         lease: Option<Lease<'_, K, V, S, T>>,
         leader: &Leader<K, V>,
     ) -> Result<Loaded<V>> {
-        let (key, step, began) = (leader.key(), leader.step(), Instant::now());
+        let key = leader.key();
+        let step = leader.step();
+        let began = Instant::now();
         let load = self.source.load(key);
+
         #[cfg(feature = "tracing")]
         let load = {
             use tracing::Instrument as _;
-            load.instrument(tracing::debug_span!("patterns.cache.load", backend = self.backend()))
+            load.instrument(tracing::debug_span!(
+                "patterns.cache.load",
+                backend = self.backend()
+            ))
         };
+
         let mut load = std::pin::pin!(load);
         let loaded = match at_once(load.as_mut()).await {
             Poll::Ready(loaded) => loaded,
             Poll::Pending => self.finish_load(load, lease.as_ref(), began).await,
         };
+
         let row = match loaded {
             Ok(row) => row,
             Err(error) => {
@@ -163,10 +209,18 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 return Err(error);
             }
         };
+
         self.counters.loads.one();
-        let mut loaded = Loaded { value: row.value.clone(), step };
+        let mut loaded = Loaded {
+            value: row.value.clone(),
+            step,
+        };
+
         // The token is a random number, too. Drawing another one would cost a write that all threads share.
-        let random = lease.as_ref().map_or_else(|| self.rng.next(), |lease| lease.token.0.get());
+        let random = lease
+            .as_ref()
+            .map_or_else(|| self.rng.next(), |lease| lease.token.0.get());
+
         match (lease, self.fill_of(row, began.elapsed(), random)) {
             (Some(mut lease), Some(fill)) => {
                 let step = leader.step();
@@ -182,6 +236,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             // The absence of this row is not to be cached.
             _ => {}
         }
+
         Ok(loaded)
     }
 
@@ -212,6 +267,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.counters.store_errors.one();
             return;
         }
+
         self.counters.not_kept.one();
         let message = error.to_string();
         #[cfg(feature = "tracing")]
@@ -222,25 +278,47 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Returns the entry for `row`, or `None` if it is not to be cached.
     fn fill_of(&self, row: Row<V>, load_time: Duration, random: u64) -> Option<Fill<V>> {
         let settings = &self.settings;
-        let ttl = if row.value.is_some() { Some(settings.ttl) } else { settings.negative_ttl };
+        let ttl = if row.value.is_some() {
+            Some(settings.ttl)
+        } else {
+            settings.negative_ttl
+        };
+
         let fresh = jittered(ttl?, settings.jitter, fraction(random));
-        let stale_for = if row.value.is_some() { settings.stale_for } else { Duration::ZERO };
+        let stale_for = if row.value.is_some() {
+            settings.stale_for
+        } else {
+            Duration::ZERO
+        };
+
         let keep = fresh.saturating_add(stale_for);
-        Some(Fill { value: row.value, version: row.version, fresh, keep, load_time })
+        Some(Fill {
+            value: row.value,
+            version: row.version,
+            fresh,
+            keep,
+            load_time,
+        })
     }
 
-    /// Refreshes the entry of `key` in the background, unless a load is in progress. `seen` identifies the entry to
-    /// replace.
+    /// Refreshes the entry of `key` in the background, unless a load is in progress. `seen` identifies the
+    /// entry to replace.
     pub(crate) fn refresh(self: &Arc<Self>, key: &K, seen: u64) {
         if self.settings.protocol != Protocol::Lease || self.flights.has(key) || self.cooldowns.holds(key) {
             return;
         }
+
         let Ok(permit) = Arc::clone(&self.refreshes).try_acquire_owned() else {
             self.counters.refreshes_skipped.one();
             return;
         };
-        let Ok(runtime) = Handle::try_current() else { return };
-        let (inner, key) = (Arc::clone(self), key.clone());
+
+        let Ok(runtime) = Handle::try_current() else {
+            return;
+        };
+
+        let inner = Arc::clone(self);
+        let key = key.clone();
         detach(&runtime, async move {
             inner.refresh_now(&key, seen).await;
             drop(permit);
@@ -248,15 +326,31 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     async fn refresh_now(self: &Arc<Self>, key: &K, seen: u64) {
-        let Role::Leader(leader) = self.flights.join(key) else { return };
+        let Role::Leader(leader) = self.flights.join(key) else {
+            return;
+        };
+
         let number = leader.number();
-        let mut lease = Lease { inner: self, key, token: self.rng.token(), ends: true };
-        let wish = Wish { token: lease.token, ttl: self.settings.lease, seen: Some(seen) };
+        let mut lease = Lease {
+            inner: self,
+            key,
+            token: self.rng.token(),
+            ends: true,
+        };
+
+        let wish = Wish {
+            token: lease.token,
+            ttl: self.settings.lease,
+            seen: Some(seen),
+        };
+
         let Ok(Leased::Granted) = self.store.lease(key, wish).await else {
             lease.ends = false;
             return;
         };
+
         self.counters.refreshes.one();
+
         let flight_result = match deadlock::loading(number, self.load_and_fill(Some(lease), &leader)).await {
             Ok(loaded) => {
                 self.cooldowns.worked(key);
@@ -267,6 +361,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 FlightResult::Failed(Arc::new(error))
             }
         };
+
         leader.land(flight_result);
     }
 
@@ -288,27 +383,30 @@ pub(crate) fn detach(runtime: &Handle, work: impl Future<Output = ()> + Send + '
     spawn(runtime, Box::pin(work));
 }
 
-/// Polls `work` once in this task. If it is not ready by then, it moves to a separate task, so that it continues if its caller is dropped
-/// or does not poll. Returns `None` if the runtime has ended.
+/// Polls `work` once in this task. If it is not ready by then, it moves to a separate task, so that it
+/// continues if its caller is dropped or does not poll. Returns `None` if the runtime has ended.
 ///
-/// The future is in a box from the beginning, since each function that takes it by value would copy all of it.
+/// The future is in a box from the beginning, since each function that takes it by value would copy all of
+/// it.
 pub(crate) async fn to_its_end<F>(mut work: Pin<Box<F>>) -> Option<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    // A task takes longer than a load or a write in memory. Loads that use the cache have tasks for that, since a long chain of them would
-    // need a deep stack.
+    // A task takes longer than a load or a write in memory. Loads that use the cache have tasks for that,
+    // since a long chain of them would need a deep stack.
     if !deadlock::is_loading()
         && let Poll::Ready(done) = at_once(work.as_mut()).await
     {
         return Some(done);
     }
+
     let work: BoxFuture<'static, F::Output> = work;
     #[cfg(feature = "tracing")]
     let work = {
         use tracing::{Instrument as _, instrument::WithSubscriber as _};
         work.in_current_span().with_current_subscriber()
     };
+
     match tokio::spawn(work).await {
         Ok(done) => Some(done),
         Err(error) => match error.try_into_panic() {
@@ -352,17 +450,25 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         filled.is_ok_and(|filled| filled != Filled::Refused(Refusal::Revoked))
     }
 
-    /// Renews the lease during `load`, but only until `deadline`, because other processes wait for its holder.
+    /// Renews the lease during `load`, but only until `deadline`, because other processes wait for its
+    /// holder.
     pub(crate) async fn held_during<L: Future + Unpin>(&self, mut load: L, deadline: Instant) -> L::Output {
         let ttl = self.inner.settings.lease;
         while Instant::now() + ttl / 2 < deadline {
             if let Ok(loaded) = tokio::time::timeout(ttl / 2, &mut load).await {
                 return loaded;
             }
-            let (inner, key, token) = (Arc::clone(self.inner), self.key.clone(), self.token);
+
+            let inner = Arc::clone(self.inner);
+            let key = self.key.clone();
+            let token = self.token;
+
             // The load does not wait for the renewal. A revoked lease stays lost.
-            detach(&Handle::current(), async move { drop(inner.store.renew(&key, token, ttl).await) });
+            detach(&Handle::current(), async move {
+                drop(inner.store.renew(&key, token, ttl).await);
+            });
         }
+
         load.await
     }
 }
@@ -374,9 +480,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         if self.ends
             && let Ok(runtime) = Handle::try_current()
         {
-            let (inner, key, token) = (Arc::clone(self.inner), self.key.clone(), self.token);
+            let inner = Arc::clone(self.inner);
+            let key = self.key.clone();
+            let token = self.token;
+
             // There is at most one such task for each load. If the release fails, the lease expires.
-            detach(&runtime, async move { drop(inner.store.release(&key, token).await) });
+            detach(
+                &runtime,
+                async move { drop(inner.store.release(&key, token).await) },
+            );
         }
     }
 }

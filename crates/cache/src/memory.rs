@@ -34,19 +34,19 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 
 /// A store in the memory of this process, with at most [`capacity`](MemoryBuilder::capacity) entries.
 ///
-/// Leases and floors without content count as entries too. The number of entries never exceeds the capacity, even for a
-/// moment. When the store is full, its [`Policy`] selects the entry to evict. If leases and floors without content take
-/// more than a tenth of the capacity, they are evicted first. Keys that are requested but never filled therefore do not
-/// displace other entries.
+/// Leases and floors without content count as entries too. The number of entries never exceeds the capacity,
+/// even for a moment. When the store is full, its [`Policy`] selects the entry to evict. If leases and floors
+/// without content take more than a tenth of the capacity, they are evicted first. Keys that are requested
+/// but never filled therefore do not displace other entries.
 ///
-/// Expired entries are dropped when a read or the search for an entry to evict encounters them. There is no background
-/// thread for this. Until then an expired entry takes up room, but is not served. Times have a resolution of one
-/// millisecond. Content is kept no longer than requested, and leases and floors no shorter, apart from the lag of the
-/// clock.
+/// Expired entries are dropped when a read or the search for an entry to evict encounters them. There is no
+/// background thread for this. Until then an expired entry takes up room, but is not served. Times have a
+/// resolution of one millisecond. Content is kept no longer than requested, and leases and floors no shorter,
+/// apart from the lag of the clock.
 ///
-/// Each key belongs to a shard, and each operation is one step under the lock of that shard. Values are cloned under
-/// the lock, so wrap large values in an [`Arc`](std::sync::Arc). The `Clone`, `Eq`, `Hash` and `Drop` implementations
-/// of keys and values must not use the cache that contains them.
+/// Each key belongs to a shard, and each operation is one step under the lock of that shard. Values are
+/// cloned under the lock, so wrap large values in an [`Arc`](std::sync::Arc). The `Clone`, `Eq`, `Hash` and
+/// `Drop` implementations of keys and values must not use the cache that contains them.
 ///
 /// Methods whose names end in `_now` correspond to those of [`Store`], but never wait or fail. After
 /// [`close`](Store::close) they continue to work, on a store that was cleared.
@@ -64,7 +64,8 @@ pub struct Memory<K, V, C = CoarseClock> {
 
 type LockedShard<K, V> = CachePadded<Mutex<Shard<K, V>>>;
 
-/// Keeps the locks of two shards out of the same cache line, and out of the pair of lines that is prefetched together.
+/// Keeps the locks of two shards out of the same cache line, and out of the pair of lines that is prefetched
+/// together.
 #[repr(align(128))]
 struct CachePadded<T>(T);
 
@@ -74,9 +75,9 @@ struct CachePadded<T>(T);
 pub enum Policy {
     /// Evicts the least recently used entry of the shard. A scan over many keys displaces all other entries.
     Lru,
-    /// S3-FIFO, which evicts entries that were not used again soon. New entries start in a small queue, with a tenth of
-    /// the room. Those that are used more than once there move to the main queue, where each use lets them stay for
-    /// another round. Recently evicted keys go directly to the main queue.
+    /// S3-FIFO, which evicts entries that were not used again soon. New entries start in a small queue, with
+    /// a tenth of the room. Those that are used more than once there move to the main queue, where each use
+    /// lets them stay for another round. Recently evicted keys go directly to the main queue.
     ///
     /// Yang, Zhang, Qiu, Yue, Rashmi: *FIFO queues are all you need for cache eviction*, SOSP 2023.
     #[default]
@@ -153,7 +154,8 @@ where
         self.get_and_touch(key, 0)
     }
 
-    /// Like [`get_now`](Self::get_now), but also keeps the entry for another `idle_ms`, as long as it is fresh.
+    /// Like [`get_now`](Self::get_now), but also keeps the entry for another `idle_ms`, as long as it is
+    /// fresh.
     #[inline]
     pub(crate) fn get_and_touch<Q>(&self, key: &Q, idle_ms: u64) -> Option<Entry<V>>
     where
@@ -175,13 +177,15 @@ where
 
     /// Requests a lease to fill `key`. See [`Store::lease`].
     pub fn lease_now(&self, key: &K, wish: Wish) -> Leased<Entry<V>> {
-        let (at, ms) = (self.at(key), ms_up(wish.ttl));
+        let at = self.at(key);
+        let ms = ms_up(wish.ttl);
         let (leased, dropped) = self.shard(at).lock().lease(at, key, wish.token, ms, wish.seen);
         drop(dropped);
         leased
     }
 
-    /// Takes a lease that does not expire, even if another caller holds one. Returns the entry instead if there is one.
+    /// Takes a lease that does not expire, even if another caller holds one. Returns the entry instead if
+    /// there is one.
     pub(crate) fn take_over_lease(&self, key: &K, token: Token) -> Option<Entry<V>> {
         let at = self.at(key);
 
@@ -203,6 +207,7 @@ where
             self.release_now(key, token);
             return Filled::Refused(Refusal::Revoked);
         }
+
         let at = self.at(key);
         let content = content(fill, at.now);
         let (filled, dropped) = self.shard(at).lock().fill(at, key, token, content);
@@ -224,10 +229,11 @@ where
         drop(dropped);
     }
 
-    /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration `keep`. See
-    /// [`Store::invalidate`].
+    /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration
+    /// `keep`. See [`Store::invalidate`].
     pub fn invalidate_now(&self, key: &K, floor: Floor, keep: Duration) {
-        let (at, ms) = (self.at(key), ms_up(keep));
+        let at = self.at(key);
+        let ms = ms_up(keep);
         let dropped = self.shard(at).lock().invalidate(at, key, floor, ms);
         drop(dropped);
     }
@@ -237,6 +243,7 @@ where
         if self.excess(key, &fill).is_some() {
             return self.remove_now(key);
         }
+
         let at = self.at(key);
         let content = content(fill, at.now);
         let dropped = self.shard(at).lock().put(at, key, content);
@@ -253,17 +260,26 @@ where
     /// Evicts entries, one shard after the other, until the total weight is within the limit.
     #[inline]
     fn shed(&self) {
-        let Some(weight_limit) = &self.weight_limit else { return };
+        let Some(weight_limit) = &self.weight_limit else {
+            return;
+        };
+
         let mut without_content = 0;
         while weight_limit.held() > weight_limit.most() && without_content < self.shards.len() {
             let shard = &self.shards[weight_limit.turn(self.shards.len())].0;
-            let dropped = shard.lock().shed(Lookup { now: self.now(), hash: 0, hasher: &self.hasher });
+            let dropped = shard.lock().shed(Lookup {
+                now: self.now(),
+                hash: 0,
+                hasher: &self.hasher,
+            });
             without_content = if dropped.is_some() { 0 } else { without_content + 1 };
         }
     }
 
     fn check_weight(&self, op: &'static str, key: &K, fill: &Fill<V>) -> Result<()> {
-        let Some(weight) = self.excess(key, fill) else { return Ok(()) };
+        let Some(weight) = self.excess(key, fill) else {
+            return Ok(());
+        };
         let message = format!("a value weighs {weight}, which exceeds the maximum total weight");
         Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
     }
@@ -275,17 +291,19 @@ where
         drop(dropped);
     }
 
-    /// Drops all content and revokes all leases, so that the results of running loads are not stored. Floors remain.
-    /// Shards are cleared one after the other. Content that existed before the call, and loads that were running then,
-    /// do not survive it.
+    /// Drops all content and revokes all leases, so that the results of running loads are not stored. Floors
+    /// remain. Shards are cleared one after the other. Content that existed before the call, and loads that
+    /// were running then, do not survive it.
     pub fn clear(&self) {
-        let (now, hasher) = (self.now(), &self.hasher);
+        let now = self.now();
+        let hasher = &self.hasher;
         for shard in &self.shards {
             shard.0.lock().clear(Lookup { now, hash: 0, hasher });
         }
     }
 
-    /// Returns the number of entries, including expired ones that were not dropped yet. Locks each shard in turn.
+    /// Returns the number of entries, including expired ones that were not dropped yet. Locks each shard in
+    /// turn.
     #[must_use]
     pub fn len(&self) -> usize {
         self.shards.iter().map(|shard| shard.0.lock().len()).sum()
@@ -300,24 +318,38 @@ where
     /// Returns the counters. Locks each shard in turn.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let weight = self.weight_limit.as_ref().map_or(0, |weight_limit| weight_limit.held());
-        self.shards.iter().fold(Stats { weight, ..Stats::default() }, |sum, shard| {
-            let counts = shard.0.lock().counts();
+        let weight = self
+            .weight_limit
+            .as_ref()
+            .map_or(0, |weight_limit| weight_limit.held());
+
+        self.shards.iter().fold(
             Stats {
-                entries: sum.entries + counts.entries,
-                bare: sum.bare + counts.bare,
-                hits: sum.hits + counts.hits,
-                misses: sum.misses + counts.misses,
-                evicted: sum.evicted + counts.evicted,
-                expired: sum.expired + counts.expired,
-                weight: sum.weight,
-            }
-        })
+                weight,
+                ..Stats::default()
+            },
+            |sum, shard| {
+                let counts = shard.0.lock().counts();
+                Stats {
+                    entries: sum.entries + counts.entries,
+                    bare: sum.bare + counts.bare,
+                    hits: sum.hits + counts.hits,
+                    misses: sum.misses + counts.misses,
+                    evicted: sum.evicted + counts.evicted,
+                    expired: sum.expired + counts.expired,
+                    weight: sum.weight,
+                }
+            },
+        )
     }
 
     #[inline]
     fn at<Q: Hash + ?Sized>(&self, key: &Q) -> Lookup<'_> {
-        Lookup { now: self.now(), hash: self.hasher.hash_one(key), hasher: &self.hasher }
+        Lookup {
+            now: self.now(),
+            hash: self.hasher.hash_one(key),
+            hasher: &self.hasher,
+        }
     }
 
     #[inline]
@@ -343,7 +375,10 @@ where
 impl<K, V, C> Memory<K, V, C> {
     /// Marks the store as one that caches share by its name.
     pub(crate) fn named(self) -> Self {
-        Self { is_named: true, ..self }
+        Self {
+            is_named: true,
+            ..self
+        }
     }
 
     /// Returns the maximum number of entries.
@@ -360,7 +395,14 @@ impl<K, V, C> Memory<K, V, C> {
 }
 
 fn content<V>(fill: Fill<V>, now: u64) -> Content<V> {
-    let Fill { value, version, fresh, keep, load_time } = fill;
+    let Fill {
+        value,
+        version,
+        fresh,
+        keep,
+        load_time,
+    } = fill;
+
     Content {
         value,
         version,
@@ -399,7 +441,9 @@ where
     }
 
     async fn get_many(&self, keys: &[K]) -> Vec<Result<Option<Entry<V>>>> {
-        keys.iter().map(|key| self.check_open("get_many").map(|()| self.get_now(key))).collect()
+        keys.iter()
+            .map(|key| self.check_open("get_many").map(|()| self.get_now(key)))
+            .collect()
     }
 
     async fn lease(&self, key: &K, wish: Wish) -> Result<Leased<Entry<V>>> {
@@ -419,7 +463,8 @@ where
     }
 
     fn place(&self) -> Option<String> {
-        self.is_named.then(|| format!("{BACKEND} {:p}\n", self.shards.as_ptr()))
+        self.is_named
+            .then(|| format!("{BACKEND} {:p}\n", self.shards.as_ptr()))
     }
 
     async fn release(&self, key: &K, token: Token) -> Result<()> {
@@ -434,6 +479,7 @@ where
             let message = format!("there is no {ack:?} in the memory of a process");
             return Err(Error::new(ErrorKind::Unsupported, BACKEND, "invalidate", message));
         }
+
         self.invalidate_now(key, floor, keep);
         Ok(Acks::default())
     }

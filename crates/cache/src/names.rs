@@ -41,8 +41,8 @@ impl SourceId {
     }
 }
 
-/// Reserves the place of a cache for its rows, for as long as `cache` exists. Returns `false` if a cache that may have
-/// other rows uses it.
+/// Reserves the place of a cache for its rows, for as long as `cache` exists. Returns `false` if a cache that
+/// may have other rows uses it.
 pub(crate) fn register(
     cache: &Arc<()>,
     place: Option<String>,
@@ -52,10 +52,17 @@ pub(crate) fn register(
     if place.is_none() && unnamed.is_none() {
         return true;
     }
-    let new = Registration { place, unnamed, rows, cache: Arc::downgrade(cache) };
+
+    let new = Registration {
+        place,
+        unnamed,
+        rows,
+        cache: Arc::downgrade(cache),
+    };
 
     let mut caches = CACHES.lock();
     caches.retain(|other| other.cache.strong_count() > 0);
+
     if caches.iter().any(|other| other.conflicts_with(&new)) {
         return false;
     }
@@ -82,15 +89,18 @@ impl Registration {
             return false;
         }
 
-        let (ours, theirs) = (&self.rows, &other.rows);
+        let ours = &self.rows;
+        let theirs = &other.rows;
         if ours.declared.is_some() && theirs.declared.is_some() {
             return ours.declared != theirs.declared;
         }
+
         if ours.source != theirs.source || ours.table != theirs.table {
             return true;
         }
 
-        // Two sources of one type may differ in their fields. Only a name that the user gave to both says that they do not.
+        // Two sources of one type may differ in their fields. Only a name that the user gave to both says
+        // that they do not.
         meets_by_default && ours.table.is_none() && ours.address != theirs.address
     }
 }
@@ -103,10 +113,17 @@ mod tests {
     fn a_place_is_for_the_rows_of_one_table_as_long_as_its_cache_lives() {
         let take = |server: &str, table: &str, address| {
             let table = Some(table.to_owned());
-            let rows = SourceId { source: TypeId::of::<u8>(), address, table, declared: None };
+            let rows = SourceId {
+                source: TypeId::of::<u8>(),
+                address,
+                table,
+                declared: None,
+            };
+
             let cache = Arc::new(());
             register(&cache, None, Some(server.to_owned()), rows).then_some(cache)
         };
+
         let server = "a server that only this test has";
 
         let users = take(server, "users", 1).unwrap();

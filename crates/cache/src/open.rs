@@ -6,13 +6,14 @@ use backends::{Backend, Name, Result, Storage};
 use crate::RedisStore;
 use crate::{Codec, DynStore, Key, Memory, Raw};
 
-/// Opens the store `name` where `backend` says: in memory or on Redis. Caches of different names do not share entries.
+/// Opens the store `name` where `backend` says: in memory or on Redis. Caches of different names do not share
+/// entries.
 ///
-/// Each cache needs a name of its own. [`Builder::build`](crate::Builder::build) fails for a second cache of this process
-/// that has the same name and another source.
+/// Each cache needs a name of its own. [`Builder::build`](crate::Builder::build) fails for a second cache of
+/// this process that has the same name and another source.
 ///
-/// A folder holds no entries. If `backend` names nothing else, they are in the memory of this process, in which up to
-/// 100,000 have room.
+/// A folder holds no entries. If `backend` names nothing else, they are in the memory of this process, in
+/// which up to 100,000 have room.
 ///
 /// On Redis, `name` is the prefix of the keys, and must not begin with another one followed by a colon;
 /// `RedisStore::new` uses `cache`. Values are stored as they are, so they must be `String`, `Vec<u8>` or
@@ -35,8 +36,8 @@ use crate::{Codec, DynStore, Key, Memory, Raw};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold entries, or its feature of this crate is not enabled; `Invalid` for an invalid
-/// [`Name`]; `Closed` after [`Backend::close`].
+/// `Unsupported` if no storage can hold entries, or its feature of this crate is not enabled; `Invalid` for
+/// an invalid [`Name`]; `Closed` after [`Backend::close`].
 ///
 /// # Cancel safety
 ///
@@ -78,9 +79,12 @@ where
             backend.in_memory(name, health, make).await?
         }
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => {
-            Arc::new(RedisStore::<K, V>::builder().prefix(name).codec(codec).build::<K, V>(redis.clone()))
-        }
+        Storage::Redis(redis) => Arc::new(
+            RedisStore::<K, V>::builder()
+                .prefix(name)
+                .codec(codec)
+                .build::<K, V>(redis.clone()),
+        ),
         other => return Err(other.not_compiled("cache")),
     })
 }

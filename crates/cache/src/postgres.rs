@@ -40,10 +40,12 @@ END $$;
     include_str!("postgres/changes2.sql"),
 ];
 
-/// A source of the rows of an existing table, as values of a type that serde reads and writes. Its fields have the names of columns.
+/// A source of the rows of an existing table, as values of a type that serde reads and writes. Its fields
+/// have the names of columns.
 ///
-/// The table needs a column `row_version`, which a trigger sets. So the writes of other programs have versions, too. Create both by the SQL
-/// that [`versions`](Self::versions) returns. It locks the table for a moment, and does not rewrite it:
+/// The table needs a column `row_version`, which a trigger sets. So the writes of other programs have
+/// versions, too. Create both by the SQL that [`versions`](Self::versions) returns. It locks the table for a
+/// moment, and does not rewrite it:
 ///
 /// ```sql
 /// ALTER TABLE users ADD COLUMN row_version bigint NOT NULL DEFAULT 1;
@@ -69,24 +71,27 @@ END $$;
 /// # }
 /// ```
 ///
-/// If another program writes a row, a cached entry stays until it expires, unless [`Cache::follow_changes`](crate::Cache::follow_changes) runs.
+/// If another program writes a row, a cached entry stays until it expires, unless
+/// [`Cache::follow_changes`](crate::Cache::follow_changes) runs.
 ///
 /// # Columns
 ///
-/// A write changes the columns that the value has, and no others. It leaves out generated columns and `row_version`, and does not change a
-/// column that is `GENERATED ALWAYS AS IDENTITY`. A new row needs a value or a default for each column that is `NOT NULL`.
+/// A write changes the columns that the value has, and no others. It leaves out generated columns and
+/// `row_version`, and does not change a column that is `GENERATED ALWAYS AS IDENTITY`. A new row needs a
+/// value or a default for each column that is `NOT NULL`.
 ///
-/// Values have the form of `to_json`. A `bytea` is a `Vec<u8>`, an array of bytes, or a string such as `\x0102`. A write of NaN or
-/// infinity is `Invalid`.
+/// Values have the form of `to_json`. A `bytea` is a `Vec<u8>`, an array of bytes, or a string such as
+/// `\x0102`. A write of NaN or infinity is `Invalid`.
 ///
 /// # Keys
 ///
 /// A key is the text that it displays as. One that is too long or too large for its column has no row.
 ///
-/// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For other types, and for collations
-/// that ignore case, a `String` key is `Invalid` unless it is spelled as `to_json` spells the key of the row. A key type of your own has to
-/// display equal keys as the same text. A `timestamptz` is spelled in the time zone of each session: changes to a table with such a key
-/// are followed only if all writers use the zone of the cache.
+/// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For
+/// other types, and for collations that ignore case, a `String` key is `Invalid` unless it is spelled as
+/// `to_json` spells the key of the row. A key type of your own has to display equal keys as the same text. A
+/// `timestamptz` is spelled in the time zone of each session: changes to a table with such a key are followed
+/// only if all writers use the zone of the cache.
 pub struct PostgresSource<K, V> {
     postgres: Postgres,
     /// The table as the user has named it.
@@ -96,16 +101,18 @@ pub struct PostgresSource<K, V> {
 }
 
 impl<K, V> PostgresSource<K, V> {
-    /// Uses `table`, with its schema if it is not in the search path, and its column `key`. `table` is written as in SQL statements, and
-    /// `key` without quotes. The columns are read once: open the source again to write a column that was added later.
+    /// Uses `table`, with its schema if it is not in the search path, and its column `key`. `table` is
+    /// written as in SQL statements, and `key` without quotes. The columns are read once: open the source
+    /// again to write a column that was added later.
     ///
-    /// `table` may be a view that includes `row_version`. Its key and its trigger cannot be checked here; a call for a key with several rows
-    /// fails.
+    /// `table` may be a view that includes `row_version`. Its key and its trigger cannot be checked here; a
+    /// call for a key with several rows fails.
     ///
     /// # Errors
     ///
-    /// `Config` if the table or its column `key` does not exist, if `key` alone is not unique, or if the column `row_version` or its trigger
-    /// is missing, also in a table that inherits from it. The message has the statement that adds it. Also the errors of the connection.
+    /// `Config` if the table or its column `key` does not exist, if `key` alone is not unique, or if the
+    /// column `row_version` or its trigger is missing, also in a table that inherits from it. The message has
+    /// the statement that adds it. Also the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -113,18 +120,24 @@ impl<K, V> PostgresSource<K, V> {
     pub async fn open(postgres: Postgres, table: &str, key: &str) -> Result<Self> {
         postgres.migrate("cache", STEPS).await?;
         let inspected = Table::inspect(&postgres, table, key).await?;
-        Ok(Self { postgres, name: table.into(), table: inspected, types: PhantomData })
+
+        Ok(Self {
+            postgres,
+            name: table.into(),
+            table: inspected,
+            types: PhantomData,
+        })
     }
 
-    /// The SQL that creates the sequence of versions and the function of the trigger in `schema`, by default `patterns`, for your own
-    /// migrations. [`open`](Self::open) creates them, too.
+    /// The SQL that creates the sequence of versions and the function of the trigger in `schema`, by default
+    /// `patterns`, for your own migrations. [`open`](Self::open) creates them, too.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "cache", STEPS)
     }
 
-    /// The SQL that adds the column `row_version` and its trigger to a table, after [`migration`](Self::migration). The user has to own the
-    /// table.
+    /// The SQL that adds the column `row_version` and its trigger to a table, after
+    /// [`migration`](Self::migration). The user has to own the table.
     #[must_use]
     pub fn versions(schema: &str, table: &str) -> String {
         format!(
@@ -134,12 +147,13 @@ impl<K, V> PostgresSource<K, V> {
         )
     }
 
-    /// The statement that adds the triggers for [`Cache::follow_changes`](crate::Cache::follow_changes) to a table, after
-    /// [`versions`](Self::versions). `key` is the column of the key. Each write of a row then writes a small row of `row_changes1`, too, and
-    /// `TRUNCATE` writes one for each row that it removes, for which its user needs `SELECT` on the table.
+    /// The statement that adds the triggers for [`Cache::follow_changes`](crate::Cache::follow_changes) to a
+    /// table, after [`versions`](Self::versions). `key` is the column of the key. Each write of a row then
+    /// writes a small row of `row_changes1`, too, and `TRUNCATE` writes one for each row that it removes, for
+    /// which its user needs `SELECT` on the table.
     ///
-    /// It may be executed again. Do so after adding a partition that may be truncated by itself. Dropping or detaching a partition is not
-    /// noticed.
+    /// It may be executed again. Do so after adding a partition that may be truncated by itself. Dropping or
+    /// detaching a partition is not noticed.
     #[must_use]
     pub fn changes(schema: &str, table: &str, key: &str) -> String {
         let schema = quote_schema(schema);
@@ -175,7 +189,10 @@ END $changes$;
 
     /// Refuses a spelling that would give a row a second entry, which no write of the row invalidates.
     async fn check_spelling(&self, op: &'static str, key: &str) -> Result<()> {
-        let rows = self.postgres.query(op, &self.table.select_spelling(), &[(&key, Type::TEXT)]).await;
+        let rows = self
+            .postgres
+            .query(op, &self.table.select_spelling(), &[(&key, Type::TEXT)])
+            .await;
         let rows = rows.map_err(Error::of_read)?;
         let stored: &str = column(op, rows.first().ok_or_else(|| Error::unlike(BACKEND, op))?, 0)?;
 
@@ -183,7 +200,14 @@ END $changes$;
         if cached_as(stored) == cached_as(key) {
             return Ok(());
         }
-        Err(invalid(op, format!("the key {key:?} has to be spelled {stored:?}, as in {}", self.name)))
+
+        Err(invalid(
+            op,
+            format!(
+                "the key {key:?} has to be spelled {stored:?}, as in {}",
+                self.name
+            ),
+        ))
     }
 
     /// The columns that a write of `value` sets.
@@ -191,7 +215,10 @@ END $changes$;
         lossless::check(value).map_err(|message| invalid("store", message.into()))?;
         let value = serde_json::to_value(value).map_err(|error| invalid("store", error.to_string()))?;
         let Json::Object(given) = value else {
-            return Err(invalid("store", "a row is a struct with a field for each column".into()));
+            return Err(invalid(
+                "store",
+                "a row is a struct with a field for each column".into(),
+            ));
         };
 
         let mut fields = Map::new();
@@ -199,12 +226,18 @@ END $changes$;
             let Some(column) = self.table.columns.get(&name) else {
                 return Err(invalid("store", format!("{} has no column {name}", self.name)));
             };
+
             match column.origin {
                 Origin::Database => {}
                 Origin::Identity { .. } if value.is_null() => {}
                 Origin::Writer | Origin::Identity { .. } => {
-                    let misfit =
-                        || invalid("store", format!("the field {name} does not suit the type of its column"));
+                    let misfit = || {
+                        invalid(
+                            "store",
+                            format!("the field {name} does not suit the type of its column"),
+                        )
+                    };
+
                     let value = row::encode(value, column.content).ok_or_else(misfit)?;
                     fields.insert(name, value);
                 }
@@ -226,14 +259,25 @@ END $changes$;
                     );
                     return Err(invalid("store", text).into());
                 };
+
                 let version = version(column("store", row, 0)?)?;
                 // The number after a delete belongs to no row.
-                Ok(if is_delete { Floor::at(version) } else { Floor::below(version) })
+                Ok(if is_delete {
+                    Floor::at(version)
+                } else {
+                    Floor::below(version)
+                })
             }
-            // If the write took effect, its version is unknown, and every one may be stale until the floor has ended.
+            // If the write took effect, its version is unknown, and every one may be stale until the floor
+            // has ended.
             Err(error) => {
                 let has_failed = error.retry() != Retry::Ambiguous;
-                let floor = if has_failed { Floor::UNKNOWN } else { Floor::at(Version::MAX) };
+                let floor = if has_failed {
+                    Floor::UNKNOWN
+                } else {
+                    Floor::at(Version::MAX)
+                };
+
                 Err(SourceError { error, floor })
             }
         }
@@ -244,7 +288,9 @@ impl<K: Display + 'static, V> PostgresSource<K, V> {
     /// The key as statements take it, or `None` if no row can have it.
     async fn literal(&self, op: &'static str, text: String) -> Result<Option<String>> {
         let key_type = self.table.key_type;
-        let Some(literal) = key_type.literal(&text) else { return Ok(None) };
+        let Some(literal) = key_type.literal(&text) else {
+            return Ok(None);
+        };
 
         // A value of another type has one spelling, whichever that is.
         if TypeId::of::<K>() == TypeId::of::<String>() && key_type.has_unknown_spellings(&literal) {
@@ -260,7 +306,11 @@ where
     V: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     fn reads(&self) -> Reads {
-        if self.table.is_on_standby { Reads::MayLag } else { Reads::Latest }
+        if self.table.is_on_standby {
+            Reads::MayLag
+        } else {
+            Reads::Latest
+        }
     }
 
     fn table(&self) -> Option<String> {
@@ -274,8 +324,14 @@ where
     }
 
     async fn load(&self, key: &K) -> Result<Row<V>> {
-        let Some(key) = self.literal("load", key.to_string()).await? else { return Ok(Row::ABSENT) };
-        let rows = self.postgres.query("load", &self.table.select(), &[(&key, Type::TEXT)]).await;
+        let Some(key) = self.literal("load", key.to_string()).await? else {
+            return Ok(Row::ABSENT);
+        };
+
+        let rows = self
+            .postgres
+            .query("load", &self.table.select(), &[(&key, Type::TEXT)])
+            .await;
 
         let corrupt = |text: String| Error::new(ErrorKind::Corrupt, BACKEND, "load", text);
         match &rows.map_err(Error::of_read)?[..] {
@@ -297,12 +353,18 @@ where
                 let fields = self.fields(&key, value)?;
                 let sql = self.table.upsert(|name| fields.contains_key(name));
                 let json = Json::Object(fields).to_string();
-                self.write(&sql, &[(&key, Type::TEXT), (&json, Type::TEXT)], false).await
+                self.write(&sql, &[(&key, Type::TEXT), (&json, Type::TEXT)], false)
+                    .await
             }
-            (Some(key), None) => self.write(&self.table.delete(), &[(&key, Type::TEXT)], true).await,
-            (None, Some(_)) => {
-                Err(invalid("store", format!("the key does not fit its column in {}", self.name)).into())
+            (Some(key), None) => {
+                self.write(&self.table.delete(), &[(&key, Type::TEXT)], true)
+                    .await
             }
+            (None, Some(_)) => Err(invalid(
+                "store",
+                format!("the key does not fit its column in {}", self.name),
+            )
+            .into()),
             (None, None) => Ok(Floor::UNKNOWN),
         }
     }
@@ -310,9 +372,15 @@ where
 
 /// A schema whose name is a keyword needs quotes. Other names are taken as SQL has them.
 fn quote_schema(schema: &str) -> String {
-    let is_plain =
-        schema.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
-    if is_plain && schema != "patterns" { format!("\"{schema}\"") } else { schema.to_owned() }
+    let is_plain = schema
+        .bytes()
+        .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
+
+    if is_plain && schema != "patterns" {
+        format!("\"{schema}\"")
+    } else {
+        schema.to_owned()
+    }
 }
 
 fn invalid(op: &'static str, text: String) -> Error {
@@ -322,7 +390,12 @@ fn invalid(op: &'static str, text: String) -> Error {
 fn version(number: i64) -> Result<Version> {
     let version = u64::try_from(number).ok().and_then(Version::new);
     version.ok_or_else(|| {
-        Error::new(ErrorKind::Corrupt, BACKEND, "load", format!("{number} is not a valid version"))
+        Error::new(
+            ErrorKind::Corrupt,
+            BACKEND,
+            "load",
+            format!("{number} is not a valid version"),
+        )
     })
 }
 

@@ -10,11 +10,12 @@ pub enum Protocol {
     /// Loads need a lease, and writes leave a floor. No stale entry remains. See [`slot`](crate::slot).
     #[default]
     Lease,
-    /// Writes the row, then deletes the entry. A load that begins before the write and ends after the deletion leaves
-    /// the old row in the cache until it expires. Most caches do this; it is included for comparison.
+    /// Writes the row, then deletes the entry. A load that begins before the write and ends after the
+    /// deletion leaves the old row in the cache until it expires. Most caches do this; it is included for
+    /// comparison.
     DeleteAfter,
-    /// Deletes the entry, then writes the row. Every load between the two leaves the old row in the cache until it
-    /// expires. This is included for comparison.
+    /// Deletes the entry, then writes the row. Every load between the two leaves the old row in the cache
+    /// until it expires. This is included for comparison.
     DeleteFirst,
 }
 
@@ -55,7 +56,10 @@ impl FromStr for Protocol {
     type Err = UnknownProtocol;
 
     fn from_str(text: &str) -> Result<Self, UnknownProtocol> {
-        Self::ALL.into_iter().find(|protocol| is_name(text, protocol.as_str())).ok_or(UnknownProtocol)
+        Self::ALL
+            .into_iter()
+            .find(|protocol| is_name(text, protocol.as_str()))
+            .ok_or(UnknownProtocol)
     }
 }
 

@@ -1,7 +1,8 @@
 //! A store on Redis and Valkey, on a single server or a cluster. Feature `redis`.
 //!
-//! A hit takes one `GET`. Every other operation is one script on one key, which takes one round trip and uses the clock
-//! of the server. The scripts are in `src/redis/lua`, and implement the same rule as [`slot`](crate::slot).
+//! A hit takes one `GET`. Every other operation is one script on one key, which takes one round trip and uses
+//! the clock of the server. The scripts are in `src/redis/lua`, and implement the same rule as
+//! [`slot`](crate::slot).
 //!
 //! | | |
 //! |---|---|
@@ -17,12 +18,13 @@
 //!
 //! # Clocks
 //!
-//! The server determines when an entry becomes stale and when it expires, as times on its own clock. The reply to a
-//! `GET` does not contain the current time, so the client compares these times with its own clock. If the client's
-//! clock is ahead, entries become stale and expire earlier by the difference, and are loaded more often. If it is
-//! behind, they are served longer by the difference, but not after the server has removed the key; this happens when
-//! the entry expires, unless a lease lasts longer. Leases, floors and invalidations use only the clock of the server,
-//! and are not affected. After a failover, the same applies to the difference between the clocks of the two servers.
+//! The server determines when an entry becomes stale and when it expires, as times on its own clock. The
+//! reply to a `GET` does not contain the current time, so the client compares these times with its own clock.
+//! If the client's clock is ahead, entries become stale and expire earlier by the difference, and are loaded
+//! more often. If it is behind, they are served longer by the difference, but not after the server has
+//! removed the key; this happens when the entry expires, unless a lease lasts longer. Leases, floors and
+//! invalidations use only the clock of the server, and are not affected. After a failover, the same applies
+//! to the difference between the clocks of the two servers.
 
 use std::{
     marker::PhantomData,
@@ -118,10 +120,13 @@ impl<K, V, C> RedisStore<K, V, C> {
     /// Returns the counters since the store was built.
     #[must_use]
     pub fn stats(&self) -> RedisStats {
-        RedisStats { undecodable: self.undecodable.load(Ordering::Relaxed) }
+        RedisStats {
+            undecodable: self.undecodable.load(Ordering::Relaxed),
+        }
     }
 
-    /// Returns the channel on which the servers publish invalidations. [`decode_announcement`] decodes its messages.
+    /// Returns the channel on which the servers publish invalidations. [`decode_announcement`] decodes its
+    /// messages.
     ///
     /// An ACL user needs access to this channel, unless [`RedisBuilder::announce`] is off.
     #[must_use]
@@ -133,7 +138,10 @@ impl<K, V, C> RedisStore<K, V, C> {
 impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     /// Publishes each `put`, so that other processes drop their copies of the replaced value.
     pub(crate) fn announcing_puts(self) -> Self {
-        Self { announces_puts: true, ..self }
+        Self {
+            announces_puts: true,
+            ..self
+        }
     }
 
     /// Keeps the content of `key` for another `idle`, but not beyond the time at which it becomes stale.
@@ -141,7 +149,9 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         let arguments = |command: &mut Cmd| {
             command.arg(at_most(idle));
         };
-        self.run(Script::Touch, &self.name(key), arguments).await.map(|_| ())
+        self.run(Script::Touch, &self.name(key), arguments)
+            .await
+            .map(|_| ())
     }
 
     /// Returns the name of the key on the server.
@@ -152,8 +162,8 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         name
     }
 
-    /// Decodes an entry at the time `now`. For an entry of this cache that cannot be decoded, returns the number that
-    /// identifies it.
+    /// Decodes an entry at the time `now`. For an entry of this cache that cannot be decoded, returns the
+    /// number that identifies it.
     fn entry(&self, bytes: Vec<u8>, now: u64) -> Result<Option<Entry<V>>, Option<u64>> {
         match envelope::read(Bytes::from(bytes), &self.codec) {
             Envelope::Bare => Ok(None),
@@ -186,6 +196,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         if let Some(value) = &fill.value {
             self.codec.encode(value, &mut payload)?;
         }
+
         if payload.len() > self.max_value {
             let message = format!("a value of {} bytes: at most {}", payload.len(), self.max_value);
             return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), op, message));
@@ -196,28 +207,41 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     /// Appends the fields of the header, followed by the payload.
     fn content(&self, fill: &Fill<V>, payload: &[u8], command: &mut Cmd) {
         let load_ms = u32::try_from(fill.load_time.as_millis()).unwrap_or(u32::MAX);
-        command.arg(if fill.value.is_some() { 1 } else { 2 }).arg(load_ms).arg(fill.version.get());
+        command
+            .arg(if fill.value.is_some() { 1 } else { 2 })
+            .arg(load_ms)
+            .arg(fill.version.get());
         command.arg(at_most(fill.fresh)).arg(at_most(fill.keep));
-        command.arg(&self.codec.fingerprint().to_be_bytes()[..]).arg(payload);
+        command
+            .arg(&self.codec.fingerprint().to_be_bytes()[..])
+            .arg(payload);
     }
 
     async fn lease_once(&self, name: &[u8], wish: Wish) -> Result<Result<Leased<Entry<V>>, Option<u64>>> {
         let fingerprint = self.codec.fingerprint().to_be_bytes();
         let arguments = |command: &mut Cmd| {
-            command.arg(&wish.token.0.get().to_be_bytes()[..]).arg(at_least(wish.ttl));
+            command
+                .arg(&wish.token.0.get().to_be_bytes()[..])
+                .arg(at_least(wish.ttl));
+
             match wish.seen {
                 Some(fresh_until) => command.arg(fresh_until),
                 None => command.arg(-1),
             };
             command.arg(&fingerprint[..]);
         };
+
         let mut reply = self.run(Script::Lease, name, arguments).await?;
         let unlike = |reply: &Value| Err(self.unlike("lease", reply));
-        let Value::Array(items) = &mut reply else { return unlike(&reply) };
+
+        let Value::Array(items) = &mut reply else {
+            return unlike(&reply);
+        };
+
         match items.as_mut_slice() {
-            [Value::Int(0), Value::Int(_), Value::Int(for_ms)] => {
-                Ok(Ok(Leased::Held { for_ms: u64::try_from(*for_ms).unwrap_or_default() }))
-            }
+            [Value::Int(0), Value::Int(_), Value::Int(for_ms)] => Ok(Ok(Leased::Held {
+                for_ms: u64::try_from(*for_ms).unwrap_or_default(),
+            })),
             [Value::Int(1), Value::Int(_)] => Ok(Ok(Leased::Granted)),
             [Value::Int(2), Value::Int(now), Value::BulkString(bytes)] => {
                 let now = u64::try_from(*now).unwrap_or_default();
@@ -235,7 +259,11 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
 impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K, V, C> {
     fn capability(&self) -> Capability {
         let capability = Capability::new(self.redis.backend()).shared().replicas().renews();
-        if self.gives_fsync { capability.fsync() } else { capability }
+        if self.gives_fsync {
+            capability.fsync()
+        } else {
+            capability
+        }
     }
 
     async fn get(&self, key: &K) -> Result<Option<Entry<V>>> {
@@ -252,15 +280,21 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
             // If the handle is closed, every key has the same error.
             Err(error) => return keys.iter().map(|_| Err(again(&error))).collect(),
         };
-        let (get, mut gets) = (KeyedCommand::new(["GET"]), Batch::with_capacity(keys.len()));
+
+        let get = KeyedCommand::new(["GET"]);
+        let mut gets = Batch::with_capacity(keys.len());
+
         let mut name = self.prefix.to_vec();
         for key in keys {
             name.truncate(self.prefix.len());
             key.encode(&mut name);
             gets.push_keyed(&get, &name);
         }
+
         let replies = connection.send("get", &gets).await.into_iter();
-        replies.map(|reply| self.got(reply.map(Reply::into_value))).collect()
+        replies
+            .map(|reply| self.got(reply.map(Reply::into_value)))
+            .collect()
     }
 
     async fn lease(&self, key: &K, wish: Wish) -> Result<Leased<Entry<V>>> {
@@ -269,9 +303,14 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
             Ok(leased) => return Ok(leased),
             Err(fresh_until) => fresh_until,
         };
+
         // The codec wrote this content but cannot read it. Treat it as seen, so that it is replaced.
-        let wish = Wish { seen: fresh_until, ..wish };
+        let wish = Wish {
+            seen: fresh_until,
+            ..wish
+        };
         let leased = self.lease_once(&name, wish).await?;
+
         // Another process has replaced it by content that also cannot be read. The caller asks again.
         Ok(leased.unwrap_or(Leased::Held { for_ms: 0 }))
     }
@@ -282,6 +321,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
             command.arg(&token.0.get().to_be_bytes()[..]);
             self.content(&fill, &payload, command);
         };
+
         match self.run(Script::Fill, &self.name(key), arguments).await? {
             Value::Int(0) => Ok(Filled::Stored),
             Value::Int(1) => Ok(Filled::Refused(Refusal::Revoked)),
@@ -295,6 +335,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         let arguments = |command: &mut Cmd| {
             command.arg(&token.0.get().to_be_bytes()[..]).arg(at_least(ttl));
         };
+
         match self.run(Script::Renew, &self.name(key), arguments).await? {
             Value::Int(holds) => Ok(holds == 1),
             reply => Err(self.unlike("renew", &reply)),
@@ -306,30 +347,47 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     }
 
     fn place(&self) -> Option<String> {
-        // Entries of another codec are misses. Keys with colons also reach every longer prefix; numbers do not.
+        // Entries of another codec are misses. Keys with colons also reach every longer prefix; numbers do
+        // not.
         let end = if K::decode(b"a:0").is_some() { "" } else { "\n" };
-        Some(format!("{} {} {}{end}", self.redis.url(), self.codec.fingerprint(), self.prefix.escape_ascii()))
+        Some(format!(
+            "{} {} {}{end}",
+            self.redis.url(),
+            self.codec.fingerprint(),
+            self.prefix.escape_ascii()
+        ))
     }
 
     async fn release(&self, key: &K, token: Token) -> Result<()> {
         let arguments = |command: &mut Cmd| {
             command.arg(&token.0.get().to_be_bytes()[..]);
         };
-        self.run(Script::Release, &self.name(key), arguments).await.map(|_| ())
+        self.run(Script::Release, &self.name(key), arguments)
+            .await
+            .map(|_| ())
     }
 
     async fn invalidate(&self, key: &K, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
         if matches!(ack, Ack::Fsync { .. }) && !self.gives_fsync {
             return Err(builder::unverified(self.redis.backend()));
         }
+
         let channel = if self.announces { &*self.channel } else { &[] };
         let arguments = |command: &mut Cmd| {
-            command.arg(floor.version().get()).arg(at_least(keep)).arg(channel).arg(self.prefix.len());
+            command
+                .arg(floor.version().get())
+                .arg(at_least(keep))
+                .arg(channel)
+                .arg(self.prefix.len());
         };
+
         let name = self.name(key);
         match Wait::for_ack(ack, self.ack_timeout) {
             Some(wait) => self.run_durably(Script::Invalidate, &name, arguments, wait).await,
-            None => self.run(Script::Invalidate, &name, arguments).await.map(|_| Acks::default()),
+            None => self
+                .run(Script::Invalidate, &name, arguments)
+                .await
+                .map(|_| Acks::default()),
         }
     }
 
@@ -341,15 +399,21 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
                 command.arg(&*self.channel).arg(self.prefix.len());
             }
         };
-        self.run(Script::Put, &self.name(key), arguments).await.map(|_| ())
+
+        self.run(Script::Put, &self.name(key), arguments)
+            .await
+            .map(|_| ())
     }
 
     async fn remove(&self, key: &K) -> Result<()> {
         let mut connection = self.redis.connection()?;
         let mut unlink = Cmd::new();
         unlink.arg("UNLINK").arg(self.name(key));
+
         let removed = unlink.query_async::<Value>(&mut connection).await;
-        removed.map(|_| ()).map_err(|error| redis_error(self.redis.backend(), "remove", error))
+        removed
+            .map(|_| ())
+            .map_err(|error| redis_error(self.redis.backend(), "remove", error))
     }
 
     async fn health(&self) -> Result<()> {
@@ -363,18 +427,34 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 }
 
 fn entry<V>(content: Content<V>, now: u64) -> Entry<V> {
-    let Content { value, version, fresh_until, expires_at, load_ms } = content;
+    let Content {
+        value,
+        version,
+        fresh_until,
+        expires_at,
+        load_ms,
+    } = content;
+
     let signed = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     let fresh_ms = signed(fresh_until) - signed(now);
     let expires_ms = expires_at.saturating_sub(now);
-    Entry { value, version, fresh_ms, expires_ms, fresh_until, load_ms }
+
+    Entry {
+        value,
+        version,
+        fresh_ms,
+        expires_ms,
+        fresh_until,
+        load_ms,
+    }
 }
 
 fn again(error: &Error) -> Error {
     Error::new(error.kind(), error.backend(), "get", "the connection was closed").with_retry(error.retry())
 }
 
-/// The maximum duration in milliseconds, which is 71,000 years. Added to a time, it is still an exact number in Lua.
+/// The maximum duration in milliseconds, which is 71,000 years. Added to a time, it is still an exact number
+/// in Lua.
 const MOST_MS: u64 = 1 << 51;
 
 /// Rounds down to whole milliseconds, so that content is never kept longer than requested.
@@ -399,8 +479,16 @@ mod tests {
     fn durations_are_cut_for_content_and_filled_up_for_leases_and_floors() {
         let us = Duration::from_micros;
         for (duration, most, least) in [(0, 0, 0), (1, 0, 1), (1_000, 1, 1), (1_001, 1, 2), (1_999, 1, 2)] {
-            assert_eq!((at_most(us(duration)), at_least(us(duration))), (most, least), "{duration}");
+            assert_eq!(
+                (at_most(us(duration)), at_least(us(duration))),
+                (most, least),
+                "{duration}"
+            );
         }
-        assert_eq!((at_most(Duration::MAX), at_least(Duration::MAX)), (MOST_MS, MOST_MS));
+
+        assert_eq!(
+            (at_most(Duration::MAX), at_least(Duration::MAX)),
+            (MOST_MS, MOST_MS)
+        );
     }
 }

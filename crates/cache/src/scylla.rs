@@ -1,32 +1,34 @@
 //! A source of rows in ScyllaDB or Cassandra. Feature `scylla`.
 //!
-//! The version of a row is its `WRITETIME` in microseconds, as read from the database. Each write sets its own
-//! timestamp. Its floor is therefore known even if the answer was lost, and a statement that arrives twice or late
-//! changes nothing.
+//! The version of a row is its `WRITETIME` in microseconds, as read from the database. Each write sets its
+//! own timestamp. Its floor is therefore known even if the answer was lost, and a statement that arrives
+//! twice or late changes nothing.
 //!
 //! # Last write wins
 //!
-//! The timestamp comes from the clock of the writer. A source never uses the same or a lower timestamp twice, even if
-//! the clock is set back. Between writers, the higher timestamp wins, regardless of the order of the writes:
+//! The timestamp comes from the clock of the writer. A source never uses the same or a lower timestamp twice,
+//! even if the clock is set back. Between writers, the higher timestamp wins, regardless of the order of the
+//! writes:
 //!
-//! - A write can succeed and still be lost, if its clock is behind and a writer whose clock is ahead has written or
-//!   deleted the row. The cache contains what the database has kept. Synchronize the clocks, or let a single process
-//!   write each row.
+//! - A write can succeed and still be lost, if its clock is behind and a writer whose clock is ahead has
+//!   written or deleted the row. The cache contains what the database has kept. Synchronize the clocks, or
+//!   let a single process write each row.
 //! - A delete by a writer whose clock is ahead hides all writes until the other clocks have caught up.
-//! - If two writes have the same microsecond, a delete wins, and otherwise the greater value. A write therefore leaves
-//!   the floor [`Floor::at`](crate::Floor::at) with its timestamp. Both versions are then in doubt, and the row is not
-//!   cached while the floor lasts; see [`unique_timestamps`](CqlSourceBuilder::unique_timestamps).
+//! - If two writes have the same microsecond, a delete wins, and otherwise the greater value. A write
+//!   therefore leaves the floor [`Floor::at`](crate::Floor::at) with its timestamp. Both versions are then in
+//!   doubt, and the row is not cached while the floor lasts; see
+//!   [`unique_timestamps`](CqlSourceBuilder::unique_timestamps).
 //!
 //! # Consistency of loads
 //!
 //! With quorum reads and writes (R + W > RF), a load sees every write that returned before the load began.
-//! `LOCAL_QUORUM` is a quorum in the datacentre of the coordinating node, and the driver may choose any node. With
-//! several datacentres, two such quorums need not overlap, and [`Source::reads`] returns [`Reads::MayLag`]. This is
-//! determined when the source is created. If you add a datacentre to the keyspace, create a new source. If you add
-//! replicas, repair them first, as for every use of quorums.
+//! `LOCAL_QUORUM` is a quorum in the datacentre of the coordinating node, and the driver may choose any node.
+//! With several datacentres, two such quorums need not overlap, and [`Source::reads`] returns
+//! [`Reads::MayLag`]. This is determined when the source is created. If you add a datacentre to the keyspace,
+//! create a new source. If you add replicas, repair them first, as for every use of quorums.
 //!
-//! A failed write may have reached some of the replicas. One load may then see it and the next one not, until the row
-//! is repaired or written again.
+//! A failed write may have reached some of the replicas. One load may then see it and the next one not, until
+//! the row is repaired or written again.
 //!
 //! # Custom tables
 //!
@@ -90,7 +92,8 @@ pub struct CqlSource<K, V> {
 }
 
 impl<K: Key> CqlSource<K, Bytes> {
-    /// Uses `table` in the keyspace of `cql`, and creates it if it does not exist. Reads and writes use quorums.
+    /// Uses `table` in the keyspace of `cql`, and creates it if it does not exist. Reads and writes use
+    /// quorums.
     ///
     /// # Errors
     ///
@@ -137,19 +140,28 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         Some(self.table.clone())
     }
 
-    /// In addition to the errors of the connection: `Invalid` for a key that no table can contain; `Corrupt` for bytes
-    /// that cannot be decoded, and for a row whose timestamp is below 1 or above [`Version::MAX`].
+    /// In addition to the errors of the connection: `Invalid` for a key that no table can contain; `Corrupt`
+    /// for bytes that cannot be decoded, and for a row whose timestamp is below 1 or above [`Version::MAX`].
     async fn load(&self, key: &K) -> Result<Row<V>> {
-        let (session, key) = (self.cql.session()?, encoded(key, "load")?);
-        let rows = session.execute_unpaged(&self.select, (key,)).await.map_err(read_error)?;
+        let session = self.cql.session()?;
+        let key = encoded(key, "load")?;
+        let rows = session
+            .execute_unpaged(&self.select, (key,))
+            .await
+            .map_err(read_error)?;
+
         let rows = rows.into_rows_result().map_err(corrupt)?;
-        match rows.maybe_first_row::<(Option<Bytes>, Option<i64>)>().map_err(corrupt)? {
+        match rows
+            .maybe_first_row::<(Option<Bytes>, Option<i64>)>()
+            .map_err(corrupt)?
+        {
             Some((Some(value), Some(writetime))) => {
                 let version = version(writetime).ok_or_else(|| {
                     corrupt(format!(
                         "a row was written with the timestamp {writetime}, which is not a valid version"
                     ))
                 })?;
+
                 let value =
                     (self.values.decode)(value).ok_or_else(|| corrupt("the value of a row is damaged"))?;
                 Ok(Row::new(value, version))
@@ -159,21 +171,32 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         }
     }
 
-    /// An error is never [`Retry::Safe`] after the statement was sent, because the driver may have tried several nodes.
+    /// An error is never [`Retry::Safe`] after the statement was sent, because the driver may have tried
+    /// several nodes.
     async fn store(&self, key: &K, value: Option<&V>) -> Result<Floor, SourceError> {
-        let (session, key) = (self.cql.session()?, encoded(key, "store")?);
+        let session = self.cql.session()?;
+        let key = encoded(key, "store")?;
         let value = value.map(|value| self.values.bytes(value)).transpose()?;
         let version = self.timestamps.next()?;
         let floor = self.timestamps.floor(version);
+
         // A version is at most 2^53 - 1.
         let timestamp = version.get() as i64;
         let written = match value {
-            Some(value) => session.execute_unpaged(&self.insert, (key, value, timestamp)).await,
+            Some(value) => {
+                session
+                    .execute_unpaged(&self.insert, (key, value, timestamp))
+                    .await
+            }
             None => session.execute_unpaged(&self.delete, (timestamp, key)).await,
         };
+
         match written {
             Ok(_) => Ok(floor),
-            Err(error) => Err(SourceError { error: write_error(error), floor }),
+            Err(error) => Err(SourceError {
+                error: write_error(error),
+                floor,
+            }),
         }
     }
 }
@@ -181,8 +204,14 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
 fn encoded<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(32);
     key.encode(&mut bytes);
+
     match bytes.len() {
-        0 => Err(Error::new(ErrorKind::Invalid, BACKEND, op, "a key cannot be empty")),
+        0 => Err(Error::new(
+            ErrorKind::Invalid,
+            BACKEND,
+            op,
+            "a key cannot be empty",
+        )),
         1..65_536 => Ok(bytes),
         _ => {
             let message = "a key cannot have more than 65,535 bytes";
@@ -193,24 +222,40 @@ fn encoded<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
 
 /// Returns `None` for a timestamp that only a `USING TIMESTAMP` of another program can create.
 fn version(writetime: i64) -> Option<Version> {
-    u64::try_from(writetime).ok().and_then(Version::new).filter(|version| *version > Version::ABSENT)
+    u64::try_from(writetime)
+        .ok()
+        .and_then(Version::new)
+        .filter(|version| *version > Version::ABSENT)
 }
 
 /// A failed read has changed nothing.
 fn read_error(error: ExecutionError) -> Error {
     let error = cql_error("load", error);
-    if error.retry() == Retry::Ambiguous { error.with_retry(Retry::Safe) } else { error }
+    if error.retry() == Retry::Ambiguous {
+        error.with_retry(Retry::Safe)
+    } else {
+        error
+    }
 }
 
-/// The driver reports only the error of its last attempt. That one may have been refused after an earlier one was
-/// applied.
+/// The driver reports only the error of its last attempt. That one may have been refused after an earlier one
+/// was applied.
 fn write_error(error: ExecutionError) -> Error {
     let error = cql_error("store", error);
-    if error.retry() == Retry::Safe { error.with_retry(Retry::Ambiguous) } else { error }
+    if error.retry() == Retry::Safe {
+        error.with_retry(Retry::Ambiguous)
+    } else {
+        error
+    }
 }
 
 fn corrupt(error: impl fmt::Display) -> Error {
-    Error::new(ErrorKind::Corrupt, BACKEND, "load", error.to_string().to_lowercase())
+    Error::new(
+        ErrorKind::Corrupt,
+        BACKEND,
+        "load",
+        error.to_string().to_lowercase(),
+    )
 }
 
 backends::impl_debug!(<K, V> CqlSource { cql, reads, timestamps });

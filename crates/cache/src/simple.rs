@@ -20,8 +20,9 @@ mod redis;
 /// A cache of values by key: in memory, on Redis, or on Redis with copies in memory.
 ///
 /// Concurrent misses of a key share one load. A load that began before an [`insert`](Self::insert) or an
-/// [`invalidate`](Self::invalidate) of its key, in any process, cannot store its value afterwards. Write to the database
-/// first, then call `invalidate`. Loads must see that write; for replicas that lag, use [`Cache`](crate::Cache).
+/// [`invalidate`](Self::invalidate) of its key, in any process, cannot store its value afterwards. Write to
+/// the database first, then call `invalidate`. Loads must see that write; for replicas that lag, use
+/// [`Cache`](crate::Cache).
 ///
 /// Clones share all state. The futures need a Tokio runtime with time enabled.
 ///
@@ -89,23 +90,25 @@ where
         }
     }
 
-    /// Returns the value of `key`. After a miss, runs `load` and caches its value. To cache that something does not
-    /// exist, let `V` be an `Option`.
+    /// Returns the value of `key`. After a miss, runs `load` and caches its value. To cache that something
+    /// does not exist, let `V` be an `Option`.
     ///
-    /// Concurrent callers wait for one load, also in other processes on the same server, and drop their own. They wait
-    /// until its [`load_timeout`](SimpleBuilder::load_timeout) at most. If the server fails, every call is a miss.
+    /// Concurrent callers wait for one load, also in other processes on the same server, and drop their own.
+    /// They wait until its [`load_timeout`](SimpleBuilder::load_timeout) at most. If the server fails, every
+    /// call is a miss.
     ///
-    /// `load` runs in the task of the caller, like any other future: it may borrow, it sees task-local values, and a
-    /// timeout around this call ends it unless it blocks the thread. It may read the cache. If it would wait for its
-    /// own result, the inner call runs its load without the cache.
+    /// `load` runs in the task of the caller, like any other future: it may borrow, it sees task-local
+    /// values, and a timeout around this call ends it unless it blocks the thread. It may read the cache. If
+    /// it would wait for its own result, the inner call runs its load without the cache.
     ///
-    /// `load` must not read before it is polled, or its value may be older than an invalidation. So put a call that
-    /// starts at once, such as `spawn_blocking`, into an `async` block.
+    /// `load` must not read before it is polled, or its value may be older than an invalidation. So put a
+    /// call that starts at once, such as `spawn_blocking`, into an `async` block.
     ///
     /// # Errors
     ///
-    /// Returns the error of `load`, and no other. Errors are neither cached nor shared: after a failure, one of the
-    /// waiting callers loads for the others. If that fails too, each of them runs its own load, and does not cache it.
+    /// Returns the error of `load`, and no other. Errors are neither cached nor shared: after a failure, one
+    /// of the waiting callers loads for the others. If that fails too, each of them runs its own load, and
+    /// does not cache it.
     ///
     /// # Cancel safety
     ///
@@ -120,7 +123,13 @@ where
         }
 
         // The box keeps the future of a hit small.
-        Box::pin(load::get_or_load(self.entries(), key.to_owned(), load, self.0.load_timeout)).await
+        Box::pin(load::get_or_load(
+            self.entries(),
+            key.to_owned(),
+            load,
+            self.0.load_timeout,
+        ))
+        .await
     }
 
     /// Like [`get_with`](Self::get_with), for a load that cannot fail.
@@ -133,19 +142,21 @@ where
         K: Borrow<Q>,
         Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
     {
-        let Ok(value) = self.get_with(key, async { Ok::<V, Infallible>(load.await) }).await;
+        let Ok(value) = self
+            .get_with(key, async { Ok::<V, Infallible>(load.await) })
+            .await;
         value
     }
 
     /// Stores `value`, in place of the entry of `key` and of the result of a running load.
     ///
-    /// Of two concurrent calls, the later one wins, which need not be the later write to a database. After such a
-    /// write, use [`invalidate`](Self::invalidate).
+    /// Of two concurrent calls, the later one wins, which need not be the later write to a database. After
+    /// such a write, use [`invalidate`](Self::invalidate).
     ///
     /// # Errors
     ///
-    /// None in memory. On Redis, the errors of the connection, and `Invalid` for a value that is larger than 8 MiB or
-    /// cannot be encoded. The old entry is then invalidated.
+    /// None in memory. On Redis, the errors of the connection, and `Invalid` for a value that is larger than
+    /// 8 MiB or cannot be encoded. The old entry is then invalidated.
     ///
     /// # Cancel safety
     ///
@@ -158,8 +169,9 @@ where
     ///
     /// # Errors
     ///
-    /// None in memory. On Redis, the errors of the connection. Up to 1,024 failed invalidations are retried in the
-    /// background, and this process does not use their entries in the meantime. Other processes may still read them.
+    /// None in memory. On Redis, the errors of the connection. Up to 1,024 failed invalidations are retried
+    /// in the background, and this process does not use their entries in the meantime. Other processes may
+    /// still read them.
     ///
     /// # Cancel safety
     ///
@@ -172,8 +184,8 @@ where
         self.entries().invalidate(key.to_owned()).await
     }
 
-    /// Removes all entries, and keeps running loads from storing their values. On Redis, this scans the keys of the
-    /// servers.
+    /// Removes all entries, and keeps running loads from storing their values. On Redis, this scans the keys
+    /// of the servers.
     ///
     /// # Errors
     ///
@@ -236,6 +248,9 @@ impl<K, V> fmt::Debug for SimpleCache<K, V> {
             #[cfg(feature = "redis")]
             Place::Redis(_) => "redis",
         };
-        f.debug_struct("SimpleCache").field("place", &place).finish_non_exhaustive()
+
+        f.debug_struct("SimpleCache")
+            .field("place", &place)
+            .finish_non_exhaustive()
     }
 }

@@ -1,8 +1,8 @@
 //! The rule for one key of a cache.
 //!
-//! After a miss, the reader takes a *lease*, and only its holder may fill the entry. An invalidation revokes the lease
-//! and leaves a *floor*. A fill must be strictly newer than the floor. Each of the two covers cases that the other one
-//! leaves open:
+//! After a miss, the reader takes a *lease*, and only its holder may fill the entry. An invalidation revokes
+//! the lease and leaves a *floor*. A fill must be strictly newer than the floor. Each of the two covers cases
+//! that the other one leaves open:
 //!
 //! | | late fill after a write | lagging replica | evicted entry |
 //! |---|---|---|---|
@@ -10,10 +10,11 @@
 //! | floor only (a tombstone with a version) | safe | safe | stale |
 //! | both | safe | safe | safe |
 //!
-//! If a replica lags *and* the entry is evicted, the result is safe only if loads read the latest write, with R + W >
-//! RF.
+//! If a replica lags *and* the entry is evicted, the result is safe only if loads read the latest write, with
+//! R + W > RF.
 //!
-//! Times are in milliseconds on the clock of the store. The scripts in `redis/` implement the same rule on a server.
+//! Times are in milliseconds on the clock of the store. The scripts in `redis/` implement the same rule on a
+//! server.
 
 use std::num::NonZeroU64;
 
@@ -79,14 +80,21 @@ pub enum Refusal {
     Revoked,
     /// The loaded row is older than a write, because a replica lags.
     Older,
-    /// The loaded row has the same version as the floor, or is absent while there is a floor. It may be the result of
-    /// the write, or a stale row with the same version. The caller may use it, but it is not cached.
+    /// The loaded row has the same version as the floor, or is absent while there is a floor. It may be the
+    /// result of the write, or a stale row with the same version. The caller may use it, but it is not
+    /// cached.
     Tie,
 }
 
 impl<V> Default for Slot<V> {
     fn default() -> Self {
-        Self { content: None, floor: Version::ABSENT, floor_until: 0, lease: None, leased_until: 0 }
+        Self {
+            content: None,
+            floor: Version::ABSENT,
+            floor_until: 0,
+            lease: None,
+            leased_until: 0,
+        }
     }
 }
 
@@ -97,38 +105,53 @@ impl<V> Slot<V> {
         self.content.as_ref().filter(|content| now < content.expires_at)
     }
 
-    /// Requests a lease. `seen` is the [`fresh_until`](Content::fresh_until) of the content that the caller wants to
-    /// replace. If there is other content, it is returned instead.
+    /// Requests a lease. `seen` is the [`fresh_until`](Content::fresh_until) of the content that the caller
+    /// wants to replace. If there is other content, it is returned instead.
     pub fn lease(&mut self, now: u64, token: Token, ms: u64, seen: Option<u64>) -> Leased<&Content<V>> {
         let leased = self.lease.is_some() && now < self.leased_until;
-        // This takes two lookups, because the borrow checker does not accept a conditional return of the borrowed
-        // content.
-        if self.get(now).is_some_and(|content| seen != Some(content.fresh_until)) {
+        // This takes two lookups, because the borrow checker does not accept a conditional return of the
+        // borrowed content.
+        if self
+            .get(now)
+            .is_some_and(|content| seen != Some(content.fresh_until))
+        {
             return self.get(now).map_or(Leased::Granted, Leased::Filled);
         }
+
         if leased {
-            return Leased::Held { for_ms: self.leased_until - now };
+            return Leased::Held {
+                for_ms: self.leased_until - now,
+            };
         }
-        (self.lease, self.leased_until) = (Some(token), now.saturating_add(ms));
+
+        self.lease = Some(token);
+        self.leased_until = now.saturating_add(ms);
         Leased::Granted
     }
 
-    /// Stores `content` if the lease is still valid and the content is strictly newer than the floor. This ends the
-    /// lease.
+    /// Stores `content` if the lease is still valid and the content is strictly newer than the floor. This
+    /// ends the lease.
     pub fn fill(&mut self, now: u64, token: Token, content: Content<V>) -> Filled {
         if self.lease != Some(token) || now >= self.leased_until {
             return Filled::Refused(Refusal::Revoked);
         }
+
         self.lease = None;
         if now < self.floor_until && content.version <= self.floor {
             let tie = content.version == self.floor || content.value.is_none();
             return Filled::Refused(if tie { Refusal::Tie } else { Refusal::Older });
         }
-        if self.get(now).is_some_and(|present| content.version < present.version) {
+
+        if self
+            .get(now)
+            .is_some_and(|present| content.version < present.version)
+        {
             return Filled::Refused(Refusal::Older);
         }
+
         // The new content is newer than the floor, so the floor is no longer needed.
-        (self.content, self.floor_until) = (Some(content), 0);
+        self.content = Some(content);
+        self.floor_until = 0;
         Filled::Stored
     }
 
@@ -145,7 +168,9 @@ impl<V> Slot<V> {
     #[inline]
     pub(crate) fn touch(&mut self, now: u64, ms: u64) {
         if let Some(content) = &mut self.content {
-            content.expires_at = content.expires_at.max(content.fresh_until.min(now.saturating_add(ms)));
+            content.expires_at = content
+                .expires_at
+                .max(content.fresh_until.min(now.saturating_add(ms)));
         }
     }
 
@@ -161,23 +186,35 @@ impl<V> Slot<V> {
         }
     }
 
-    /// Drops the content, revokes the lease and leaves a floor for `keep_ms`. The new floor is the highest of `floor`,
-    /// the existing floor, and all versions below that of the content.
+    /// Drops the content, revokes the lease and leaves a floor for `keep_ms`. The new floor is the highest of
+    /// `floor`, the existing floor, and all versions below that of the content.
     pub fn invalidate(&mut self, now: u64, floor: Floor, keep_ms: u64) {
-        let before = if now < self.floor_until { self.floor } else { Version::ABSENT };
+        let before = if now < self.floor_until {
+            self.floor
+        } else {
+            Version::ABSENT
+        };
+
         // The write may be older than the content. Versions below the content must stay refused.
-        let filled = self.get(now).map_or(Floor::UNKNOWN, |content| Floor::below(content.version));
-        (self.content, self.lease) = (None, None);
+        let filled = self
+            .get(now)
+            .map_or(Floor::UNKNOWN, |content| Floor::below(content.version));
+        self.content = None;
+        self.lease = None;
         self.floor = before.max(floor.version()).max(filled.version());
         self.floor_until = self.floor_until.max(now.saturating_add(keep_ms));
     }
 
     /// Stores `content` regardless of the current state, as caches without leases and floors do.
     pub fn put(&mut self, content: Content<V>) {
-        *self = Self { content: Some(content), ..Self::default() };
+        *self = Self {
+            content: Some(content),
+            ..Self::default()
+        };
     }
 
-    /// Returns the time at which the content, the lease and the floor have all ended. The slot can then be dropped.
+    /// Returns the time at which the content, the lease and the floor have all ended. The slot can then be
+    /// dropped.
     pub fn ends_at(&self) -> u64 {
         let content = self.content.as_ref().map_or(0, |content| content.expires_at);
         let lease = self.lease.map_or(0, |_| self.leased_until);

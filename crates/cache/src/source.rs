@@ -7,8 +7,8 @@ use backends::{Error, ErrorKind, Result};
 use crate::{BoxFuture, Floor, Version};
 
 backends::contract! {
-    /// The source of truth for rows, usually a database. Use [`ReadOnly`] to create a source from a function that loads
-    /// rows.
+    /// The source of truth for rows, usually a database. Use [`ReadOnly`] to create a source from a function
+    /// that loads rows.
     pub trait Source<K, V>: fmt::Debug + Send + Sync + 'static {
         /// Returns which writes a load sees.
         fn reads(&self) -> Reads;
@@ -29,7 +29,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Returns the errors of the database, together with the floor that applies if the write took effect nevertheless.
+        /// Returns the errors of the database, together with the floor that applies if the write took effect
+        /// nevertheless.
         ///
         /// # Cancel safety
         ///
@@ -40,15 +41,16 @@ backends::contract! {
             async move { Err(Error::new(ErrorKind::Unsupported, "source", "store", message).into()) }
         }
 
-        /// Returns the name of the table, if sources of this type can have different ones. This helps to detect two caches
-        /// that would read each other's entries.
+        /// Returns the name of the table, if sources of this type can have different ones. This helps to
+        /// detect two caches that would read each other's entries.
         fn table(&self) -> Option<String> {
             None
         }
 
-        /// Returns the key under which the row of `key` is cached, if that is another one. A database that takes several
-        /// spellings for one key, such as a UUID in either case, returns the same key for all of them, so that a write
-        /// under one spelling invalidates the entry for the others. This is called for every read.
+        /// Returns the key under which the row of `key` is cached, if that is another one. A database that
+        /// takes several spellings for one key, such as a UUID in either case, returns the same key for all
+        /// of them, so that a write under one spelling invalidates the entry for the others. This is called
+        /// for every read.
         fn canonical_key(&self, key: &K) -> Option<K> {
             let _ = key;
             None
@@ -60,7 +62,8 @@ backends::contract! {
             TypeId::of::<Self>()
         }
 
-        /// Returns the address of the source, without smart pointers, or 0 if all sources of its type are the same.
+        /// Returns the address of the source, without smart pointers, or 0 if all sources of its type are the
+        /// same.
         #[doc(hidden)]
         fn source_address(&self) -> usize {
             if size_of_val(self) == 0 { 0 } else { std::ptr::from_ref(self).addr() }
@@ -68,7 +71,8 @@ backends::contract! {
     }
 }
 
-/// An object-safe version of [`Source`]. Every `Source` implements it, and an `Arc<dyn DynSource>` implements `Source`.
+/// An object-safe version of [`Source`]. Every `Source` implements it, and an `Arc<dyn DynSource>` implements
+/// `Source`.
 pub trait DynSource<K, V>: fmt::Debug + Send + Sync + 'static {
     Source!(declared);
 }
@@ -140,7 +144,8 @@ backends::impl_debug!(<F> ReadOnly { reads });
 /// Which writes a load sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reads {
-    /// Every write that returned before the load began. This holds for quorum reads and writes, with R + W > RF.
+    /// Every write that returned before the load began. This holds for quorum reads and writes, with R + W >
+    /// RF.
     Latest,
     /// Possibly an older row, from a lagging replica. A stale row may be cached if its floor was evicted.
     MayLag,
@@ -157,11 +162,17 @@ pub struct Row<V> {
 
 impl<V> Row<V> {
     /// An absent row.
-    pub const ABSENT: Self = Self { value: None, version: Version::ABSENT };
+    pub const ABSENT: Self = Self {
+        value: None,
+        version: Version::ABSENT,
+    };
 
     /// Creates a row with a value.
     pub const fn new(value: V, version: Version) -> Self {
-        Self { value: Some(value), version }
+        Self {
+            value: Some(value),
+            version,
+        }
     }
 }
 
@@ -176,7 +187,10 @@ pub struct SourceError {
 
 impl From<Error> for SourceError {
     fn from(error: Error) -> Self {
-        Self { error, floor: Floor::UNKNOWN }
+        Self {
+            error,
+            floor: Floor::UNKNOWN,
+        }
     }
 }
 

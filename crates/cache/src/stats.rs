@@ -68,8 +68,8 @@ counters! {
     invalidations,
     /// Invalidations that were queued for a retry.
     invalidations_queued,
-    /// Invalidations that were dropped because the queue was full or the cache was closed. The old entry remains until
-    /// it expires.
+    /// Invalidations that were dropped because the queue was full or the cache was closed. The old entry
+    /// remains until it expires.
     invalidations_dropped,
     /// Invalidations that were less durable than requested.
     invalidations_under,
@@ -79,9 +79,9 @@ counters! {
 
 const STRIPES: usize = 8;
 
-/// A counter for many threads, most of which have a cache line of their own. With the feature `metrics`, it also
-/// increments the metric `patterns.cache.events`, with the labels of [`backends::telemetry`] and its own name as the
-/// outcome.
+/// A counter for many threads, most of which have a cache line of their own. With the feature `metrics`, it
+/// also increments the metric `patterns.cache.events`, with the labels of [`backends::telemetry`] and its own
+/// name as the outcome.
 #[derive(Debug)]
 pub(crate) struct Count {
     stripes: [Stripe; STRIPES],
@@ -101,14 +101,20 @@ thread_local! {
 }
 
 impl Count {
-    #[cfg_attr(not(feature = "metrics"), expect(unused_variables, reason = "labels of a metric"))]
+    #[cfg_attr(
+        not(feature = "metrics"),
+        expect(unused_variables, reason = "labels of a metric")
+    )]
     fn new(backend: &'static str, cache: &str, event: &'static str) -> Self {
         Self {
             stripes: Default::default(),
             #[cfg(feature = "metrics")]
             metric: {
                 use backends::telemetry::{BACKEND, NAME, OUTCOME, kit::Counter};
-                Counter::new("patterns.cache.events", &[(BACKEND, backend), (OUTCOME, event), (NAME, cache)])
+                Counter::new(
+                    "patterns.cache.events",
+                    &[(BACKEND, backend), (OUTCOME, event), (NAME, cache)],
+                )
             },
         }
     }
@@ -141,6 +147,10 @@ impl Stats {
     #[must_use]
     pub fn hit_rate(&self) -> f64 {
         let reads = self.hits + self.misses;
-        if reads == 0 { 0.0 } else { self.hits as f64 / reads as f64 }
+        if reads == 0 {
+            0.0
+        } else {
+            self.hits as f64 / reads as f64
+        }
     }
 }

@@ -17,10 +17,10 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// Each call is one atomic step on one key, as defined by [`slot`](crate::slot). A store may drop any key at any time,
-    /// for lack of room or during a restart, if it drops the content, the lease and the floor together. When
-    /// [`invalidate`](Self::invalidate) has returned, earlier content is no longer served, and fills under earlier leases
-    /// are not stored.
+    /// Each call is one atomic step on one key, as defined by [`slot`](crate::slot). A store may drop any key
+    /// at any time, for lack of room or during a restart, if it drops the content, the lease and the floor
+    /// together. When [`invalidate`](Self::invalidate) has returned, earlier content is no longer served, and
+    /// fills under earlier leases are not stored.
     ///
     /// Implementors run the cases of `cache::conformance` (feature `conformance`).
     pub trait Store<K, V>: fmt::Debug + Send + Sync + 'static {
@@ -31,15 +31,16 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Self::close), otherwise the errors of the connection. An entry that cannot be decoded
-        /// is treated as missing, and counted in the statistics of the store.
+        /// `Closed` after [`close`](Self::close), otherwise the errors of the connection. An entry that
+        /// cannot be decoded is treated as missing, and counted in the statistics of the store.
         ///
         /// # Cancel safety
         ///
         /// Cancel-safe.
         fn get(&self, key: &K) -> impl Future<Output = Result<Option<Entry<V>>>> + Send;
 
-        /// Returns the entries of `keys`, in order. Over a network, this takes one round trip for each server.
+        /// Returns the entries of `keys`, in order. Over a network, this takes one round trip for each
+        /// server.
         ///
         /// # Errors
         ///
@@ -72,11 +73,12 @@ backends::contract! {
         /// A dropped call has stored either the whole entry or nothing.
         fn fill(&self, key: &K, token: Token, fill: Fill<V>) -> impl Future<Output = Result<Filled>> + Send;
 
-        /// Extends the lease of `token` to at least `ttl` from now. Returns whether the lease was still valid. A revoked or
-        /// expired lease cannot be extended.
+        /// Extends the lease of `token` to at least `ttl` from now. Returns whether the lease was still
+        /// valid. A revoked or expired lease cannot be extended.
         ///
-        /// The default implementation returns `false`, for stores without this feature. The result of a load that takes
-        /// longer than its lease is then not cached. A store that overrides this method declares it in its [`Capability`].
+        /// The default implementation returns `false`, for stores without this feature. The result of a load
+        /// that takes longer than its lease is then not cached. A store that overrides this method declares
+        /// it in its [`Capability`].
         ///
         /// # Errors
         ///
@@ -90,15 +92,15 @@ backends::contract! {
             async { Ok(false) }
         }
 
-        /// Identifies the place of entries with default names, which helps to detect caches that share it by mistake.
-        /// `None` if the user has set a name, or if no other store can reach the entries.
+        /// Identifies the place of entries with default names, which helps to detect caches that share it by
+        /// mistake. `None` if the user has set a name, or if no other store can reach the entries.
         #[doc(hidden)]
         fn unnamed(&self) -> Option<String> {
             None
         }
 
-        /// Identifies the place and the format of entries that other stores of this process can read as well. A place
-        /// contains all places that begin with it.
+        /// Identifies the place and the format of entries that other stores of this process can read as well.
+        /// A place contains all places that begin with it.
         #[doc(hidden)]
         fn place(&self) -> Option<String> {
             None
@@ -115,8 +117,8 @@ backends::contract! {
         /// A dropped call may or may not have released the lease. If not, it expires.
         fn release(&self, key: &K, token: Token) -> impl Future<Output = Result<()>> + Send;
 
-        /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration `keep`. Returns
-        /// how durable the invalidation is. The caller compares this with `ack`.
+        /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration
+        /// `keep`. Returns how durable the invalidation is. The caller compares this with `ack`.
         ///
         /// # Errors
         ///
@@ -133,8 +135,8 @@ backends::contract! {
             ack: Ack,
         ) -> impl Future<Output = Result<Acks>> + Send;
 
-        /// Stores a row without a lease, regardless of the floor. This is for the [protocols](crate::Protocol) without
-        /// leases.
+        /// Stores a row without a lease, regardless of the floor. This is for the
+        /// [protocols](crate::Protocol) without leases.
         ///
         /// # Errors
         ///
@@ -145,8 +147,8 @@ backends::contract! {
         /// A dropped call has stored either the whole entry or nothing.
         fn put(&self, key: &K, fill: Fill<V>) -> impl Future<Output = Result<()>> + Send;
 
-        /// Removes the key, including its floor. This is for the [protocols](crate::Protocol) without leases, and for tests
-        /// that simulate an eviction.
+        /// Removes the key, including its floor. This is for the [protocols](crate::Protocol) without leases,
+        /// and for tests that simulate an eviction.
         ///
         /// # Errors
         ///
@@ -173,8 +175,8 @@ backends::contract! {
     }
 }
 
-/// An object-safe version of [`Store`], for a backend that is chosen at run time. Every `Store` implements it, and an
-/// `Arc<dyn DynStore>` implements `Store`.
+/// An object-safe version of [`Store`], for a backend that is chosen at run time. Every `Store` implements
+/// it, and an `Arc<dyn DynStore>` implements `Store`.
 pub trait DynStore<K, V>: fmt::Debug + Send + Sync + 'static {
     Store!(declared [where K: 'a, V: 'a]);
 }
@@ -203,8 +205,8 @@ pub struct Entry<V> {
     pub fresh_ms: i64,
     /// The time until the entry expires, in milliseconds.
     pub expires_ms: u64,
-    /// The time at which the entry becomes stale, in milliseconds on the clock of the store. It identifies this content
-    /// in [`Wish::seen`].
+    /// The time at which the entry becomes stale, in milliseconds on the clock of the store. It identifies
+    /// this content in [`Wish::seen`].
     pub fresh_until: u64,
     /// The duration of the load in milliseconds.
     pub load_ms: u32,
@@ -247,8 +249,8 @@ pub struct Acks {
 }
 
 impl Acks {
-    /// Creates a result for `replicas` acknowledgements of replicas. `fsynced` states whether it is on the disk of the
-    /// server itself.
+    /// Creates a result for `replicas` acknowledgements of replicas. `fsynced` states whether it is on the
+    /// disk of the server itself.
     #[must_use]
     pub const fn new(replicas: u32, fsynced: bool) -> Self {
         Self { replicas, fsynced }

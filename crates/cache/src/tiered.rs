@@ -1,9 +1,9 @@
 //! Copies in memory in front of a shared store.
 //!
-//! The copies form a second cache, whose source is the shared store. They follow the same [rule](crate::slot): the
-//! lease of a copy is taken before the shared store is queried, and an invalidation that arrives in the meantime
-//! revokes it. The invalidations of other processes arrive over a link. Without the link, any copy may be stale, so all
-//! copies are dropped and none is used.
+//! The copies form a second cache, whose source is the shared store. They follow the same
+//! [rule](crate::slot): the lease of a copy is taken before the shared store is queried, and an invalidation
+//! that arrives in the meantime revokes it. The invalidations of other processes arrive over a link. Without
+//! the link, any copy may be stale, so all copies are dropped and none is used.
 
 use std::{
     borrow::Borrow,
@@ -48,15 +48,15 @@ struct LocalCopy<V> {
     fresh_until: u64,
 }
 
-/// How long the floor of an invalidated copy lasts. Reads of the shared store that began before the invalidation have
-/// finished by then.
+/// How long the floor of an invalidated copy lasts. Reads of the shared store that began before the
+/// invalidation have finished by then.
 const FLOOR: Duration = Duration::from_secs(3);
 /// How long the shared store may take to answer.
 const LEASE: Duration = Duration::from_secs(3);
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>> Tiered<K, V, T> {
-    /// Keeps up to `capacity` copies of the entries in `shared`, each for at most `ttl`. If an announcement is lost
-    /// without being noticed, a copy may be stale for that time. Needs a Tokio runtime.
+    /// Keeps up to `capacity` copies of the entries in `shared`, each for at most `ttl`. If an announcement
+    /// is lost without being noticed, a copy may be stale for that time. Needs a Tokio runtime.
     ///
     /// # Errors
     ///
@@ -69,14 +69,25 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>> Tie
 impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: Clock> Tiered<K, V, T, C> {
     fn with(memory: Memory<K, LocalCopy<V>, C>, shared: T, ttl: Duration) -> Result<Self> {
         let announcements = shared.listen()?;
-        let copies =
-            Arc::new(LocalCopies { memory, linked: AtomicBool::new(false), lost: AtomicU64::new(0) });
+        let copies = Arc::new(LocalCopies {
+            memory,
+            linked: AtomicBool::new(false),
+            lost: AtomicU64::new(0),
+        });
+
         let runtime = Handle::try_current().map_err(|error| {
             let message = "keeping copies needs a Tokio runtime";
             crate::Error::new(crate::ErrorKind::Config, "tiered", "build", message).with_source(error)
         })?;
         let follower = runtime.spawn(follow(Arc::clone(&copies), announcements));
-        Ok(Self { copies, shared, ttl, rng: SeededRng::new(), follower })
+
+        Ok(Self {
+            copies,
+            shared,
+            ttl,
+            rng: SeededRng::new(),
+            follower,
+        })
     }
 
     /// Returns the counters of the copies.
@@ -107,7 +118,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
 
     /// Requests the lease of a copy.
     fn lease_copy(&self, key: &K) -> Option<Token> {
-        let wish = Wish { token: self.rng.token(), ttl: LEASE, seen: None };
+        let wish = Wish {
+            token: self.rng.token(),
+            ttl: LEASE,
+            seen: None,
+        };
         self.copies.lease(key, wish).then_some(wish.token)
     }
 
@@ -124,9 +139,19 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
     fn keep(&self, key: &K, token: Token, entry: &Entry<V>) {
         let fresh = Duration::from_millis(u64::try_from(entry.fresh_ms).unwrap_or_default());
         let keep = self.ttl.min(Duration::from_millis(entry.expires_ms));
-        let copy = LocalCopy { value: entry.value.clone(), fresh_until: entry.fresh_until };
+        let copy = LocalCopy {
+            value: entry.value.clone(),
+            fresh_until: entry.fresh_until,
+        };
         let load_time = Duration::from_millis(entry.load_ms.into());
-        let fill = Fill { value: Some(copy), version: entry.version, fresh, keep, load_time };
+
+        let fill = Fill {
+            value: Some(copy),
+            version: entry.version,
+            fresh,
+            keep,
+            load_time,
+        };
         self.copies.memory.fill_now(key, token, fill);
     }
 }
@@ -134,8 +159,22 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
 /// Returns the entry that the copy represents.
 fn entry<V>(copy: Entry<LocalCopy<V>>) -> Option<Entry<V>> {
     let LocalCopy { value, fresh_until } = copy.value?;
-    let Entry { version, fresh_ms, expires_ms, load_ms, .. } = copy;
-    Some(Entry { value, version, fresh_ms, expires_ms, fresh_until, load_ms })
+    let Entry {
+        version,
+        fresh_ms,
+        expires_ms,
+        load_ms,
+        ..
+    } = copy;
+
+    Some(Entry {
+        value,
+        version,
+        fresh_ms,
+        expires_ms,
+        fresh_until,
+        load_ms,
+    })
 }
 
 /// Applies the announced invalidations to the copies.
@@ -145,6 +184,7 @@ async fn follow<K: Key, V: Clone + Send + Sync + 'static, C: Clock>(
 ) {
     let guard = FollowGuard(copies);
     let copies = &guard.0;
+
     while let Some(announcement) = announcements.next().await {
         match announcement {
             Announcement::Invalidated { key, floor } => copies.memory.invalidate_now(&key, floor, FLOOR),
@@ -198,7 +238,11 @@ impl<K: Clone + Eq + Hash, V: Clone, C: Clock> LocalCopies<K, V, C> {
     where
         K: Borrow<Q>,
     {
-        if self.linked.load(Ordering::Acquire) { self.memory.get_now(key) } else { None }
+        if self.linked.load(Ordering::Acquire) {
+            self.memory.get_now(key)
+        } else {
+            None
+        }
     }
 }
 
@@ -206,14 +250,19 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
     for Tiered<K, V, T, C>
 {
     fn capability(&self) -> Capability {
-        Capability { backend: "tiered", ..self.shared.capability() }
+        Capability {
+            backend: "tiered",
+            ..self.shared.capability()
+        }
     }
 
     async fn get(&self, key: &K) -> Result<Option<Entry<V>>> {
         if let Some(copy) = self.copies.get(key) {
             return Ok(entry(copy));
         }
-        // Take the lease before the query, so that a later invalidation prevents the answer from being copied.
+
+        // Take the lease before the query, so that a later invalidation prevents the answer from being
+        // copied.
         let token = self.lease_copy(key);
         let found = self.shared.get(key).await;
         self.copy(key, token, &found);
@@ -221,19 +270,26 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
     }
 
     async fn get_many(&self, keys: &[K]) -> Vec<Result<Option<Entry<V>>>> {
-        let mut found: Vec<_> = keys.iter().map(|key| Ok(self.copies.get(key).and_then(entry))).collect();
+        let mut found: Vec<_> = keys
+            .iter()
+            .map(|key| Ok(self.copies.get(key).and_then(entry)))
+            .collect();
         let missing = |found: &Result<Option<Entry<V>>>| matches!(found, Ok(None));
+
         let places: Vec<usize> = (0..keys.len()).filter(|place| missing(&found[*place])).collect();
         if places.is_empty() {
             return found;
         }
+
         let wanted: Vec<K> = places.iter().map(|place| keys[*place].clone()).collect();
         let tokens: Vec<_> = wanted.iter().map(|key| self.lease_copy(key)).collect();
+
         let shared = self.shared.get_many(&wanted).await;
         for (((place, key), token), answer) in places.into_iter().zip(&wanted).zip(tokens).zip(shared) {
             self.copy(key, token, &answer);
             found[place] = answer;
         }
+
         found
     }
 
@@ -271,8 +327,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + Announce<K>, C: 
 
     async fn invalidate(&self, key: &K, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
         let acks = self.shared.invalidate(key, floor, keep, ack).await;
-        // Invalidate the copy after the shared store; otherwise a read in between would copy the old entry again. Do
-        // this even if the shared store has failed.
+        // Invalidate the copy after the shared store; otherwise a read in between would copy the old entry
+        // again. Do this even if the shared store has failed.
         self.copies.memory.invalidate_now(key, floor, FLOOR);
         acks
     }
@@ -308,6 +364,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T, C: Clock> Drop for Tiered<K, V
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: fmt::Debug, C: Clock> fmt::Debug for Tiered<K, V, T, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tiered").field("shared", &self.shared).field("ttl", &self.ttl).finish_non_exhaustive()
+        f.debug_struct("Tiered")
+            .field("shared", &self.shared)
+            .field("ttl", &self.ttl)
+            .finish_non_exhaustive()
     }
 }

@@ -4,9 +4,9 @@ use std::fmt;
 
 /// The version of a row, as assigned by its database. Newer rows have higher versions.
 ///
-/// It can be a counter, a timestamp in microseconds or a position in a log. The maximum is 2^53 - 1, so that Lua
-/// scripts, whose numbers are doubles, compare versions exactly. Microseconds since 1970 stay below this limit until
-/// the year 2255.
+/// It can be a counter, a timestamp in microseconds or a position in a log. The maximum is 2^53 - 1, so that
+/// Lua scripts, whose numbers are doubles, compare versions exactly. Microseconds since 1970 stay below this
+/// limit until the year 2255.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(u64);
 
@@ -19,7 +19,11 @@ impl Version {
     /// Creates a version. Returns `None` if `version` is above [`MAX`](Self::MAX).
     #[must_use]
     pub const fn new(version: u64) -> Option<Self> {
-        if version <= Self::MAX.0 { Some(Self(version)) } else { None }
+        if version <= Self::MAX.0 {
+            Some(Self(version))
+        } else {
+            None
+        }
     }
 
     /// Returns the version as a number.
@@ -37,8 +41,8 @@ impl fmt::Display for Version {
 
 /// The highest version that a write has made stale or doubtful. The absence of the row is in doubt as well.
 ///
-/// An invalidation leaves the floor in place of the entry, for as long as an older load may be running. A fill must be
-/// strictly newer than the floor.
+/// An invalidation leaves the floor in place of the entry, for as long as an older load may be running. A
+/// fill must be strictly newer than the floor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Floor(Version);
 
@@ -52,8 +56,8 @@ impl Floor {
         Self(Version(version.0.saturating_sub(1)))
     }
 
-    /// Returns the floor of a write whose `version` another write of the row may share, such as a timestamp. It is
-    /// unknown which of the two won, so both are in doubt.
+    /// Returns the floor of a write whose `version` another write of the row may share, such as a timestamp.
+    /// It is unknown which of the two won, so both are in doubt.
     #[must_use]
     pub const fn at(version: Version) -> Self {
         Self(version)

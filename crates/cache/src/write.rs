@@ -17,17 +17,23 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     pub(crate) async fn write(self: &Arc<Self>, key: &K, value: Option<&V>) -> Result<Acks, WriteError> {
         // After `close`, no task would deliver a queued invalidation.
         self.still_open("write").map_err(WriteError::Closed)?;
-        // A row that the filter does not know would never be found. Deletes need no announcement; a rebuild of the
-        // filter drops their keys.
+        // A row that the filter does not know would never be found. Deletes need no announcement; a rebuild
+        // of the filter drops their keys.
         let announced = match value {
-            Some(_) if !self.filter.is_off() => {
-                Some(self.filter.announce(key).await.map_err(WriteError::NotAnnounced)?)
-            }
+            Some(_) if !self.filter.is_off() => Some(
+                self.filter
+                    .announce(key)
+                    .await
+                    .map_err(WriteError::NotAnnounced)?,
+            ),
             _ => None,
         };
+
         // The database gets the key as the caller has spelled it.
         let canonical = self.source.canonical_key(key);
-        let (given_key, key) = (key, canonical.as_ref().unwrap_or(key));
+        let given_key = key;
+        let key = canonical.as_ref().unwrap_or(key);
+
         if self.settings.protocol == Protocol::DeleteFirst {
             // Nothing has been written yet.
             self.remove(key).await.map_err(|failed| match failed {
@@ -35,24 +41,37 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 failed => failed,
             })?;
         }
-        let unfinished = WriteGuard { inner: self, key, done: false };
+
+        let unfinished = WriteGuard {
+            inner: self,
+            key,
+            done: false,
+        };
+
         let stored = self.source.store(given_key, value).await;
         // If the write may still take effect, it stays in doubt.
-        let known = stored.as_ref().map_or_else(|failed| failed.error.retry() != Retry::Ambiguous, |_| true);
+        let known = stored
+            .as_ref()
+            .map_or_else(|failed| failed.error.retry() != Retry::Ambiguous, |_| true);
+
         if known && let Some(announced) = announced {
             announced.settle();
         }
+
         let floor = match &stored {
             Ok(floor) => *floor,
             // The write may have taken effect.
             Err(failed) => failed.floor,
         };
+
         let invalidated = match self.settings.protocol {
             Protocol::Lease => self.invalidate_now(key, floor).await,
             Protocol::DeleteAfter => self.remove(key).await,
             Protocol::DeleteFirst => Ok(Acks::default()),
         };
+
         unfinished.done();
+
         match stored {
             Ok(_) => {
                 self.counters.writes.one();
@@ -65,7 +84,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     pub(crate) async fn invalidate(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {
         self.still_open("invalidate").map_err(WriteError::Closed)?;
         let canonical = self.source.canonical_key(key);
-        self.invalidate_now(canonical.as_ref().unwrap_or(key), floor).await
+        self.invalidate_now(canonical.as_ref().unwrap_or(key), floor)
+            .await
     }
 
     async fn invalidate_now(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {
@@ -87,6 +107,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     async fn remove(self: &Arc<Self>, key: &K) -> Result<Acks, WriteError> {
         self.flights.detach(key);
+
         match self.store.remove(key).await {
             Ok(()) => {
                 self.counters.invalidations.one();
@@ -111,16 +132,20 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.report_stale(false, reason);
             return false;
         }
+
         let queued = self.pending.push(key, floor);
         // New reads see the queued invalidation, and must not join a load that began earlier.
         self.flights.detach(key);
+
         if queued == PushResult::Full {
             self.counters.invalidations_dropped.one();
             self.report_stale(false, reason);
             return false;
         }
+
         self.counters.invalidations_queued.one();
         self.report_stale(true, reason);
+
         if queued == PushResult::QueuedFirst {
             match Handle::try_current() {
                 Ok(runtime) => detach(&runtime, deliver(Arc::clone(self))),
@@ -128,6 +153,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 Err(_) => self.pending.abandoned(),
             }
         }
+
         true
     }
 }
@@ -143,6 +169,7 @@ impl<K: Key, V, S, T> Inner<K, V, S, T> {
                 cache = &*self.name, %reason, "an invalidation is lost: other processes may read an old entry until it expires"
             );
         }
+
         let _ = (&self.name, is_queued, reason);
     }
 }
@@ -157,21 +184,29 @@ where
 {
     let mut work = DeliveryGuard { inner, ends: false };
     let inner = Arc::clone(&work.inner);
-    let (mut backoff, mut failures) = (BACKOFF, 0);
+    let mut backoff = BACKOFF;
+
+    let mut failures = 0;
     while let Some((key, waiting)) = inner.pending.peek() {
         // The first attempt has already reported whether replicas had the invalidation.
-        match inner.store.invalidate(&key, waiting.floor, inner.settings.floor, Ack::None).await {
+        match inner
+            .store
+            .invalidate(&key, waiting.floor, inner.settings.floor, Ack::None)
+            .await
+        {
             Ok(_) => {
                 inner.flights.detach(&key);
                 inner.pending.delivered(&key, waiting);
                 inner.counters.invalidations.one();
-                (backoff, failures) = (BACKOFF, 0);
+                backoff = BACKOFF;
+                failures = 0;
             }
             Err(error) if inner.was_closed(&error) => return,
             Err(_) => {
                 // Try the next key, which may be on a server that works.
                 inner.pending.pass();
                 failures += 1;
+
                 if failures >= inner.pending.len() {
                     tokio::time::sleep(backoff.pause_by(inner.rng.next())).await;
                     failures = 0;
@@ -179,6 +214,7 @@ where
             }
         }
     }
+
     work.ends = true;
 }
 
@@ -197,7 +233,8 @@ impl<K: Key, V, S, T> Drop for DeliveryGuard<K, V, S, T> {
     }
 }
 
-/// Guards a write. If it ends without a result, the entry is invalidated, because the write may have taken effect.
+/// Guards a write. If it ends without a result, the entry is invalidated, because the write may have taken
+/// effect.
 struct WriteGuard<'a, K: Key, V, S, T>
 where
     V: Clone + Send + Sync + 'static,
@@ -220,7 +257,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 {
     fn drop(&mut self) {
         if !self.done {
-            self.inner.queue(self.key, Floor::UNKNOWN, &"the write ended without a result");
+            self.inner
+                .queue(self.key, Floor::UNKNOWN, &"the write ended without a result");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A service with a limit, a circuit and a cache, whose metrics Prometheus reads.
 //!
-//! `cargo run -p case_studies --features metrics --example metrics -- 8090`, then `curl http://127.0.0.1:8090/price/7` and
-//! `curl http://127.0.0.1:8090/metrics`.
+//! `cargo run -p case_studies --features metrics --example metrics -- 8090`, then `curl
+//! http://127.0.0.1:8090/price/7` and `curl http://127.0.0.1:8090/metrics`.
 
 use std::{error::Error, sync::Arc};
 
@@ -15,9 +15,16 @@ use rate_limiter::{Limit, RateLimiter};
 /// Asks another service for a price, which stands for any call that may fail.
 async fn ask(item: u64) -> cache::Result<Row<String>> {
     tokio::task::yield_now().await;
+
     if item == 0 {
-        return Err(cache::Error::new(ErrorKind::Unavailable, "prices", "ask", "connection refused"));
+        return Err(cache::Error::new(
+            ErrorKind::Unavailable,
+            "prices",
+            "ask",
+            "connection refused",
+        ));
     }
+
     Ok(Row::new(format!("{}.99", item % 100), Version::MAX))
 }
 
@@ -30,18 +37,26 @@ pub(crate) fn router() -> Result<Router, Box<dyn Error>> {
 
     let limit = Limit::token_bucket("5/min".parse()?)?.named("prices");
     let limiter = Arc::new(RateLimiter::<rate_limiter::Memory<String>>::in_memory(limit));
-    let circuit = CircuitBreaker::builder().consecutive_failures(3).name("prices").build()?;
+    let circuit = CircuitBreaker::builder()
+        .consecutive_failures(3)
+        .name("prices")
+        .build()?;
+
     let prices = ReadOnly::new(Reads::Latest, move |item: u64| {
         let circuit = circuit.clone();
         async move {
-            circuit.call_async(|| ask(item)).await.map_err(|error| match error {
-                CallError::Failed(error) => error,
-                CallError::Open(_) => {
-                    cache::Error::new(ErrorKind::Unavailable, "prices", "ask", "the circuit is open")
-                }
-            })
+            circuit
+                .call_async(|| ask(item))
+                .await
+                .map_err(|error| match error {
+                    CallError::Failed(error) => error,
+                    CallError::Open(_) => {
+                        cache::Error::new(ErrorKind::Unavailable, "prices", "ask", "the circuit is open")
+                    }
+                })
         }
     });
+
     let store = cache::Memory::builder().capacity(10_000).build()?;
     let cache = Cache::builder(prices, store).name("prices").build()?;
 
@@ -52,6 +67,7 @@ pub(crate) fn router() -> Result<Router, Box<dyn Error>> {
         let price = cache.get(&item).await.map_err(|_| StatusCode::BAD_GATEWAY)?;
         price.ok_or(StatusCode::NOT_FOUND)
     };
+
     Ok(Router::new()
         .route("/price/{item}", get(price))
         .route("/metrics", get(async move || prometheus.render())))
@@ -60,7 +76,9 @@ pub(crate) fn router() -> Result<Router, Box<dyn Error>> {
 #[tokio::main]
 #[expect(clippy::print_stdout, reason = "an example")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let port = std::env::args().nth(1).map_or(Ok(8090), |port| port.parse::<u16>())?;
+    let port = std::env::args()
+        .nth(1)
+        .map_or(Ok(8090), |port| port.parse::<u16>())?;
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await?;
     println!("listening on http://{}", listener.local_addr()?);
     axum::serve(listener, router()?).await?;

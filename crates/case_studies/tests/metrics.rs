@@ -27,13 +27,20 @@ async fn metrics_show_what_a_service_did() {
         metrics.contains("patterns_circuit_breaker_circuits{state=\"closed\",name=\"prices\"} 1"),
         "{metrics}"
     );
-    for (path, status) in
-        [("/price/7", 200), ("/price/7", 200), ("/price/0", 502), ("/price/0", 502), ("/price/0", 502)]
-    {
+
+    for (path, status) in [
+        ("/price/7", 200),
+        ("/price/7", 200),
+        ("/price/0", 502),
+        ("/price/0", 502),
+        ("/price/0", 502),
+    ] {
         assert_eq!(get(&mut service, path).await.0, status, "{path}");
     }
+
     assert_eq!(get(&mut service, "/price/7").await.0, 429);
     let (_, metrics) = get(&mut service, "/metrics").await;
+
     for line in [
         r#"patterns_rate_limiter_decisions{backend="memory",op="acquire",outcome="allowed",name="prices"} 5"#,
         r#"patterns_rate_limiter_decisions{backend="memory",op="acquire",outcome="denied",name="prices"} 1"#,

@@ -1,8 +1,9 @@
-//! A service that depends on another one, which fails now and then. It uses a fallback during an outage, and reports the state of the
-//! circuit.
+//! A service that depends on another one, which fails now and then. It uses a fallback during an outage, and
+//! reports the state of the circuit.
 //!
-//! `cargo run -p circuit_breaker --features tower --example axum_proxy -- 8090`, then several times `curl -i http://127.0.0.1:8090/price`.
-//! `curl -X POST http://127.0.0.1:8090/upstream/down` breaks the service behind it, `../up` repairs it.
+//! `cargo run -p circuit_breaker --features tower --example axum_proxy -- 8090`, then several times `curl -i
+//! http://127.0.0.1:8090/price`. `curl -X POST
+//! http://127.0.0.1:8090/upstream/down` breaks the service behind it, `../up` repairs it.
 
 use std::{
     error::Error,
@@ -31,7 +32,11 @@ struct Upstream {
 impl Upstream {
     #[expect(clippy::unused_async, reason = "stands for a call over the network")]
     async fn price(&self) -> Result<u32, &'static str> {
-        if self.is_down.load(Ordering::Relaxed) { Err("connection refused") } else { Ok(42) }
+        if self.is_down.load(Ordering::Relaxed) {
+            Err("connection refused")
+        } else {
+            Ok(42)
+        }
     }
 }
 
@@ -39,8 +44,12 @@ type Shared = (CircuitBreaker, Upstream);
 
 /// Asks for the price, and falls back to an old one while the circuit is open.
 async fn price(State((breaker, upstream)): State<Shared>) -> Result<String, (StatusCode, String)> {
-    let ask =
-        async || timeout(Duration::from_secs(1), upstream.price()).await.unwrap_or(Err("no answer in time"));
+    let ask = async || {
+        timeout(Duration::from_secs(1), upstream.price())
+            .await
+            .unwrap_or(Err("no answer in time"))
+    };
+
     match breaker.call_async(ask).await {
         Ok(price) => Ok(format!("{price}\n")),
         Err(CallError::Open(rejection)) => Ok(format!("41 (of yesterday; {rejection})\n")),
@@ -50,22 +59,33 @@ async fn price(State((breaker, upstream)): State<Shared>) -> Result<String, (Sta
 
 /// The same without a fallback: the layer answers with 503 and `Retry-After`.
 async fn order(State((_, upstream)): State<Shared>) -> Result<String, (StatusCode, String)> {
-    let price = upstream.price().await.map_err(|error| (StatusCode::BAD_GATEWAY, format!("{error}\n")))?;
+    let price = upstream
+        .price()
+        .await
+        .map_err(|error| (StatusCode::BAD_GATEWAY, format!("{error}\n")))?;
     Ok(format!("ordered for {price}\n"))
 }
 
 fn router() -> Result<Router, circuit_breaker::Error> {
-    let rule = CircuitBreaker::builder().consecutive_failures(3).open_for(Duration::from_secs(5));
+    let rule = CircuitBreaker::builder()
+        .consecutive_failures(3)
+        .open_for(Duration::from_secs(5));
     let orders = CircuitBreakerLayer::http(rule.clone().build()?);
+
     Ok(Router::new()
         .route("/order", get(order).layer(orders))
         .route("/price", get(price))
-        .route("/circuit", get(async |State((breaker, _)): State<Shared>| format!("{breaker:#?}\n")))
+        .route(
+            "/circuit",
+            get(async |State((breaker, _)): State<Shared>| format!("{breaker:#?}\n")),
+        )
         .route(
             "/upstream/{state}",
-            post(async |State((_, upstream)): State<Shared>, Path(state): Path<String>| {
-                upstream.is_down.store(state == "down", Ordering::Relaxed);
-            }),
+            post(
+                async |State((_, upstream)): State<Shared>, Path(state): Path<String>| {
+                    upstream.is_down.store(state == "down", Ordering::Relaxed);
+                },
+            ),
         )
         // A client that disconnects drops the call, which says nothing about the upstream.
         .with_state((rule.on_drop(Dropped::Ignored).build()?, Upstream::default())))
@@ -74,13 +94,17 @@ fn router() -> Result<Router, circuit_breaker::Error> {
 #[tokio::main]
 #[expect(clippy::print_stdout, reason = "an example")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let port = std::env::args().nth(1).map_or(Ok(8090), |port| port.parse::<u16>())?;
+    let port = std::env::args()
+        .nth(1)
+        .map_or(Ok(8090), |port| port.parse::<u16>())?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     println!("listening on http://{}", listener.local_addr()?);
+
     axum::serve(listener, router()?)
         .with_graceful_shutdown(async {
             let _ = tokio::signal::ctrl_c().await;
         })
         .await?;
+
     Ok(())
 }

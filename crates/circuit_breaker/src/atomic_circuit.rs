@@ -1,7 +1,9 @@
-//! A circuit as shared by its callers: one word that all of them read, separate counters for each thread, and a lock for changes.
+//! A circuit as shared by its callers: one word that all of them read, separate counters for each thread, and
+//! a lock for changes.
 //!
-//! While the circuit is closed, a successful call reads the word twice and counts itself in the stripe of its thread. While it is open, a
-//! call reads the word and the end of the interval. All other cases take the lock, apply the rule, and write a new word.
+//! While the circuit is closed, a successful call reads the word twice and counts itself in the stripe of its
+//! thread. While it is open, a call reads the word and the end of the interval. All other cases take the
+//! lock, apply the rule, and write a new word.
 
 use std::{hash::BuildHasher, time::Duration};
 
@@ -117,6 +119,7 @@ impl LockedState {
             (Mode::Automatic, State::HalfOpen) if self.circuit.has_place(&settings.timing) => PROBING,
             (Mode::Automatic, State::HalfOpen) => FULL,
         };
+
         self.circuit.epoch << CODE_BITS | code
     }
 
@@ -169,13 +172,26 @@ impl<C: Clock> AtomicCircuit<C> {
     #[inline]
     pub(crate) fn ask(&self) -> Result<Ticket, Rejection> {
         let word = self.word.load(Ordering::Acquire);
-        if word & CODES == CLOSED { Ok(self.ticket(word, Kind::Counted)) } else { self.ask_rare(word) }
+        if word & CODES == CLOSED {
+            Ok(self.ticket(word, Kind::Counted))
+        } else {
+            self.ask_rare(word)
+        }
     }
 
     #[inline]
     fn ticket(&self, word: u64, kind: Kind) -> Ticket {
-        let began = if self.settings.slow_after.is_some() { self.clock.now() } else { Time::ZERO };
-        Ticket { epoch: word >> CODE_BITS, began, kind }
+        let began = if self.settings.slow_after.is_some() {
+            self.clock.now()
+        } else {
+            Time::ZERO
+        };
+
+        Ticket {
+            epoch: word >> CODE_BITS,
+            began,
+            kind,
+        }
     }
 
     #[inline(never)]
@@ -196,11 +212,20 @@ impl<C: Clock> AtomicCircuit<C> {
                             self.ask_rare(now)
                         };
                     }
-                    return Err(self.reject(if code == OPEN { State::Open } else { State::HalfOpen }, rest));
+
+                    return Err(self.reject(
+                        if code == OPEN {
+                            State::Open
+                        } else {
+                            State::HalfOpen
+                        },
+                        rest,
+                    ));
                 }
             }
             _ => {}
         }
+
         let mut event = None;
         let (word, admission, state) = {
             let mut locked = self.locked.0.lock();
@@ -210,15 +235,19 @@ impl<C: Clock> AtomicCircuit<C> {
                 drop(locked);
                 return self.ask_rare(word);
             }
+
             let now = self.clock.now();
             let from = locked.state();
+
             let (admission, cause) = locked.circuit.ask(now.as_micros(), &self.settings.timing);
             if let Some(cause) = cause {
                 event = Some(self.note(&mut locked, from, cause, now));
             }
             (self.publish(&locked), admission, locked.circuit.state)
         };
+
         self.emit(event);
+
         match admission {
             Admission::Pass => Ok(self.ticket(word, Kind::Counted)),
             Admission::Probe => Ok(self.ticket(word, Kind::Probe)),
@@ -226,16 +255,25 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
-    /// Microseconds until the state may end by itself. `None` if it may end now, or if the clock was set back.
+    /// Microseconds until the state may end by itself. `None` if it may end now, or if the clock was set
+    /// back.
     fn rest(&self) -> Option<u64> {
-        let rest = self.due.load(Ordering::Acquire).saturating_sub(self.clock.now().as_micros());
-        (1..=self.settings.timing.longest()).contains(&rest).then_some(rest)
+        let rest = self
+            .due
+            .load(Ordering::Acquire)
+            .saturating_sub(self.clock.now().as_micros());
+        (1..=self.settings.timing.longest())
+            .contains(&rest)
+            .then_some(rest)
     }
 
     fn reject(&self, state: State, rest: u64) -> Rejection {
         self.stripes.reject();
         self.telemetry.count(Ended::Rejected);
-        Rejection { state, retry_after: Duration::from_micros(rest) }
+        Rejection {
+            state,
+            retry_after: Duration::from_micros(rest),
+        }
     }
 
     /// The rejection of a call that came just before an interval ended.
@@ -258,15 +296,23 @@ impl<C: Clock> AtomicCircuit<C> {
     #[inline]
     pub(crate) fn finish(&self, ticket: Ticket, outcome: Outcome) {
         if outcome == Outcome::Success && ticket.kind == Kind::Counted {
-            let now = if self.settings.needs_time() { self.clock.now() } else { Time::ZERO };
+            let now = if self.settings.needs_time() {
+                self.clock.now()
+            } else {
+                Time::ZERO
+            };
+
             let is_current = || self.word.load(Ordering::Acquire) >> CODE_BITS == ticket.epoch;
             if !self.settings.is_slow(ticket.began, now)
-                && self.stripes.count(ticket.epoch, self.settings.bucket(now), is_current)
+                && self
+                    .stripes
+                    .count(ticket.epoch, self.settings.bucket(now), is_current)
             {
                 self.telemetry.count(Ended::Success);
                 return;
             }
         }
+
         self.finish_rare(ticket, outcome);
     }
 
@@ -275,6 +321,7 @@ impl<C: Clock> AtomicCircuit<C> {
         if ticket.kind == Kind::Free {
             return;
         }
+
         let mut event = None;
         {
             let mut locked = self.locked.0.lock();
@@ -284,36 +331,52 @@ impl<C: Clock> AtomicCircuit<C> {
                 self.telemetry.count(Ended::Late);
                 return;
             }
+
             let now = self.clock.now();
             let is_slow = self.settings.is_slow(ticket.began, now);
             locked.stats.slow += u64::from(is_slow && outcome != Outcome::Ignored);
+
             match outcome {
                 Outcome::Success => locked.stats.successes += 1,
                 Outcome::Failure => locked.stats.failures += 1,
                 Outcome::Ignored => locked.stats.ignored += 1,
             }
+
             let from = locked.state();
             let cause = if ticket.kind == Kind::Probe {
                 // A slow probe shows that the service has not recovered.
-                let outcome = if is_slow && outcome == Outcome::Success { Outcome::Failure } else { outcome };
+                let outcome = if is_slow && outcome == Outcome::Success {
+                    Outcome::Failure
+                } else {
+                    outcome
+                };
+
                 let luck = self.luck(locked.circuit.epoch);
-                locked.circuit.end_probe(outcome, now.as_micros(), luck, &self.settings.timing)
+                locked
+                    .circuit
+                    .end_probe(outcome, now.as_micros(), luck, &self.settings.timing)
             } else if outcome == Outcome::Ignored {
                 None
             } else {
-                let bad_call = BadCall { failed: outcome == Outcome::Failure, slow: is_slow };
+                let bad_call = BadCall {
+                    failed: outcome == Outcome::Failure,
+                    slow: is_slow,
+                };
                 self.judge(locked, bad_call, now)
             };
+
             if let Some(cause) = cause {
                 event = Some(self.note(locked, from, cause, now));
             }
             self.publish(locked);
         }
+
         self.telemetry.count(match outcome {
             Outcome::Success => Ended::Success,
             Outcome::Failure => Ended::Failure,
             Outcome::Ignored => Ended::Ignored,
         });
+
         self.emit(event);
     }
 
@@ -321,25 +384,32 @@ impl<C: Clock> AtomicCircuit<C> {
     fn judge(&self, locked: &mut LockedState, bad_call: BadCall, now: Time) -> Option<Cause> {
         let epoch = locked.circuit.epoch;
         let successes = self.stripes.total(epoch);
+
         let mut streak = 0;
         if bad_call.failed {
             streak = locked.streak.fail(successes + locked.slow_successes);
         } else {
             locked.slow_successes += 1;
         }
+
         match &mut locked.window {
             Window::Calls(calls) => calls.record(successes, bad_call),
             Window::Time(times) => times.record(self.settings.bucket(now).unwrap_or(0), bad_call),
         }
+
         let cause = self.settings.trips.judge(self.counts_of(locked, now), streak);
         if locked.mode == Mode::MetricsOnly {
             locked.stats.would_have_opened += u64::from(cause.is_some() && !locked.would_be_open);
             locked.would_be_open = cause.is_some();
             return None;
         }
+
         if cause.is_some() {
-            locked.circuit.open(now.as_micros(), self.luck(epoch), &self.settings.timing);
+            locked
+                .circuit
+                .open(now.as_micros(), self.luck(epoch), &self.settings.timing);
         }
+
         cause
     }
 
@@ -367,6 +437,7 @@ impl<C: Clock> AtomicCircuit<C> {
                 Dropped::FailureIfSlow | Dropped::Ignored => Outcome::Ignored,
             }
         };
+
         self.finish(ticket, outcome);
     }
 
@@ -399,15 +470,18 @@ impl<C: Clock> AtomicCircuit<C> {
         let event = {
             let mut locked = self.locked.0.lock();
             let from = locked.state();
+
             if !change(&mut locked) {
                 return;
             }
+
             let now = self.clock.now();
             locked.circuit.reset(now.as_micros());
             let event = self.note(&mut locked, from, Cause::ByHand, now);
             self.publish(&locked);
             event
         };
+
         self.emit(Some(event));
     }
 
@@ -430,13 +504,15 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
-    /// Whether a new circuit would behave the same from now on. Failures outside of a window of time do not count.
+    /// Whether a new circuit would behave the same from now on. Failures outside of a window of time do not
+    /// count.
     pub(crate) fn is_as_new(&self) -> bool {
         let mut locked = self.locked.0.lock();
         let now = self.clock.now();
         let counts = self.counts_of(&mut locked, now);
         let successes = self.stripes.total(locked.circuit.epoch) + locked.slow_successes;
         let has_streak = matches!(locked.window, Window::Calls(_)) && locked.streak.after(successes) > 0;
+
         locked.mode == Mode::Automatic
             && locked.circuit.is_as_new(now.as_micros(), &self.settings.timing)
             && (counts.failures, counts.slow, has_streak) == (0, 0, false)
@@ -448,9 +524,20 @@ impl<C: Clock> AtomicCircuit<C> {
         if cause != Cause::RampedUp {
             locked.forget_calls(&self.settings);
         }
+
         locked.stats.opened += u64::from(from != State::Open && to == State::Open);
-        let (epoch, mode) = (locked.circuit.epoch, locked.mode);
-        locked.history.push(Event { number: 0, at: now, epoch, from, to, mode, cause })
+        let epoch = locked.circuit.epoch;
+        let mode = locked.mode;
+
+        locked.history.push(Event {
+            number: 0,
+            at: now,
+            epoch,
+            from,
+            to,
+            mode,
+            cause,
+        })
     }
 
     /// Makes the current state visible to callers.
@@ -460,7 +547,9 @@ impl<C: Clock> AtomicCircuit<C> {
         if self.word.load(Ordering::Relaxed) != word {
             self.word.store(word, Ordering::Release);
         }
-        // Written after the word: a caller that sees this value finds the matching word when it reads the word again.
+
+        // Written after the word: a caller that sees this value finds the matching word when it reads the
+        // word again.
         self.due.store(locked.circuit.due, Ordering::Release);
         word
     }
@@ -469,10 +558,12 @@ impl<C: Clock> AtomicCircuit<C> {
     fn emit(&self, event: Option<Event>) {
         let Some(event) = event else { return };
         self.telemetry.changed(&event);
+
         #[cfg(feature = "fleet")]
         if event.cause != Cause::Fleet {
             self.changed.notify_one();
         }
+
         #[cfg(feature = "tower")]
         if event.to == State::Open {
             self.waiting.wake();
@@ -498,7 +589,8 @@ const fn state_of(word: u64) -> State {
 #[cfg(feature = "metrics")]
 impl<C> Drop for AtomicCircuit<C> {
     fn drop(&mut self) {
-        self.telemetry.dropped(state_of(self.word.load(Ordering::Acquire)));
+        self.telemetry
+            .dropped(state_of(self.word.load(Ordering::Acquire)));
     }
 }
 

@@ -37,10 +37,13 @@ pub struct CircuitBreaker<C = PreciseClock> {
 }
 
 impl CircuitBreaker {
-    /// Opens after this many `failures` in a row, and lets a probe through after `open_for`. 0 failures are treated as 1.
+    /// Opens after this many `failures` in a row, and lets a probe through after `open_for`. 0 failures are
+    /// treated as 1.
     #[must_use]
     pub fn new(failures: u32, open_for: Duration) -> Self {
-        let builder = Builder::default().consecutive_failures(failures.max(1)).open_for(open_for);
+        let builder = Builder::default()
+            .consecutive_failures(failures.max(1))
+            .open_for(open_for);
         Self::with_settings(builder.settings(), PreciseClock::new())
     }
 
@@ -52,7 +55,9 @@ impl CircuitBreaker {
 
 impl<C: Clock> CircuitBreaker<C> {
     pub(crate) fn with_settings(settings: Settings, clock: C) -> Self {
-        Self { circuit: Arc::new(AtomicCircuit::new(settings, clock)) }
+        Self {
+            circuit: Arc::new(AtomicCircuit::new(settings, clock)),
+        }
     }
 
     /// Makes a call, unless the circuit is open. An `Err` counts as a failure.
@@ -98,8 +103,8 @@ impl<C: Clock> CircuitBreaker<C> {
     ///
     /// # Cancel safety
     ///
-    /// That of the call. [`on_drop`](Builder::on_drop) determines how a dropped call is counted; by default, a time-out around this call
-    /// is a failure.
+    /// That of the call. [`on_drop`](Builder::on_drop) determines how a dropped call is counted; by default,
+    /// a time-out around this call is a failure.
     ///
     /// ```
     /// # use circuit_breaker::{CallError, CircuitBreaker};
@@ -164,8 +169,8 @@ impl<C: Clock> CircuitBreaker<C> {
         self.circuit.state()
     }
 
-    /// The number of the current epoch, which grows with each change of the circuit. If two calls return the same number, nothing changed
-    /// in between.
+    /// The number of the current epoch, which grows with each change of the circuit. If two calls return the
+    /// same number, nothing changed in between.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.circuit.epoch()
@@ -177,7 +182,8 @@ impl<C: Clock> CircuitBreaker<C> {
         self.circuit.mode()
     }
 
-    /// Forces the circuit open, disables it, or returns it to automatic operation. It then starts closed and without recorded calls.
+    /// Forces the circuit open, disables it, or returns it to automatic operation. It then starts closed and
+    /// without recorded calls.
     pub fn set_mode(&self, mode: Mode) {
         self.circuit.set_mode(mode);
     }
@@ -199,8 +205,8 @@ impl<C: Clock> CircuitBreaker<C> {
         self.circuit.stats()
     }
 
-    /// The changes after the event with this number, oldest first; 0 returns all. The last 64 are stored: a gap in the numbers shows how
-    /// many were missed.
+    /// The changes after the event with this number, oldest first; 0 returns all. The last 64 are stored: a
+    /// gap in the numbers shows how many were missed.
     #[must_use]
     pub fn events(&self, after: u64) -> Vec<Event> {
         self.circuit.events(after)
@@ -209,7 +215,9 @@ impl<C: Clock> CircuitBreaker<C> {
 
 impl<C> Clone for CircuitBreaker<C> {
     fn clone(&self) -> Self {
-        Self { circuit: Arc::clone(&self.circuit) }
+        Self {
+            circuit: Arc::clone(&self.circuit),
+        }
     }
 }
 

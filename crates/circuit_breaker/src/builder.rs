@@ -85,93 +85,136 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Names the circuit in metrics and logs, as the label `name` and the field `circuit`. All circuits of a [`Registry`](crate::Registry)
-    /// have the same name.
+    /// Names the circuit in metrics and logs, as the label `name` and the field `circuit`. All circuits of a
+    /// [`Registry`](crate::Registry) have the same name.
     pub fn name(self, name: &str) -> Self {
-        Self { name: Some(name.into()), ..self }
+        Self {
+            name: Some(name.into()),
+            ..self
+        }
     }
 
     /// Opens after this many failures without a success in between. If no rule is set, 5 applies.
     pub fn consecutive_failures(self, failures: u32) -> Self {
-        Self { consecutive: Some(failures), ..self }
+        Self {
+            consecutive: Some(failures),
+            ..self
+        }
     }
 
     /// Opens when this percentage of the calls in the window failed: 1 to 100.
     pub fn failure_percent(self, percent: u32) -> Self {
-        Self { failure_percent: Some(percent), ..self }
+        Self {
+            failure_percent: Some(percent),
+            ..self
+        }
     }
 
-    /// Opens when this percentage of the calls in the window took longer than `longer_than`, whether they failed or not. A slow probe
-    /// keeps the circuit open. This rule reads the clock twice per call.
+    /// Opens when this percentage of the calls in the window took longer than `longer_than`, whether they
+    /// failed or not. A slow probe keeps the circuit open. This rule reads the clock twice per call.
     pub fn slow_calls(self, longer_than: Duration, percent: u32) -> Self {
-        Self { slow: Some((longer_than, percent)), ..self }
+        Self {
+            slow: Some((longer_than, percent)),
+            ..self
+        }
     }
 
     /// Computes rates over this many calls: 100 by default, at most 1,000,000.
     pub fn over_calls(self, calls: u64) -> Self {
-        Self { over: WindowSize::Calls(calls), ..self }
+        Self {
+            over: WindowSize::Calls(calls),
+            ..self
+        }
     }
 
-    /// Computes rates over the calls within this time, with a resolution of a tenth. Reads the clock once per call.
+    /// Computes rates over the calls within this time, with a resolution of a tenth. Reads the clock once per
+    /// call.
     pub fn over_time(self, window: Duration) -> Self {
-        Self { over: WindowSize::time(window), ..self }
+        Self {
+            over: WindowSize::time(window),
+            ..self
+        }
     }
 
-    /// Minimum number of calls in the window before rates apply: 10 by default, or the size of a smaller window.
+    /// Minimum number of calls in the window before rates apply: 10 by default, or the size of a smaller
+    /// window.
     pub fn min_calls(self, calls: u64) -> Self {
-        Self { min_calls: Some(calls), ..self }
+        Self {
+            min_calls: Some(calls),
+            ..self
+        }
     }
 
     /// How long the circuit stays open before a probe goes through: 30 s by default.
     pub fn open_for(self, interval: Duration) -> Self {
-        Self { open_for: interval, ..self }
+        Self {
+            open_for: interval,
+            ..self
+        }
     }
 
-    /// Enables doubling of the open interval, up to this maximum. It doubles each time a probe fails, or the circuit opens again within
-    /// the previous interval after it closed.
+    /// Enables doubling of the open interval, up to this maximum. It doubles each time a probe fails, or the
+    /// circuit opens again within the previous interval after it closed.
     pub fn open_at_most(self, interval: Duration) -> Self {
-        Self { open_at_most: Some(interval), ..self }
+        Self {
+            open_at_most: Some(interval),
+            ..self
+        }
     }
 
     /// Shortens each interval by a random part of up to this percentage: 0 to 100.
     pub fn jitter_percent(self, percent: u32) -> Self {
-        Self { jitter: percent, ..self }
+        Self {
+            jitter: percent,
+            ..self
+        }
     }
 
-    /// Number of concurrent probes while the circuit is half-open; 1 by default. All of them have to succeed to close it, and the first
-    /// failure opens it.
+    /// Number of concurrent probes while the circuit is half-open; 1 by default. All of them have to succeed
+    /// to close it, and the first failure opens it.
     pub fn probes(self, probes: u32) -> Self {
         Self { probes, ..self }
     }
 
-    /// How long a probe may take before another call replaces it. A later result of the probe has no effect. The default is the first open
-    /// interval.
+    /// How long a probe may take before another call replaces it. A later result of the probe has no effect.
+    /// The default is the first open interval.
     pub fn probe_lease(self, lease: Duration) -> Self {
-        Self { lease: Some(lease), ..self }
+        Self {
+            lease: Some(lease),
+            ..self
+        }
     }
 
-    /// After closing, lets a tenth of the calls through, and a growing part until all go through after `length`. Disabled by default.
+    /// After closing, lets a tenth of the calls through, and a growing part until all go through after
+    /// `length`. Disabled by default.
     pub fn ramp_up(self, length: Duration) -> Self {
         Self { ramp: length, ..self }
     }
 
     /// How a call that panicked is counted: as a failure by default.
     pub fn on_panic(self, outcome: Outcome) -> Self {
-        Self { on_panic: outcome, ..self }
+        Self {
+            on_panic: outcome,
+            ..self
+        }
     }
 
-    /// How it is counted if a service returns an error instead of becoming ready, or its caller stops waiting for it. By default it is a
-    /// failure, except that nothing is counted if a client of a server disconnects. See `tower`.
+    /// How it is counted if a service returns an error instead of becoming ready, or its caller stops waiting
+    /// for it. By default it is a failure, except that nothing is counted if a client of a server
+    /// disconnects. See `tower`.
     pub fn on_not_ready(self, outcome: Outcome) -> Self {
-        Self { on_not_ready: Some(outcome), ..self }
+        Self {
+            on_not_ready: Some(outcome),
+            ..self
+        }
     }
 
-    /// How a call that was dropped before its end is counted. The default depends on the side of the circuit. Calls that this process
-    /// makes are dropped by its own time-outs, so they count as failures. Calls to a server (`CircuitBreakerLayer::http`) are dropped by
-    /// clients that disconnect, so they are ignored.
+    /// How a call that was dropped before its end is counted. The default depends on the side of the circuit.
+    /// Calls that this process makes are dropped by its own time-outs, so they count as failures. Calls to a
+    /// server (`CircuitBreakerLayer::http`) are dropped by clients that disconnect, so they are ignored.
     ///
-    /// For calls that a server makes on behalf of its clients, set [`Dropped::Ignored`] and put the time-out inside of the call: a client
-    /// that disconnects drops these calls, too.
+    /// For calls that a server makes on behalf of its clients, set [`Dropped::Ignored`] and put the time-out
+    /// inside of the call: a client that disconnects drops these calls, too.
     ///
     /// ```
     /// # use circuit_breaker::{CircuitBreaker, Dropped};
@@ -186,7 +229,10 @@ impl Builder {
     /// # }
     /// ```
     pub fn on_drop(self, dropped: Dropped) -> Self {
-        Self { on_drop: Some(dropped), ..self }
+        Self {
+            on_drop: Some(dropped),
+            ..self
+        }
     }
 
     /// Builds a closed circuit.
@@ -198,8 +244,8 @@ impl Builder {
         self.build_with(PreciseClock::new())
     }
 
-    /// The same with another clock: a [`CoarseClock`](clock::CoarseClock) is faster to read, a [`ManualClock`](clock::ManualClock) is for
-    /// tests.
+    /// The same with another clock: a [`CoarseClock`](clock::CoarseClock) is faster to read, a
+    /// [`ManualClock`](clock::ManualClock) is for tests.
     ///
     /// # Errors
     ///
@@ -211,34 +257,49 @@ impl Builder {
     pub(crate) fn checked(&self) -> Result<Settings> {
         let wrong = |text: &str| Err(Error::new(ErrorKind::Config, "memory", "build", text));
         let is_percent = |percent: u32| (1..=100).contains(&percent);
-        let window = if let WindowSize::Calls(calls) = self.over { calls } else { u64::MAX };
+
+        let window = if let WindowSize::Calls(calls) = self.over {
+            calls
+        } else {
+            u64::MAX
+        };
+
         if self.consecutive == Some(0) || self.min_calls == Some(0) || self.probes == 0 {
             return wrong("zero failures, calls or probes; use at least 1");
         }
+
         if !self.failure_percent.is_none_or(is_percent) || !self.slow.is_none_or(|slow| is_percent(slow.1)) {
             return wrong("a rate that opens a circuit must be from 1 to 100 percent");
         }
+
         if self.jitter > 100 {
             return wrong("an interval can be shortened by at most 100 percent");
         }
+
         if self.over == WindowSize::time(Duration::ZERO) {
             return wrong("the duration of a window must be above zero");
         }
+
         if window == 0 || window != u64::MAX && window > MOST_CALLS {
             return wrong("a window has from 1 to 1,000,000 calls; for more use a window of time");
         }
+
         if self.min_calls.is_some_and(|calls| calls > window) {
             return wrong("the window has fewer calls than a rate needs");
         }
+
         if self.probes > MOST_PROBES {
             return wrong("at most 1,000,000 probes");
         }
+
         if self.open_for.is_zero() || self.lease.is_some_and(|lease| lease.is_zero()) {
             return wrong("the open interval and the lease must be above zero");
         }
+
         if self.open_at_most.is_some_and(|most| most < self.open_for) {
             return wrong("the longest open interval is shorter than the first");
         }
+
         if self.on_drop == Some(Dropped::FailureIfSlow) && self.slow.is_none() {
             return wrong("a dropped call cannot be slow without `slow_calls`");
         }
@@ -248,7 +309,12 @@ impl Builder {
     /// The settings, without validation.
     pub(crate) fn settings(&self) -> Settings {
         let has_rule = self.failure_percent.is_some() || self.slow.is_some();
-        let window = if let WindowSize::Calls(calls) = self.over { calls } else { u64::MAX };
+        let window = if let WindowSize::Calls(calls) = self.over {
+            calls
+        } else {
+            u64::MAX
+        };
+
         let open = micros(self.open_for).max(1);
         Settings {
             name: self.name.clone().unwrap_or_default(),

@@ -1,6 +1,7 @@
 //! The cases that every backend of [`Store`](crate::Store) must pass. Run them if you implement one.
 //!
-//! A case gets a [`Fixture`]: a store with unused circuits, and a way to let time pass. It panics if the backend breaks the contract.
+//! A case gets a [`Fixture`]: a store with unused circuits, and a way to let time pass. It panics if the
+//! backend breaks the contract.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +23,10 @@ impl Fixture {
         store: Arc<dyn DynStore>,
         pass: impl Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Self {
-        Self { store, pass: Box::new(pass) }
+        Self {
+            store,
+            pass: Box::new(pass),
+        }
     }
 
     async fn ask(&self, rules: &FleetRules, process: u64, ask: Ask) -> Answer {
@@ -44,6 +48,7 @@ impl Fixture {
         for process in 0..u64::from(rules.processes) {
             self.ask(rules, process, Ask::Open { epoch }).await;
         }
+
         let answer = self.look(rules).await;
         assert_eq!(answer.state, State::Open);
         answer
@@ -85,16 +90,26 @@ fn rules(processes: u32) -> FleetRules {
 async fn an_unknown_circuit_is_closed(f: Fixture) {
     let rules = rules(2);
     let answer = f.look(&rules).await;
-    assert_eq!((answer.state, answer.epoch, answer.is_probe, answer.rest), (State::Closed, 0, false, 0));
+    assert_eq!(
+        (answer.state, answer.epoch, answer.is_probe, answer.rest),
+        (State::Closed, 0, false, 0)
+    );
     assert_eq!(f.ask(&rules, 1, Ask::Probe).await, answer, "no probe is needed");
 }
 
 async fn one_process_does_not_open_the_circuit_of_others(f: Fixture) {
     let rules = rules(3);
     for _ in 0..5 {
-        assert_eq!(f.ask(&rules, 1, Ask::Open { epoch: 0 }).await.state, State::Closed);
+        assert_eq!(
+            f.ask(&rules, 1, Ask::Open { epoch: 0 }).await.state,
+            State::Closed
+        );
     }
-    assert_eq!(f.ask(&rules, 2, Ask::Open { epoch: 0 }).await.state, State::Closed);
+
+    assert_eq!(
+        f.ask(&rules, 2, Ask::Open { epoch: 0 }).await.state,
+        State::Closed
+    );
     assert_eq!(f.ask(&rules, 3, Ask::Open { epoch: 0 }).await.state, State::Open);
 }
 
@@ -102,7 +117,10 @@ async fn what_a_process_has_said_grows_old(f: Fixture) {
     let rules = rules(2).remember(INTERVAL);
     f.ask(&rules, 1, Ask::Open { epoch: 0 }).await;
     f.pass(rules.memory).await;
-    assert_eq!(f.ask(&rules, 2, Ask::Open { epoch: 0 }).await.state, State::Closed);
+    assert_eq!(
+        f.ask(&rules, 2, Ask::Open { epoch: 0 }).await.state,
+        State::Closed
+    );
 }
 
 async fn an_open_circuit_waits_for_its_interval(f: Fixture) {
@@ -112,14 +130,19 @@ async fn an_open_circuit_waits_for_its_interval(f: Fixture) {
     assert!(!f.ask(&rules, 1, Ask::Probe).await.is_probe);
     f.pass(rules.open).await;
     assert_eq!(f.look(&rules).await.state, State::Open, "to look changes nothing");
+
     let probe = f.ask(&rules, 1, Ask::Probe).await;
-    assert!(probe.is_probe && probe.state == State::HalfOpen && probe.epoch > open.epoch, "{probe:?}");
+    assert!(
+        probe.is_probe && probe.state == State::HalfOpen && probe.epoch > open.epoch,
+        "{probe:?}"
+    );
 }
 
 async fn a_fleet_has_as_many_probes_as_it_may(f: Fixture) {
     let rules = rules(1).probes(3, INTERVAL * 10);
     f.open(&rules).await;
     f.pass(rules.open).await;
+
     let mut probes = 0;
     for process in 0..16 {
         probes += u32::from(f.ask(&rules, process, Ask::Probe).await.is_probe);
@@ -131,7 +154,11 @@ async fn probes_that_succeed_close_it(f: Fixture) {
     let rules = rules(1).probes(2, INTERVAL * 10);
     f.open(&rules).await;
     f.pass(rules.open).await;
-    let ended = Ask::Ended { epoch: f.ask(&rules, 1, Ask::Probe).await.epoch, outcome: Outcome::Success };
+
+    let ended = Ask::Ended {
+        epoch: f.ask(&rules, 1, Ask::Probe).await.epoch,
+        outcome: Outcome::Success,
+    };
     f.ask(&rules, 2, Ask::Probe).await;
     assert_eq!(f.ask(&rules, 1, ended).await.state, State::HalfOpen);
     assert_eq!(f.ask(&rules, 2, ended).await.state, State::Closed);
@@ -140,12 +167,27 @@ async fn probes_that_succeed_close_it(f: Fixture) {
 async fn a_probe_that_fails_opens_it_for_longer(f: Fixture) {
     let rules = rules(1).open_at_most(INTERVAL * 3);
     f.open(&rules).await;
+
     for most in [2, 3, 3] {
         f.pass(f.look(&rules).await.rest).await;
         let epoch = f.ask(&rules, 1, Ask::Probe).await.epoch;
-        let answer = f.ask(&rules, 1, Ask::Ended { epoch, outcome: Outcome::Failure }).await;
+
+        let answer = f
+            .ask(
+                &rules,
+                1,
+                Ask::Ended {
+                    epoch,
+                    outcome: Outcome::Failure,
+                },
+            )
+            .await;
+
         assert_eq!(answer.state, State::Open);
-        assert!(answer.rest > (most - 1) * rules.open && answer.rest <= most * rules.open, "{answer:?}");
+        assert!(
+            answer.rest > (most - 1) * rules.open && answer.rest <= most * rules.open,
+            "{answer:?}"
+        );
     }
 }
 
@@ -153,9 +195,20 @@ async fn a_probe_that_was_called_off_gives_its_place_back(f: Fixture) {
     let rules = rules(1).probes(1, INTERVAL * 10);
     f.open(&rules).await;
     f.pass(rules.open).await;
+
     let epoch = f.ask(&rules, 1, Ask::Probe).await.epoch;
     assert!(!f.ask(&rules, 2, Ask::Probe).await.is_probe);
-    f.ask(&rules, 1, Ask::Ended { epoch, outcome: Outcome::Ignored }).await;
+
+    f.ask(
+        &rules,
+        1,
+        Ask::Ended {
+            epoch,
+            outcome: Outcome::Ignored,
+        },
+    )
+    .await;
+
     assert!(f.ask(&rules, 2, Ask::Probe).await.is_probe);
 }
 
@@ -163,11 +216,16 @@ async fn a_probe_that_hangs_loses_its_place(f: Fixture) {
     let rules = rules(1);
     f.open(&rules).await;
     f.pass(rules.open).await;
+
     let hung = f.ask(&rules, 1, Ask::Probe).await;
     f.pass(rules.lease).await;
     let next = f.ask(&rules, 2, Ask::Probe).await;
     assert!(next.is_probe && next.epoch > hung.epoch, "{next:?}");
-    let late = Ask::Ended { epoch: hung.epoch, outcome: Outcome::Success };
+
+    let late = Ask::Ended {
+        epoch: hung.epoch,
+        outcome: Outcome::Success,
+    };
     assert_eq!(f.ask(&rules, 1, late).await.state, State::HalfOpen);
 }
 
@@ -175,21 +233,48 @@ async fn late_news_changes_nothing(f: Fixture) {
     let rules = rules(1);
     f.open(&rules).await;
     f.pass(rules.open).await;
+
     let epoch = f.ask(&rules, 1, Ask::Probe).await.epoch;
-    let closed = f.ask(&rules, 1, Ask::Ended { epoch, outcome: Outcome::Success }).await;
+    let closed = f
+        .ask(
+            &rules,
+            1,
+            Ask::Ended {
+                epoch,
+                outcome: Outcome::Success,
+            },
+        )
+        .await;
+
     assert_eq!(closed.state, State::Closed);
-    for late in [Ask::Open { epoch: 0 }, Ask::Open { epoch }, Ask::Ended { epoch, outcome: Outcome::Failure }]
-    {
+
+    for late in [
+        Ask::Open { epoch: 0 },
+        Ask::Open { epoch },
+        Ask::Ended {
+            epoch,
+            outcome: Outcome::Failure,
+        },
+    ] {
         assert_eq!(f.ask(&rules, 2, late).await.state, State::Closed, "{late:?}");
     }
-    assert_eq!(f.ask(&rules, 2, Ask::Open { epoch: closed.epoch }).await.state, State::Open);
+
+    assert_eq!(
+        f.ask(&rules, 2, Ask::Open { epoch: closed.epoch }).await.state,
+        State::Open
+    );
 }
 
 async fn circuits_do_not_mix(f: Fixture) {
     let rules = rules(1);
     f.open(&rules).await;
+
     for other in ["payment", "payments:", "", "{payments}", "Zahlungen/\u{e4}"] {
-        assert_eq!(f.ask_of(other, &rules, 1, Ask::Look).await.state, State::Closed, "{other}");
+        assert_eq!(
+            f.ask_of(other, &rules, 1, Ask::Look).await.state,
+            State::Closed,
+            "{other}"
+        );
     }
 }
 
@@ -198,7 +283,16 @@ async fn a_closed_store_says_so(f: Fixture) {
     for _ in 0..2 {
         done(f.store.close().await);
     }
+
     let rules = rules(1);
-    let answers = [f.store.ask("payments", &rules, 1, Ask::Look).await.err(), f.store.health().await.err()];
-    assert!(answers.iter().all(|error| error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Closed)));
+    let answers = [
+        f.store.ask("payments", &rules, 1, Ask::Look).await.err(),
+        f.store.health().await.err(),
+    ];
+
+    assert!(
+        answers
+            .iter()
+            .all(|error| error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Closed))
+    );
 }

@@ -15,8 +15,8 @@ pub enum Mode {
     ForcedOpen,
     /// Every call goes through, and none is counted.
     Disabled,
-    /// Every call goes through and is counted. [`Stats::would_have_opened`] tells how often the circuit would have opened. Use it to test
-    /// settings on real traffic.
+    /// Every call goes through and is counted. [`Stats::would_have_opened`] tells how often the circuit would
+    /// have opened. Use it to test settings on real traffic.
     MetricsOnly,
 }
 
@@ -108,16 +108,25 @@ impl EventLog {
 
     pub(crate) fn push(&mut self, event: Event) -> Event {
         self.count += 1;
-        let event = Event { number: self.count, ..event };
+        let event = Event {
+            number: self.count,
+            ..event
+        };
+
         if self.events.len() == Self::MOST {
             self.events.pop_front();
         }
+
         self.events.push_back(event);
         event
     }
 
     pub(crate) fn after(&self, number: u64) -> Vec<Event> {
-        self.events.iter().filter(|event| event.number > number).copied().collect()
+        self.events
+            .iter()
+            .filter(|event| event.number > number)
+            .copied()
+            .collect()
     }
 }
 

@@ -1,6 +1,8 @@
-//! The common decisions of a fleet of processes: a pure function of the stored state, the time, and the request of one process.
+//! The common decisions of a fleet of processes: a pure function of the stored state, the time, and the
+//! request of one process.
 //!
-//! Each process evaluates its own window of calls. They share only the votes for opening the circuit, and the circuit itself.
+//! Each process evaluates its own window of calls. They share only the votes for opening the circuit, and the
+//! circuit itself.
 
 use std::time::Duration;
 
@@ -10,12 +12,13 @@ use crate::{
     settings::micros,
 };
 
-/// When a circuit opens and closes for a whole fleet. Times are whole microseconds, which scripts on a server count exactly.
+/// When a circuit opens and closes for a whole fleet. Times are whole microseconds, which scripts on a server
+/// count exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FleetRules {
-    /// How many processes have to vote for opening. With more than one, a process with a bad network cannot open the circuit for the
-    /// others.
+    /// How many processes have to vote for opening. With more than one, a process with a bad network cannot
+    /// open the circuit for the others.
     pub processes: u32,
     /// How long a vote is valid.
     pub memory: u64,
@@ -30,35 +33,66 @@ pub struct FleetRules {
 }
 
 impl FleetRules {
-    /// Opens for `open_for` when this many `processes` vote for it within the same time, and then allows one probe. Zeros are replaced by
-    /// the smallest valid value.
+    /// Opens for `open_for` when this many `processes` vote for it within the same time, and then allows one
+    /// probe. Zeros are replaced by the smallest valid value.
     #[must_use]
     pub fn new(processes: u32, open_for: Duration) -> Self {
         let open = micros(open_for).max(1);
-        Self { processes: processes.max(1), memory: open, open, open_most: open, probes: 1, lease: open }
+        Self {
+            processes: processes.max(1),
+            memory: open,
+            open,
+            open_most: open,
+            probes: 1,
+            lease: open,
+        }
     }
 
     /// Sets how long a vote is valid.
     #[must_use]
     pub fn remember(self, length: Duration) -> Self {
-        Self { memory: micros(length).max(1), ..self }
+        Self {
+            memory: micros(length).max(1),
+            ..self
+        }
     }
 
     /// Enables doubling of the open interval, up to this maximum.
     #[must_use]
     pub fn open_at_most(self, interval: Duration) -> Self {
-        Self { open_most: micros(interval).max(self.open), ..self }
+        Self {
+            open_most: micros(interval).max(self.open),
+            ..self
+        }
     }
 
     /// Sets the number of probes, and how long one may take.
     #[must_use]
     pub fn probes(self, probes: u32, lease: Duration) -> Self {
-        Self { probes: probes.max(1), lease: micros(lease).max(1), ..self }
+        Self {
+            probes: probes.max(1),
+            lease: micros(lease).max(1),
+            ..self
+        }
     }
 
     const fn timing(&self) -> Timing {
-        let Self { open, open_most, probes, lease, .. } = *self;
-        Timing { open, open_most, jitter: 0, probes, lease, ramp: 0 }
+        let Self {
+            open,
+            open_most,
+            probes,
+            lease,
+            ..
+        } = *self;
+
+        Timing {
+            open,
+            open_most,
+            jitter: 0,
+            probes,
+            lease,
+            ramp: 0,
+        }
     }
 }
 
@@ -102,7 +136,8 @@ pub struct Answer {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FleetCircuit {
     circuit: Circuit,
-    /// The processes that vote for opening, and the time of each vote. There are always fewer than the required number.
+    /// The processes that vote for opening, and the time of each vote. There are always fewer than the
+    /// required number.
     votes: Vec<(u64, u64)>,
 }
 
@@ -111,10 +146,12 @@ impl FleetCircuit {
     pub(crate) fn ask(&mut self, now: u64, rules: &FleetRules, process: u64, ask: Ask) -> Answer {
         let timing = rules.timing();
         let before = self.circuit.epoch;
+
         let mut is_probe = false;
         match ask {
             Ask::Open { epoch } if epoch == before && self.circuit.state == State::Closed => {
-                self.votes.retain(|(other, at)| *other != process && now.abs_diff(*at) < rules.memory);
+                self.votes
+                    .retain(|(other, at)| *other != process && now.abs_diff(*at) < rules.memory);
                 self.votes.push((process, now));
                 if self.votes.len() >= rules.processes as usize {
                     self.circuit.open(now, 0, &timing);
@@ -126,13 +163,20 @@ impl FleetCircuit {
             }
             Ask::Look | Ask::Open { .. } | Ask::Ended { .. } => {}
         }
+
         if self.circuit.epoch != before {
             // If a circuit was deleted meanwhile, its epochs do not start from the same number again.
             self.circuit.epoch = now.max(before + 1);
             self.votes.clear();
         }
+
         let rest = self.circuit.due.saturating_sub(now);
-        Answer { state: self.circuit.state, epoch: self.circuit.epoch, is_probe, rest }
+        Answer {
+            state: self.circuit.state,
+            epoch: self.circuit.epoch,
+            is_probe,
+            rest,
+        }
     }
 
     /// Whether it may be deleted, because a new circuit would give the same answers.

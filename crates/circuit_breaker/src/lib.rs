@@ -1,9 +1,10 @@
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "tower", feature = "redis")), doc = include_str!("../README.md"))]
 
-// How a call travels: `CircuitBreaker::call` reads one atomic word, which contains the state and its epoch (`atomic_circuit.rs`). A successful call
-// counts itself in a stripe for its thread (`stripes.rs`), unless the epoch has changed. Failures, slow calls and all calls through a
-// circuit that is not closed take a lock: `rule/window.rs` computes the rates, and `rule.rs`, a pure function, determines the next state.
+// How a call travels: `CircuitBreaker::call` reads one atomic word, which contains the state and its epoch
+// (`atomic_circuit.rs`). A successful call counts itself in a stripe for its thread (`stripes.rs`), unless
+// the epoch has changed. Failures, slow calls and all calls through a circuit that is not closed take a lock:
+// `rule/window.rs` computes the rates, and `rule.rs`, a pure function, determines the next state.
 
 mod atomic_circuit;
 mod breaker;

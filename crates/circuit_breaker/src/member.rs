@@ -23,9 +23,10 @@ use state::{Instruction, MemberState};
 
 /// Synchronizes a circuit with the circuits of the same name in other processes.
 ///
-/// Each process evaluates its own calls. When the number of processes that [`FleetRules`] requires detect a failure, the circuit opens for
-/// all of them. Later, one of them sends the probe for all. Calls never wait for the store: a background task reports changes of the
-/// circuit, and reads the state five times a second while there are calls. If the store is down, the circuit works on its own.
+/// Each process evaluates its own calls. When the number of processes that [`FleetRules`] requires detect a
+/// failure, the circuit opens for all of them. Later, one of them sends the probe for all. Calls never wait
+/// for the store: a background task reports changes of the circuit, and reads the state five times a second
+/// while there are calls. If the store is down, the circuit works on its own.
 ///
 /// Dropping this leaves the fleet.
 ///
@@ -58,18 +59,33 @@ pub struct FleetMember {
 const LOOK: Duration = Duration::from_millis(200);
 
 impl FleetMember {
-    /// Connects `breaker` to the fleet's circuit of this name. All processes must pass the same rules. Needs a Tokio runtime with time.
+    /// Connects `breaker` to the fleet's circuit of this name. All processes must pass the same rules. Needs
+    /// a Tokio runtime with time.
     ///
-    /// The rules of the fleet determine how long its circuit stays open. All other settings of `breaker` still apply.
+    /// The rules of the fleet determine how long its circuit stays open. All other settings of `breaker`
+    /// still apply.
     pub fn join<C: Clock>(
         breaker: &CircuitBreaker<C>,
         store: impl Store + 'static,
         circuit: &str,
         rules: FleetRules,
     ) -> Self {
-        let (circuit, is_in_touch) = (Arc::<str>::from(circuit), Arc::new(AtomicBool::new(true)));
-        let follow = follow(breaker.clone(), store, Arc::clone(&circuit), rules, Arc::clone(&is_in_touch));
-        Self { circuit, is_in_touch, task: tokio::spawn(follow).abort_handle() }
+        let circuit = Arc::<str>::from(circuit);
+        let is_in_touch = Arc::new(AtomicBool::new(true));
+
+        let follow = follow(
+            breaker.clone(),
+            store,
+            Arc::clone(&circuit),
+            rules,
+            Arc::clone(&is_in_touch),
+        );
+
+        Self {
+            circuit,
+            is_in_touch,
+            task: tokio::spawn(follow).abort_handle(),
+        }
     }
 
     /// Whether the store answered the last request. If not, the circuit works on its own.
@@ -88,19 +104,25 @@ async fn follow<C: Clock>(
 ) {
     let local = &breaker.circuit;
     // Scripts count exactly up to 2^53.
-    let (process, origin) = (seed() >> 11, Instant::now());
+    let process = seed() >> 11;
+    let origin = Instant::now();
+
     // Synchronize often enough that a circuit with a short open interval does not start to probe in between.
     let look = (local.settings.timing.open_most / 4).clamp(1_000, LOOK.as_micros() as u64);
-    let (mut member, mut calls) = (MemberState::new(), 0);
+    let mut member = MemberState::new();
+
+    let mut calls = 0;
     loop {
         let now = || origin.elapsed().as_micros() as u64;
         member.note(&breaker.events(member.seen));
         let stats = breaker.stats();
         let all = stats.successes + stats.failures + stats.ignored + stats.late + stats.rejected;
+
         let has_calls = std::mem::replace(&mut calls, all) != all;
         if let Some(ask) = member.next(now(), has_calls) {
             let answer = store.ask(&circuit, &rules, process, ask).await;
             is_in_touch.store(answer.is_ok(), Ordering::Relaxed);
+
             match answer {
                 Ok(answer) => match member.apply_answer(now(), ask, answer) {
                     Instruction::Nothing => {}
@@ -111,6 +133,7 @@ async fn follow<C: Clock>(
                 Err(error) => telemetry::alone(&circuit, &error),
             }
         }
+
         let pause = Duration::from_micros(member.pause(now(), look));
         select! {
             () = local.changed.notified() => {}
@@ -125,4 +148,7 @@ impl Drop for FleetMember {
     }
 }
 
-backends::impl_debug!(FleetMember { circuit, is_in_touch: is_in_touch() });
+backends::impl_debug!(FleetMember {
+    circuit,
+    is_in_touch: is_in_touch()
+});

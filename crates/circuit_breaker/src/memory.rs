@@ -5,7 +5,8 @@ use clock::{Clock, PreciseClock};
 
 use crate::{Answer, Ask, Capability, FleetRules, Store, fleet::FleetCircuit, sync::Mutex};
 
-/// Keeps the circuits of a fleet within one process. Clones share them. It is the reference for all other backends.
+/// Keeps the circuits of a fleet within one process. Clones share them. It is the reference for all other
+/// backends.
 ///
 /// Only circuits with failures are stored.
 pub struct Memory<C = PreciseClock> {
@@ -38,7 +39,12 @@ impl Default for Memory {
 impl<C: Clock> Memory<C> {
     /// The same with another clock.
     pub fn with_clock(clock: C) -> Self {
-        Self { shared: Arc::new(Inner { circuits: Mutex::new(Some(HashMap::new())), clock }) }
+        Self {
+            shared: Arc::new(Inner {
+                circuits: Mutex::new(Some(HashMap::new())),
+                clock,
+            }),
+        }
     }
 
     /// The answer of [`Store::ask`], without `await`.
@@ -48,11 +54,15 @@ impl<C: Clock> Memory<C> {
     /// The errors of [`Store::ask`].
     pub fn ask_now(&self, circuit: &str, rules: &FleetRules, process: u64, ask: Ask) -> Result<Answer> {
         let mut circuits = self.shared.circuits.lock();
-        let Some(circuits) = &mut *circuits else { return Err(closed("ask")) };
+        let Some(circuits) = &mut *circuits else {
+            return Err(closed("ask"));
+        };
+
         let now = self.shared.clock.now().as_micros();
         let Some(fleet) = circuits.get_mut(circuit) else {
             let mut fleet = FleetCircuit::default();
             let answer = fleet.ask(now, rules, process, ask);
+
             if !fleet.is_as_new(now, rules) {
                 if circuits.len() >= MOST {
                     let text = "too many circuits are not closed";
@@ -60,8 +70,10 @@ impl<C: Clock> Memory<C> {
                 }
                 circuits.insert(circuit.into(), fleet);
             }
+
             return Ok(answer);
         };
+
         let answer = fleet.ask(now, rules, process, ask);
         if fleet.is_as_new(now, rules) {
             circuits.remove(circuit);
@@ -70,7 +82,11 @@ impl<C: Clock> Memory<C> {
     }
 
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.shared.circuits.lock().is_some() { Ok(()) } else { Err(closed(op)) }
+        if self.shared.circuits.lock().is_some() {
+            Ok(())
+        } else {
+            Err(closed(op))
+        }
     }
 }
 
@@ -99,13 +115,17 @@ impl<C: Clock> Store for Memory<C> {
 
 impl<C> Clone for Memory<C> {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared) }
+        Self {
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
 impl<C> fmt::Debug for Memory<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let circuits = self.shared.circuits.lock().as_ref().map_or(0, HashMap::len);
-        f.debug_struct("Memory").field("circuits", &circuits).finish_non_exhaustive()
+        f.debug_struct("Memory")
+            .field("circuits", &circuits)
+            .finish_non_exhaustive()
     }
 }

@@ -6,10 +6,11 @@ use backends::{Backend, Name, Result, Storage};
 use crate::RedisStore;
 use crate::{DynStore, Memory};
 
-/// Opens the shared circuits `name` where `backend` says: in memory or on Redis. `FleetMember::join` connects a circuit to them.
+/// Opens the shared circuits `name` where `backend` says: in memory or on Redis. `FleetMember::join` connects
+/// a circuit to them.
 ///
-/// In memory, there are no other processes, so each one decides by its own calls. The same applies to a folder, if `backend` names nothing
-/// else.
+/// In memory, there are no other processes, so each one decides by its own calls. The same applies to a
+/// folder, if `backend` names nothing else.
 #[cfg_attr(
     feature = "fleet",
     doc = r#"
@@ -33,8 +34,8 @@ let member = FleetMember::join(&breaker, shared, "payments", FleetRules::new(2, 
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold circuits, or its feature of this crate is not enabled; `Invalid` for a name that is no valid
-/// [`Name`].
+/// `Unsupported` if no storage can hold circuits, or its feature of this crate is not enabled; `Invalid` for
+/// a name that is no valid [`Name`].
 ///
 /// # Cancel safety
 ///
@@ -45,7 +46,9 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     Ok(match backend.choose_volatile("circuits", &["memory", "redis"])? {
         Storage::Memory => {
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
+            backend
+                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
+                .await?
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), &name.portable_without_colons())?),

@@ -18,19 +18,25 @@ impl Outcome {
     #[inline]
     #[must_use]
     pub const fn of<T, E>(result: &Result<T, E>) -> Self {
-        if result.is_ok() { Self::Success } else { Self::Failure }
+        if result.is_ok() {
+            Self::Success
+        } else {
+            Self::Failure
+        }
     }
 }
 
-/// How a call that was dropped before its end is counted. Calls are dropped by a time-out around them, a client that disconnects, or a
-/// faster concurrent call. See [`Builder::on_drop`](crate::Builder::on_drop) for how to choose.
+/// How a call that was dropped before its end is counted. Calls are dropped by a time-out around them, a
+/// client that disconnects, or a faster concurrent call. See [`Builder::on_drop`](crate::Builder::on_drop)
+/// for how to choose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Dropped {
     /// It counts as a failure. If callers give up by a time-out, this is the only sign of an outage.
     #[default]
     Failure,
-    /// It counts as a failure if it took longer than [`Builder::slow_calls`](crate::Builder::slow_calls) allows; otherwise it is ignored.
+    /// It counts as a failure if it took longer than [`Builder::slow_calls`](crate::Builder::slow_calls)
+    /// allows; otherwise it is ignored.
     FailureIfSlow,
     /// It is ignored.
     Ignored,
@@ -40,10 +46,12 @@ pub enum Dropped {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {
-    /// The state of the circuit: open; half-open, with the maximum number of probes in progress; or closed, but still ramping up.
+    /// The state of the circuit: open; half-open, with the maximum number of probes in progress; or closed,
+    /// but still ramping up.
     pub state: State,
-    /// The time after which calls are no longer rejected for this reason. Unless the circuit is open, an earlier call may go through as
-    /// well. For a circuit that is forced open, the end is unknown, and this is its usual open interval.
+    /// The time after which calls are no longer rejected for this reason. Unless the circuit is open, an
+    /// earlier call may go through as well. For a circuit that is forced open, the end is unknown, and this
+    /// is its usual open interval.
     pub retry_after: Duration,
 }
 
@@ -131,7 +139,17 @@ mod tests {
             backends::Error::describe(&boxed).1.and_then(|(_, delay)| delay)
         };
 
-        assert_eq!(delay_of(Rejection { state: State::Open, retry_after }.into()), Some(retry_after));
+        assert_eq!(
+            delay_of(
+                Rejection {
+                    state: State::Open,
+                    retry_after
+                }
+                .into()
+            ),
+            Some(retry_after)
+        );
+
         assert_eq!(delay_of(CallError::Failed(fmt::Error)), None);
     }
 }

@@ -7,11 +7,11 @@ use crate::{
     atomic_circuit::{AtomicCircuit, Ticket},
 };
 
-/// Permission to make one call. Report its outcome by [`record`](Permit::record), which has no effect if the circuit has changed
-/// meanwhile.
+/// Permission to make one call. Report its outcome by [`record`](Permit::record), which has no effect if the
+/// circuit has changed meanwhile.
 ///
-/// If a permit is dropped instead, [`on_drop`](crate::Builder::on_drop) determines how the call is counted, or
-/// [`on_panic`](crate::Builder::on_panic) during a panic.
+/// If a permit is dropped instead, [`on_drop`](crate::Builder::on_drop) determines how the call is counted,
+/// or [`on_panic`](crate::Builder::on_panic) during a panic.
 #[must_use = "a dropped permit counts as a dropped call"]
 pub struct Permit<'a, C: Clock = PreciseClock> {
     circuit: &'a AtomicCircuit<C>,
@@ -22,7 +22,10 @@ pub struct Permit<'a, C: Clock = PreciseClock> {
 impl<'a, C: Clock> Permit<'a, C> {
     #[inline]
     pub(crate) const fn new(circuit: &'a AtomicCircuit<C>, ticket: Ticket) -> Self {
-        Self { circuit, ticket: Some(ticket) }
+        Self {
+            circuit,
+            ticket: Some(ticket),
+        }
     }
 
     /// Reports the outcome of the call.
@@ -69,7 +72,9 @@ impl<C: Clock> Drop for Permit<'_, C> {
 
 impl<C: Clock> fmt::Debug for Permit<'_, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Permit").field("is_probe", &self.is_probe()).finish_non_exhaustive()
+        f.debug_struct("Permit")
+            .field("is_probe", &self.is_probe())
+            .finish_non_exhaustive()
     }
 }
 
@@ -84,7 +89,11 @@ pub struct OwnedPermit<C: Clock = PreciseClock> {
 
 impl<C: Clock> OwnedPermit<C> {
     pub(crate) const fn new(breaker: CircuitBreaker<C>, ticket: Ticket) -> Self {
-        Self { breaker, ticket: Some(ticket), on_drop: Dropped::Failure }
+        Self {
+            breaker,
+            ticket: Some(ticket),
+            on_drop: Dropped::Failure,
+        }
     }
 
     #[cfg(feature = "tower")]

@@ -1,7 +1,7 @@
 //! Shared circuits on Redis and Valkey, single servers and clusters. Feature `redis`.
 //!
-//! The circuit `payments` of the store `shop` is the hash `shop:breaker1:payments`, which contains its state and the votes for opening it.
-//! Only circuits with failures are stored.
+//! The circuit `payments` of the store `shop` is the hash `shop:breaker1:payments`, which contains its state
+//! and the votes for opening it. Only circuits with failures are stored.
 
 use std::sync::{
     Arc,
@@ -56,15 +56,29 @@ impl RedisStore {
             );
             return Err(Error::new(ErrorKind::Invalid, redis.backend(), "open", text));
         }
+
         let script = Script::new("ask", include_str!("redis/ask.lua"));
         let is_closed = AtomicBool::new(false);
-        Ok(Self(Arc::new(Inner { redis, name: name.into(), script, clock, is_closed })))
+
+        Ok(Self(Arc::new(Inner {
+            redis,
+            name: name.into(),
+            script,
+            clock,
+            is_closed,
+        })))
     }
 
     fn check(&self, op: &'static str) -> Result<()> {
         if self.0.is_closed.load(Ordering::Relaxed) {
-            return Err(Error::new(ErrorKind::Closed, self.0.redis.backend(), op, "the store was closed"));
+            return Err(Error::new(
+                ErrorKind::Closed,
+                self.0.redis.backend(),
+                op,
+                "the store was closed",
+            ));
         }
+
         Ok(())
     }
 }
@@ -72,25 +86,61 @@ impl RedisStore {
 impl Store for RedisStore {
     fn capability(&self) -> Capability {
         let capability = Capability::new(self.0.redis.backend()).shared();
-        if self.0.clock.is_none() { capability.server_clock() } else { capability }
+        if self.0.clock.is_none() {
+            capability.server_clock()
+        } else {
+            capability
+        }
     }
 
     async fn ask(&self, circuit: &str, rules: &FleetRules, process: u64, ask: Ask) -> Result<Answer> {
         self.check("ask")?;
-        let Inner { redis, name, script, clock, .. } = &*self.0;
+
+        let Inner {
+            redis,
+            name,
+            script,
+            clock,
+            ..
+        } = &*self.0;
+
         let (ask, epoch, outcome) = match ask {
             Ask::Look => ("look", 0, ""),
             Ask::Open { epoch } => ("open", epoch, ""),
             Ask::Probe => ("probe", 0, ""),
-            Ask::Ended { epoch, outcome: Outcome::Success } => ("ended", epoch, "success"),
-            Ask::Ended { epoch, outcome: Outcome::Failure } => ("ended", epoch, "failure"),
-            Ask::Ended { epoch, outcome: Outcome::Ignored } => ("ended", epoch, "ignored"),
+            Ask::Ended {
+                epoch,
+                outcome: Outcome::Success,
+            } => ("ended", epoch, "success"),
+            Ask::Ended {
+                epoch,
+                outcome: Outcome::Failure,
+            } => ("ended", epoch, "failure"),
+            Ask::Ended {
+                epoch,
+                outcome: Outcome::Ignored,
+            } => ("ended", epoch, "ignored"),
         };
-        let now = clock.as_ref().map_or_else(String::new, |clock| clock.now().as_micros().to_string());
-        let FleetRules { processes, memory, open, open_most, probes, lease } = *rules;
+
+        let now = clock
+            .as_ref()
+            .map_or_else(String::new, |clock| clock.now().as_micros().to_string());
+
+        let FleetRules {
+            processes,
+            memory,
+            open,
+            open_most,
+            probes,
+            lease,
+        } = *rules;
+
         let rules = [processes.into(), memory, open, open_most, probes.into(), lease];
         let arguments = (now, process, ask, epoch, outcome, &rules[..]);
-        let reply = script.run(redis, &[format!("{name}:breaker1:{circuit}")], &arguments).await?;
+        let reply = script
+            .run(redis, &[format!("{name}:breaker1:{circuit}")], &arguments)
+            .await?;
+
         answer(&reply).ok_or_else(|| Error::unlike(redis.backend(), "ask"))
     }
 
@@ -108,15 +158,23 @@ impl Store for RedisStore {
 
 fn answer(reply: &Value) -> Option<Answer> {
     let Value::Array(parts) = reply else { return None };
-    let [Value::Int(state), Value::Int(epoch), Value::Int(is_probe), Value::Int(rest)] = parts[..] else {
+    let [
+        Value::Int(state),
+        Value::Int(epoch),
+        Value::Int(is_probe),
+        Value::Int(rest),
+    ] = parts[..]
+    else {
         return None;
     };
+
     let state = match state {
         0 => State::Closed,
         1 => State::Open,
         2 => State::HalfOpen,
         _ => return None,
     };
+
     Some(Answer {
         state,
         epoch: epoch.try_into().ok()?,
@@ -125,4 +183,7 @@ fn answer(reply: &Value) -> Option<Answer> {
     })
 }
 
-backends::impl_debug!(RedisStore { redis: 0.redis, name: 0.name });
+backends::impl_debug!(RedisStore {
+    redis: 0.redis,
+    name: 0.name
+});

@@ -2,7 +2,8 @@
 
 #[cfg(feature = "redis")]
 pub use backends::Redis;
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
+/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
+/// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
 pub use backends::{Backend, Config, Error, ErrorKind, Result, Retry};

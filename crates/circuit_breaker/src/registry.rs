@@ -15,9 +15,10 @@ use crate::{Builder, CircuitBreaker, settings::Settings, sync::Mutex};
 
 /// A circuit for each endpoint, with a bound on the number of circuits.
 ///
-/// When the registry is full, a new circuit replaces one that is unused and has no relevant state: it is closed, its mode is automatic,
-/// and no call in its window failed or was slow. So a flood of made-up endpoints does not remove the circuit of a failing endpoint. If
-/// every circuit has relevant state, the new one is not stored, and protects its endpoint only while the caller keeps it;
+/// When the registry is full, a new circuit replaces one that is unused and has no relevant state: it is
+/// closed, its mode is automatic, and no call in its window failed or was slow. So a flood of made-up
+/// endpoints does not remove the circuit of a failing endpoint. If every circuit has relevant state, the new
+/// one is not stored, and protects its endpoint only while the caller keeps it;
 /// [`not_kept`](Registry::not_kept) counts these. In a window of time, failures expire by themselves: use
 /// [`over_time`](Builder::over_time) if endpoints come from requests.
 ///
@@ -63,7 +64,10 @@ impl<K, C> Registry<K, C> {
     /// # Errors
     ///
     /// The errors of [`new`](Registry::new).
-    #[expect(clippy::needless_pass_by_value, reason = "it consumes the builder, as `build` does")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "it consumes the builder, as `build` does"
+    )]
     pub fn with_clock(most: usize, builder: Builder, clock: C) -> Result<Self> {
         if most == 0 {
             return Err(Error::new(
@@ -73,8 +77,19 @@ impl<K, C> Registry<K, C> {
                 "a registry needs room for at least one circuit",
             ));
         }
-        let table = Mutex::new(Table { circuits: HashMap::new(), order: VecDeque::new() });
-        Ok(Self { table, most, settings: builder.checked()?, clock, not_kept: AtomicU64::new(0) })
+
+        let table = Mutex::new(Table {
+            circuits: HashMap::new(),
+            order: VecDeque::new(),
+        });
+
+        Ok(Self {
+            table,
+            most,
+            settings: builder.checked()?,
+            clock,
+            not_kept: AtomicU64::new(0),
+        })
     }
 
     /// How many new circuits were not stored because all others had relevant state.
@@ -107,6 +122,7 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
         if let Some(breaker) = table.circuits.get(endpoint) {
             return breaker.clone();
         }
+
         let breaker = CircuitBreaker::with_settings(self.settings.clone(), self.clock.clone());
         if table.circuits.len() < self.most || table.make_room() {
             table.order.push_back(endpoint.to_owned());
@@ -114,6 +130,7 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
         } else {
             self.not_kept.fetch_add(1, Ordering::Relaxed);
         }
+
         breaker
     }
 
@@ -121,25 +138,36 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
     #[must_use]
     pub fn circuits(&self) -> Vec<(K, CircuitBreaker<C>)> {
         let table = self.table.lock();
-        table.circuits.iter().map(|(endpoint, breaker)| (endpoint.clone(), breaker.clone())).collect()
+        table
+            .circuits
+            .iter()
+            .map(|(endpoint, breaker)| (endpoint.clone(), breaker.clone()))
+            .collect()
     }
 }
 
 impl<K: Hash + Eq, C: Clock> Table<K, C> {
-    /// Removes a circuit without relevant state. Each call checks a few, and the next one continues from there.
+    /// Removes a circuit without relevant state. Each call checks a few, and the next one continues from
+    /// there.
     fn make_room(&mut self) -> bool {
         const ASKED: usize = 32;
+
         for _ in 0..ASKED.min(self.order.len()) {
-            let Some(endpoint) = self.order.pop_front() else { return false };
+            let Some(endpoint) = self.order.pop_front() else {
+                return false;
+            };
+
             let may_go = self.circuits.get(&endpoint).is_none_or(|breaker| {
                 Arc::strong_count(&breaker.circuit) == 1 && breaker.circuit.is_as_new()
             });
+
             if may_go {
                 self.circuits.remove(&endpoint);
                 return true;
             }
             self.order.push_back(endpoint);
         }
+
         false
     }
 }

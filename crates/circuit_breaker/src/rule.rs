@@ -53,7 +53,8 @@ pub(crate) struct Circuit {
     pub(crate) state: State,
     /// Grows with each change. Results from earlier epochs are ignored.
     pub(crate) epoch: u64,
-    /// Open: when a probe may start. Half-open: when probes without an answer are replaced. Closed: when the ramp-up ends; 0 without one.
+    /// Open: when a probe may start. Half-open: when probes without an answer are replaced. Closed: when the
+    /// ramp-up ends; 0 without one.
     pub(crate) due: u64,
     /// When it closed.
     closed_at: u64,
@@ -89,7 +90,11 @@ impl Timing {
 
     /// The longest duration of any state that ends by itself.
     pub(crate) const fn longest(&self) -> u64 {
-        if self.open_most > self.lease { self.open_most } else { self.lease }
+        if self.open_most > self.lease {
+            self.open_most
+        } else {
+            self.lease
+        }
     }
 
     fn shortened(&self, length: u64, luck: u64) -> u64 {
@@ -108,7 +113,8 @@ impl Circuit {
             State::Open => match self.rest(now, timing.open_most) {
                 0 => {
                     self.enter(State::HalfOpen);
-                    (self.in_flight, self.passed) = (0, 0);
+                    self.in_flight = 0;
+                    self.passed = 0;
                     (self.probe(now, timing), Some(Cause::IntervalOver))
                 }
                 rest => (Admission::Refuse(rest), None),
@@ -133,10 +139,12 @@ impl Circuit {
             self.due = 0;
             return (Admission::Pass, Some(Cause::RampedUp));
         }
+
         self.owed += WHOLE - (WHOLE - FIRST_SHARE) * rest / timing.ramp.max(1);
         if self.owed < WHOLE {
             return (Admission::Refuse(rest), None);
         }
+
         self.owed -= WHOLE;
         (Admission::Pass, None)
     }
@@ -161,6 +169,7 @@ impl Circuit {
         timing: &Timing,
     ) -> Option<Cause> {
         self.in_flight = self.in_flight.saturating_sub(1);
+
         match outcome {
             Outcome::Ignored => None,
             Outcome::Failure => {
@@ -182,7 +191,12 @@ impl Circuit {
         let lasted = now.saturating_sub(self.closed_at);
         let is_relapse =
             self.breaks > 0 && (self.state != State::Closed || lasted < timing.length(self.breaks));
-        self.breaks = if is_relapse { self.breaks.saturating_add(1) } else { 1 };
+        self.breaks = if is_relapse {
+            self.breaks.saturating_add(1)
+        } else {
+            1
+        };
+
         self.enter(State::Open);
         self.due = now.saturating_add(timing.shortened(timing.length(self.breaks), luck));
     }
@@ -201,7 +215,8 @@ impl Circuit {
         self.breaks = 0;
     }
 
-    /// Whether a new circuit would behave the same from now on, provided that no call of this epoch has failed.
+    /// Whether a new circuit would behave the same from now on, provided that no call of this epoch has
+    /// failed.
     pub(crate) fn is_as_new(&self, now: u64, timing: &Timing) -> bool {
         let has_lasted = now.saturating_sub(self.closed_at) >= timing.length(self.breaks);
         self.state == State::Closed && self.due == 0 && (self.breaks == 0 || has_lasted)
@@ -222,7 +237,8 @@ impl Circuit {
     #[cfg(feature = "fleet")]
     pub(crate) fn let_one_through(&mut self, now: u64, timing: &Timing) {
         self.enter(State::HalfOpen);
-        (self.in_flight, self.passed) = (0, timing.probes.saturating_sub(1));
+        self.in_flight = 0;
+        self.passed = timing.probes.saturating_sub(1);
         self.due = now.saturating_add(timing.lease);
     }
 
@@ -241,7 +257,8 @@ impl Circuit {
         self.epoch += 1;
     }
 
-    /// The time until `due`. If the clock was set back, the interval restarts, so that no caller waits for longer than `most`.
+    /// The time until `due`. If the clock was set back, the interval restarts, so that no caller waits for
+    /// longer than `most`.
     fn rest(&mut self, now: u64, most: u64) -> u64 {
         if self.due.saturating_sub(now) > most {
             self.due = now.saturating_add(most);

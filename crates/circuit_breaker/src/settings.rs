@@ -21,7 +21,10 @@ pub(crate) struct Settings {
     pub(crate) over: WindowSize,
     pub(crate) timing: Timing,
     pub(crate) on_panic: Outcome,
-    #[cfg_attr(not(feature = "tower"), expect(dead_code, reason = "only services can be not ready"))]
+    #[cfg_attr(
+        not(feature = "tower"),
+        expect(dead_code, reason = "only services can be not ready")
+    )]
     pub(crate) on_not_ready: Option<Outcome>,
     pub(crate) on_drop: Option<Dropped>,
     /// The seed for random numbers.
@@ -41,7 +44,9 @@ const LONGEST: u64 = 100 * 365 * 24 * 3600 * 1_000_000;
 
 /// Whole microseconds, rounded up.
 pub(crate) fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos().div_ceil(1_000)).unwrap_or(LONGEST).min(LONGEST)
+    u64::try_from(duration.as_nanos().div_ceil(1_000))
+        .unwrap_or(LONGEST)
+        .min(LONGEST)
 }
 
 impl WindowSize {

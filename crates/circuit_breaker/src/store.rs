@@ -12,12 +12,13 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// [`ask`](Store::ask) is one atomic step, and one round trip if there is a server: concurrent calls get the results of some serial order.
-    /// All values are whole numbers below 2^53, so that a script can mirror the rule. An unknown circuit is closed, at epoch 0. A circuit that
-    /// would give the same answers may be deleted. Implementors run the cases of `circuit_breaker::conformance` (feature `conformance`).
+    /// [`ask`](Store::ask) is one atomic step, and one round trip if there is a server: concurrent calls get
+    /// the results of some serial order. All values are whole numbers below 2^53, so that a script can mirror
+    /// the rule. An unknown circuit is closed, at epoch 0. A circuit that would give the same answers may be
+    /// deleted. Implementors run the cases of `circuit_breaker::conformance` (feature `conformance`).
     ///
-    /// Calls of a service never wait for a store. A process evaluates its own circuit, informs the store when that one opens, and regularly
-    /// reads the state of the fleet.
+    /// Calls of a service never wait for a store. A process evaluates its own circuit, informs the store when
+    /// that one opens, and regularly reads the state of the fleet.
     ///
     /// ```
     /// use circuit_breaker::{Ask, FleetRules, Memory, State, Store};
@@ -43,12 +44,13 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Store::close), `Overloaded` if there is no room for another circuit, otherwise the errors of the
-        /// connection.
+        /// `Closed` after [`close`](Store::close), `Overloaded` if there is no room for another circuit,
+        /// otherwise the errors of the connection.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may or may not have taken effect. If it was granted a probe, that one is replaced after its lease.
+        /// A dropped call may or may not have taken effect. If it was granted a probe, that one is replaced
+        /// after its lease.
         fn ask(
             &self,
             circuit: &str,
@@ -73,8 +75,8 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every `Store` implements it, and an `Arc<dyn DynStore>` is
-/// a `Store` again.
+/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every `Store` implements it,
+/// and an `Arc<dyn DynStore>` is a `Store` again.
 pub trait DynStore: fmt::Debug + Send + Sync {
     Store!(declared);
 }

@@ -1,4 +1,5 @@
-//! Counters without contention: each thread has its own cache line, and the sum is computed when a decision needs it.
+//! Counters without contention: each thread has its own cache line, and the sum is computed when a decision
+//! needs it.
 
 use std::{
     cell::Cell,
@@ -14,7 +15,8 @@ use crate::{
     sync::{AtomicU64, Ordering},
 };
 
-/// More than [`BUCKETS`], so that a thread whose time is slightly behind does not overwrite a bucket that still counts.
+/// More than [`BUCKETS`], so that a thread whose time is slightly behind does not overwrite a bucket that
+/// still counts.
 const RING: u64 = BUCKETS + 2;
 
 /// The lower bits hold a count, the upper ones its tag: an epoch, or an epoch and a bucket.
@@ -44,6 +46,7 @@ impl Stripes {
             rejected: AtomicU64::new(0),
             buckets: std::array::from_fn(|_| AtomicU64::new(0)),
         };
+
         Self((0..count()).map(|_| stripe()).collect())
     }
 
@@ -52,15 +55,19 @@ impl Stripes {
         &self.0[place() & (self.0.len() - 1)]
     }
 
-    /// Counts a success of `epoch`, and of a bucket of time if there is one. Returns false and counts nothing if `is_current` shows that
-    /// the circuit has changed since.
+    /// Counts a success of `epoch`, and of a bucket of time if there is one. Returns false and counts nothing
+    /// if `is_current` shows that the circuit has changed since.
     #[inline]
     pub(crate) fn count(&self, epoch: u64, bucket: Option<u64>, is_current: impl Fn() -> bool) -> bool {
         let stripe = self.own();
-        let Some(earlier) = add(&stripe.total, TOTAL_BITS, epoch, &is_current) else { return false };
+        let Some(earlier) = add(&stripe.total, TOTAL_BITS, epoch, &is_current) else {
+            return false;
+        };
+
         if earlier > 0 {
             stripe.earlier.fetch_add(earlier, Ordering::Relaxed);
         }
+
         if let Some(bucket) = bucket {
             let cell = &stripe.buckets[(bucket % RING) as usize];
             let _ = add(cell, BUCKET_BITS, tag(epoch, bucket), &is_current);
@@ -70,7 +77,10 @@ impl Stripes {
 
     /// Successes of `epoch`.
     pub(crate) fn total(&self, epoch: u64) -> u64 {
-        self.0.iter().map(|stripe| counted(&stripe.total, TOTAL_BITS, epoch)).sum()
+        self.0
+            .iter()
+            .map(|stripe| counted(&stripe.total, TOTAL_BITS, epoch))
+            .sum()
     }
 
     /// Successes of `epoch` in the window that ends with `bucket`.
@@ -84,6 +94,7 @@ impl Stripes {
                 })
                 .sum()
         };
+
         self.0.iter().map(of).sum()
     }
 
@@ -93,7 +104,10 @@ impl Stripes {
     }
 
     pub(crate) fn rejected(&self) -> u64 {
-        self.0.iter().map(|stripe| stripe.rejected.load(Ordering::Relaxed)).sum()
+        self.0
+            .iter()
+            .map(|stripe| stripe.rejected.load(Ordering::Relaxed))
+            .sum()
     }
 
     /// Successes of all epochs.
@@ -106,28 +120,31 @@ impl Stripes {
     }
 }
 
-/// The tag of a bucket. Different buckets with equal tags are so far apart that the older one was overwritten long ago.
+/// The tag of a bucket. Different buckets with equal tags are so far apart that the older one was overwritten
+/// long ago.
 #[inline]
 const fn tag(epoch: u64, bucket: u64) -> u64 {
     (epoch.wrapping_mul(0x9e37_79b1)).wrapping_add(bucket)
 }
 
-/// Increments the count of `tag` in `cell`, and returns the count of the previous tag, if it was another one. `None` if `is_current`
-/// returns false.
+/// Increments the count of `tag` in `cell`, and returns the count of the previous tag, if it was another one.
+/// `None` if `is_current` returns false.
 #[inline]
 fn add(cell: &AtomicU64, bits: u32, tag: u64, is_current: impl Fn() -> bool) -> Option<u64> {
     let mask = (1 << bits) - 1;
     let mut seen = cell.load(Ordering::Acquire);
     loop {
-        // Checked after the load: a thread that has counted here for a newer epoch knew of that epoch, and so does any thread that sees
-        // its count.
+        // Checked after the load: a thread that has counted here for a newer epoch knew of that epoch, and so
+        // does any thread that sees its count.
         if !is_current() {
             return None;
         }
+
         let is_same = (seen ^ (tag << bits)) & !mask == 0;
         if is_same && seen & mask == mask {
             return Some(0);
         }
+
         let next = if is_same { seen + 1 } else { (tag << bits) | 1 };
         match cell.compare_exchange_weak(seen, next, Ordering::AcqRel, Ordering::Acquire) {
             Ok(_) => return Some(if is_same { 0 } else { seen & mask }),
@@ -139,31 +156,45 @@ fn add(cell: &AtomicU64, bits: u32, tag: u64, is_current: impl Fn() -> bool) -> 
 fn counted(cell: &AtomicU64, bits: u32, tag: u64) -> u64 {
     let mask = (1 << bits) - 1;
     let seen = cell.load(Ordering::Acquire);
-    if (seen ^ (tag << bits)) & !mask == 0 { seen & mask } else { 0 }
+    if (seen ^ (tag << bits)) & !mask == 0 {
+        seen & mask
+    } else {
+        0
+    }
 }
 
 /// The number of stripes: a power of two, about as many as threads run in parallel.
 fn count() -> usize {
     const MOST: usize = 16;
     static COUNT: OnceLock<usize> = OnceLock::new();
+
     if cfg!(patterns_loom) {
         return 1;
     }
-    *COUNT.get_or_init(|| available_parallelism().map_or(1, usize::from).next_power_of_two().min(MOST))
+
+    *COUNT.get_or_init(|| {
+        available_parallelism()
+            .map_or(1, usize::from)
+            .next_power_of_two()
+            .min(MOST)
+    })
 }
 
 /// The stripe of the calling thread, before the reduction to the number of stripes.
 #[inline]
 fn place() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
+
     thread_local! {
         static PLACE: Cell<usize> = const { Cell::new(usize::MAX) };
     }
+
     let own = |place: &Cell<usize>| {
         if place.get() == usize::MAX {
             place.set(THREADS.fetch_add(1, Relation::Relaxed) & (usize::MAX >> 1));
         }
         place.get()
     };
+
     PLACE.try_with(own).unwrap_or(0)
 }

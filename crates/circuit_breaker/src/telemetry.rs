@@ -1,8 +1,9 @@
 //! The metrics and events of circuits, behind the features `metrics` and `tracing`.
 //!
 //! The counter `patterns.circuit_breaker.calls` counts calls by outcome, as [`Stats`](crate::Stats) does, and
-//! `patterns.circuit_breaker.changes` has the new state as its outcome. The gauge `patterns.circuit_breaker.circuits` is the number of
-//! circuits in each state. Without the features, this module compiles to nothing.
+//! `patterns.circuit_breaker.changes` has the new state as its outcome. The gauge
+//! `patterns.circuit_breaker.circuits` is the number of circuits in each state. Without the features, this
+//! module compiles to nothing.
 
 use crate::Event;
 
@@ -32,13 +33,20 @@ impl Telemetry {
         #[cfg(feature = "metrics")]
         states::shift(name, None, Some(crate::State::Closed));
         let _ = name;
+
         Self {
             #[cfg(any(feature = "metrics", feature = "tracing"))]
             name: std::sync::Arc::clone(name),
             #[cfg(feature = "metrics")]
             calls: ["success", "failure", "ignored", "late", "rejected"].map(|outcome| {
                 use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::Counter};
-                let labels = [(BACKEND, "memory"), (OP, "call"), (OUTCOME, outcome), (NAME, &**name)];
+
+                let labels = [
+                    (BACKEND, "memory"),
+                    (OP, "call"),
+                    (OUTCOME, outcome),
+                    (NAME, &**name),
+                ];
                 Counter::new("patterns.circuit_breaker.calls", &labels)
             }),
         }
@@ -57,14 +65,22 @@ impl Telemetry {
         #[cfg(feature = "metrics")]
         {
             use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
-            let labels =
-                [(BACKEND, "memory"), (OP, "change"), (OUTCOME, states::text(event.to)), (NAME, &*self.name)];
+
+            let labels = [
+                (BACKEND, "memory"),
+                (OP, "change"),
+                (OUTCOME, states::text(event.to)),
+                (NAME, &*self.name),
+            ];
+
             count("patterns.circuit_breaker.changes", &labels, 1);
             states::shift(&self.name, Some(event.from), Some(event.to));
         }
+
         #[cfg(feature = "tracing")]
         {
             use tracing::Level;
+
             macro_rules! event {
                 ($level:expr, $message:literal) => {
                     tracing::event!(
@@ -78,12 +94,14 @@ impl Telemetry {
                     )
                 };
             }
+
             if event.to == crate::State::Open {
                 event!(Level::WARN, "a circuit is open: calls are rejected");
             } else {
                 event!(Level::INFO, "a circuit changed");
             }
         }
+
         let _ = event;
     }
 
@@ -122,21 +140,28 @@ mod states {
         }
     }
 
-    /// Moves a circuit from one state to another. Changes may be reported in any order. The gauges are set under the lock, so that the
-    /// last value is the current one.
+    /// Moves a circuit from one state to another. Changes may be reported in any order. The gauges are set
+    /// under the lock, so that the last value is the current one.
     pub(super) fn shift(name: &Arc<str>, from: Option<State>, to: Option<State>) {
         let mut circuits = CIRCUITS.lock();
         let circuits = circuits.get_or_insert_default();
         let counts = circuits.entry(Arc::clone(name)).or_default();
+
         for (state, by) in [(from, -1), (to, 1)] {
             if let Some(state) = state {
                 counts[state as usize] += by;
             }
         }
+
         for state in [State::Closed, State::Open, State::HalfOpen] {
             let labels = [("state", text(state)), (NAME, &**name)];
-            gauge("patterns.circuit_breaker.circuits", &labels, counts[state as usize] as f64);
+            gauge(
+                "patterns.circuit_breaker.circuits",
+                &labels,
+                counts[state as usize] as f64,
+            );
         }
+
         if *counts == [0; 3] {
             circuits.remove(name);
         }

@@ -32,10 +32,11 @@
 //! | `.judged_by(`[`ByStatus`]`)` | `Err`, and responses with a status of 500 or above: for HTTP clients | the same |
 //! | [`CircuitBreakerLayer::http`] | the same | a 503 response with `Retry-After`: for HTTP servers and proxies, such as axum's |
 //!
-//! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller waits for it. Callers that are
-//! waiting when the circuit opens are woken. [`Builder::on_not_ready`](crate::Builder::on_not_ready) determines how an error instead of
-//! readiness is counted, and a caller that stopped waiting. A probe is reserved only by the call itself, so a load balancer may hold
-//! services that are ready.
+//! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller
+//! waits for it. Callers that are waiting when the circuit opens are woken.
+//! [`Builder::on_not_ready`](crate::Builder::on_not_ready) determines how an error instead of readiness is
+//! counted, and a caller that stopped waiting. A probe is reserved only by the call itself, so a load
+//! balancer may hold services that are ready.
 //!
 //! **Dropped calls.** How a dropped future is counted depends on the side of the circuit, unless
 //! [`Builder::on_drop`](crate::Builder::on_drop) is set:
@@ -45,11 +46,11 @@
 //! | [`CircuitBreakerLayer::new`], in a client | a time-out around it: the dependency hangs | a failure |
 //! | [`CircuitBreakerLayer::http`], in a server | a client that closes its connection, for example when a user leaves a page | nothing |
 //!
-//! A server that hangs is then detected only by its own time-out. Put the time-out inside of the circuit, with a status of 500 or above:
-//! in axum, add the layer with the time-out before the one with the circuit.
+//! A server that hangs is then detected only by its own time-out. Put the time-out inside of the circuit,
+//! with a status of 500 or above: in axum, add the layer with the time-out before the one with the circuit.
 //!
-//! **Retries.** [`RetryLayer`] goes outside of the circuit. It repeats failed calls, never rejected ones, and no more than its [`Budget`]
-//! allows.
+//! **Retries.** [`RetryLayer`] goes outside of the circuit. It repeats failed calls, never rejected ones, and
+//! no more than its [`Budget`] allows.
 
 use clock::PreciseClock;
 use tower_layer::Layer;
@@ -86,16 +87,26 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByResult, AsError, C> {
     /// For clients: an `Err` of the service and a dropped call are failures, and an open circuit is an error.
     #[must_use]
     pub const fn new(breaker: CircuitBreaker<C>) -> Self {
-        Self { breaker, judge: ByResult, on_open: AsError, on_drop: Dropped::Failure }
+        Self {
+            breaker,
+            judge: ByResult,
+            on_open: AsError,
+            on_drop: Dropped::Failure,
+        }
     }
 }
 
 impl<C: clock::Clock> CircuitBreakerLayer<ByStatus, Unavailable, C> {
-    /// For servers: a response with a status of 500 or above is also a failure, and a client that disconnects is ignored. While the
-    /// circuit is open, the response is 503.
+    /// For servers: a response with a status of 500 or above is also a failure, and a client that disconnects
+    /// is ignored. While the circuit is open, the response is 503.
     #[must_use]
     pub const fn http(breaker: CircuitBreaker<C>) -> Self {
-        Self { breaker, judge: ByStatus, on_open: Unavailable, on_drop: Dropped::Ignored }
+        Self {
+            breaker,
+            judge: ByStatus,
+            on_open: Unavailable,
+            on_drop: Dropped::Ignored,
+        }
     }
 }
 
@@ -103,13 +114,23 @@ impl<J, O, C: clock::Clock> CircuitBreakerLayer<J, O, C> {
     /// Sets how results are classified: by a [`Judge`], or a closure over `Result<&Response, &Error>`.
     #[must_use]
     pub fn judged_by<K>(self, judge: K) -> CircuitBreakerLayer<K, O, C> {
-        CircuitBreakerLayer { breaker: self.breaker, judge, on_open: self.on_open, on_drop: self.on_drop }
+        CircuitBreakerLayer {
+            breaker: self.breaker,
+            judge,
+            on_open: self.on_open,
+            on_drop: self.on_drop,
+        }
     }
 
     /// Sets what callers get while the circuit is open.
     #[must_use]
     pub fn on_open<P>(self, on_open: P) -> CircuitBreakerLayer<J, P, C> {
-        CircuitBreakerLayer { breaker: self.breaker, judge: self.judge, on_open, on_drop: self.on_drop }
+        CircuitBreakerLayer {
+            breaker: self.breaker,
+            judge: self.judge,
+            on_open,
+            on_drop: self.on_drop,
+        }
     }
 }
 
@@ -117,7 +138,8 @@ impl<S, J: Clone, O: Clone, C: clock::Clock> Layer<S> for CircuitBreakerLayer<J,
     type Service = Guarded<S, J, O, C>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        let (judge, on_open) = (self.judge.clone(), self.on_open.clone());
+        let judge = self.judge.clone();
+        let on_open = self.on_open.clone();
         Guarded::new(inner, self.breaker.clone(), judge, on_open, self.on_drop)
     }
 }

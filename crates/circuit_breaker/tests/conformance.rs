@@ -22,10 +22,12 @@ fn memory() -> Setup<Case> {
     Setup::asynchronous(async |case: &Case, _url| {
         let clock = ManualClock::new();
         let store = Arc::new(Memory::with_clock(clock.clone()));
+
         let pass = move |time| {
             clock.advance(time);
             Box::pin(ready(())) as _
         };
+
         case.run(Fixture::new(store, pass)).await;
         Ok(())
     })
@@ -42,10 +44,12 @@ fn redis() -> Setup<Case> {
         let redis = backends::Redis::connect(&backends::Config::parse(url)?).await?;
         let clock = ManualClock::at(Time::from_nanos(1_700_000_000_000_000_000));
         let store = RedisStore::with_clock(redis, &testkit::unique("fleet"), clock.clone())?;
+
         let pass = move |time| {
             clock.advance(time);
             Box::pin(ready(())) as _
         };
+
         case.run(Fixture::new(Arc::new(store), pass)).await;
         Ok(())
     })

@@ -13,8 +13,8 @@ use crate::{Clock, PreciseClock, Time};
 
 /// A clock that a background thread updates at a fixed interval, so that a read is one atomic load.
 ///
-/// A reading is at most one interval old, plus the delay of the scheduler. Clones share the thread, which ends with the last of them.
-/// Readings are comparable with those of [`PreciseClock`].
+/// A reading is at most one interval old, plus the delay of the scheduler. Clones share the thread, which
+/// ends with the last of them. Readings are comparable with those of [`PreciseClock`].
 #[derive(Clone, Debug)]
 pub struct CoarseClock {
     nanos: Arc<AtomicU64>,
@@ -35,15 +35,20 @@ impl CoarseClock {
                 "the interval of a coarse clock is zero",
             ));
         }
+
         let precise = PreciseClock::new();
         let nanos = Arc::new(AtomicU64::new(precise.now().as_nanos()));
         let (stop, stopped) = sync_channel::<()>(0);
         let shared = Arc::clone(&nanos);
-        thread::Builder::new().name("coarse-clock".into()).spawn(move || {
-            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                shared.store(precise.now().as_nanos(), Ordering::Relaxed);
-            }
-        })?;
+
+        thread::Builder::new()
+            .name("coarse-clock".into())
+            .spawn(move || {
+                while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                    shared.store(precise.now().as_nanos(), Ordering::Relaxed);
+                }
+            })?;
+
         Ok(Self { nanos, _stop: stop })
     }
 }
@@ -63,11 +68,16 @@ mod tests {
     fn follows_the_precise_clock_and_never_leads_it() {
         let coarse = CoarseClock::start(Duration::from_micros(200)).unwrap();
         let precise = PreciseClock::new();
+
         let start = coarse.now();
         while coarse.now() == start {
-            assert!(precise.now().since(start) < Duration::from_secs(10), "the clock stands still");
+            assert!(
+                precise.now().since(start) < Duration::from_secs(10),
+                "the clock stands still"
+            );
             thread::yield_now();
         }
+
         assert!(coarse.now() <= precise.now());
     }
 

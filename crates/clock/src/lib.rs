@@ -1,7 +1,7 @@
 //! Clocks for code that takes the time as a parameter.
 //!
-//! Every rule in this workspace takes the time from a [`Clock`], so that a test can control it and a service can choose the cost of
-//! reading the clock:
+//! Every rule in this workspace takes the time from a [`Clock`], so that a test can control it and a service
+//! can choose the cost of reading the clock:
 //!
 //! | clock | resolution | cost of a read | use |
 //! |---|---|---|---|
@@ -36,9 +36,9 @@ use std::{fmt, sync::Arc};
 
 /// A source of time.
 ///
-/// Readings of one clock are comparable. Readings of different clocks are not, because each has its own origin; only the [`PreciseClock`]s
-/// and [`CoarseClock`]s of a process share one. Those two never go backwards. [`ManualClock`] does when a test sets it back, and rules
-/// must tolerate that.
+/// Readings of one clock are comparable. Readings of different clocks are not, because each has its own
+/// origin; only the [`PreciseClock`]s and [`CoarseClock`]s of a process share one. Those two never go
+/// backwards. [`ManualClock`] does when a test sets it back, and rules must tolerate that.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// The time now.
     fn now(&self) -> Time;

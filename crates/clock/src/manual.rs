@@ -24,7 +24,9 @@ impl ManualClock {
     /// A clock at `time`.
     #[must_use]
     pub fn at(time: Time) -> Self {
-        Self { nanos: Arc::new(AtomicU64::new(time.as_nanos())) }
+        Self {
+            nanos: Arc::new(AtomicU64::new(time.as_nanos())),
+        }
     }
 
     /// Moves the clock forward.

@@ -11,11 +11,12 @@ use crate::{Clock, Time, WallClock};
 
 /// The monotonic clock of the machine, read from the time-stamp counter if that is reliable.
 ///
-/// It starts at the current time of day, counted from the Unix epoch, so that days and hours begin at the usual times. Later adjustments
-/// of the system time do not affect it. All `PreciseClock`s of a process have the same time. The first use in a process calibrates the
-/// counter, which takes up to 200 ms.
+/// It starts at the current time of day, counted from the Unix epoch, so that days and hours begin at the
+/// usual times. Later adjustments of the system time do not affect it. All `PreciseClock`s of a process have
+/// the same time. The first use in a process calibrates the counter, which takes up to 200 ms.
 ///
-/// After a suspend or a migration to another host, the counter may restart. The clock then continues from the time of day.
+/// After a suspend or a migration to another host, the counter may restart. The clock then continues from the
+/// time of day.
 #[derive(Clone)]
 pub struct PreciseClock {
     counter: quanta::Clock,
@@ -48,9 +49,11 @@ trait Sources {
     fn wall(&self) -> u64;
 }
 
-/// A reading that is this many units of the counter behind the last check, or before it, is checked itself: about once a second.
+/// A reading that is this many units of the counter behind the last check, or before it, is checked itself:
+/// about once a second.
 const UNCHECKED: u64 = 1 << 32;
-/// A larger difference between the counter and the kernel's clock shows that the counter has restarted, or the machine was suspended.
+/// A larger difference between the counter and the kernel's clock shows that the counter has restarted, or
+/// the machine was suspended.
 const TOLERANCE: u64 = 1_000_000_000;
 
 impl PreciseClock {
@@ -58,13 +61,18 @@ impl PreciseClock {
     #[must_use]
     pub fn new() -> Self {
         static SHARED: OnceLock<(quanta::Clock, Calibration)> = OnceLock::new();
+
         let (counter, shared) = SHARED.get_or_init(|| {
             let counter = quanta::Clock::new();
             let shared = Calibration::default();
             shared.check(&Machine(&counter));
             (counter, shared)
         });
-        Self { counter: counter.clone(), shared }
+
+        Self {
+            counter: counter.clone(),
+            shared,
+        }
     }
 }
 
@@ -94,6 +102,7 @@ impl Calibration {
         // Loaded in this order: a thread that sees a new check also sees the matching offset.
         let checked = self.checked.load(Ordering::Acquire);
         let offset = self.offset.load(Ordering::Relaxed);
+
         if counter.wrapping_sub(checked) < UNCHECKED {
             sources.nanos(counter).wrapping_add(offset)
         } else {
@@ -105,14 +114,17 @@ impl Calibration {
     #[cold]
     fn check(&self, sources: &impl Sources) -> u64 {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let (counter, kernel) = (sources.counter(), sources.kernel());
+        let counter = sources.counter();
+        let kernel = sources.kernel();
         let nanos = sources.nanos(counter);
         let mut time = nanos.wrapping_add(self.offset.load(Ordering::Relaxed));
+
         let expected = last.time.saturating_add(kernel.saturating_sub(last.kernel));
         if last.time == 0 || time.abs_diff(expected) > TOLERANCE {
             time = expected.max(sources.wall());
             self.offset.store(time.wrapping_sub(nanos), Ordering::Relaxed);
         }
+
         *last = LastComparison { time, kernel };
         self.checked.store(counter, Ordering::Release);
         time
@@ -132,7 +144,10 @@ impl Sources for Machine<'_> {
         self.0.delta_as_nanos(0, counter)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the clock of the kernel, to compare with")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the clock of the kernel, to compare with"
+    )]
     fn kernel(&self) -> u64 {
         static START: OnceLock<Instant> = OnceLock::new();
         let start = START.get_or_init(Instant::now);
@@ -152,7 +167,9 @@ mod tests {
 
     #[test]
     fn never_goes_backwards_and_is_shared() {
-        let (a, b) = (PreciseClock::new(), PreciseClock::new());
+        let a = PreciseClock::new();
+        let b = PreciseClock::new();
+
         let mut last = a.now();
         for _ in 0..1_000 {
             let next = b.now();
@@ -164,7 +181,8 @@ mod tests {
 
     #[test]
     fn begins_at_the_time_of_day() {
-        let (precise, wall) = (PreciseClock::new().now(), WallClock.now());
+        let precise = PreciseClock::new().now();
+        let wall = WallClock.now();
         assert!(precise.since(wall).max(wall.since(precise)) < Duration::from_secs(60));
     }
 
@@ -208,15 +226,19 @@ mod tests {
     #[test]
     fn goes_on_when_the_counter_begins_anew() {
         for uptime in [0, 3, 100_000] {
-            let (fake, shared) = (Fake::default(), Calibration::default());
+            let fake = Fake::default();
+            let shared = Calibration::default();
             fake.wall.set(YEARS);
             fake.pass(uptime * SECOND);
+
             let start = shared.check(&fake);
             assert_eq!(start, YEARS + uptime * SECOND);
+
             for _ in 0..100 {
                 fake.pass(SECOND / 10);
                 shared.time(&fake);
             }
+
             assert_eq!(shared.time(&fake), start + 10 * SECOND);
             // An hour of suspend, which only the time of day includes.
             fake.wall.set(fake.wall.get() + 3_600 * SECOND);
@@ -229,8 +251,10 @@ mod tests {
 
     #[test]
     fn setting_the_time_of_day_does_not_change_this_clock() {
-        let (fake, shared) = (Fake::default(), Calibration::default());
+        let fake = Fake::default();
+        let shared = Calibration::default();
         fake.wall.set(YEARS);
+
         let start = shared.check(&fake);
         for wall in [0, 2 * YEARS] {
             fake.wall.set(wall);
@@ -239,6 +263,7 @@ mod tests {
                 shared.time(&fake);
             }
         }
+
         assert_eq!(shared.time(&fake), start + 20 * SECOND);
         // Also not when the counter restarts.
         fake.wall.set(0);

@@ -2,16 +2,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::{Clock, Time, time::saturating_nanos};
 
-/// The time of day, counted from the Unix epoch, so that readings of different processes and machines are comparable.
+/// The time of day, counted from the Unix epoch, so that readings of different processes and machines are
+/// comparable.
 ///
-/// Use it for stored times, such as the end of a lease or the creation of a record. Administrators and time servers adjust it, so it may
-/// go backwards, and it differs between machines.
+/// Use it for stored times, such as the end of a lease or the creation of a record. Administrators and time
+/// servers adjust it, so it may go backwards, and it differs between machines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WallClock;
 
 impl Clock for WallClock {
     #[inline]
-    #[expect(clippy::disallowed_methods, reason = "the one place from which the time of day is taken")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the one place from which the time of day is taken"
+    )]
     fn now(&self) -> Time {
         // A time before 1970 is treated as the epoch.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

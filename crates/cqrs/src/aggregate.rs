@@ -11,7 +11,8 @@ mod response;
 
 /// The rules of an entity such as an account or an order. A command leads to events, or is refused.
 ///
-/// Both functions must depend only on their arguments. They run again after a conflict, and whenever the state is loaded.
+/// Both functions must depend only on their arguments. They run again after a conflict, and whenever the
+/// state is loaded.
 pub trait Aggregate: Clone + Default + Send + Sync + 'static {
     /// The category of its streams, such as `account`.
     const CATEGORY: &'static str;
@@ -29,14 +30,15 @@ pub trait Aggregate: Clone + Default + Send + Sync + 'static {
     /// If the rules refuse the command.
     fn handle(&self, command: &Self::Command) -> Result<Vec<Self::Event>, Self::Error>;
 
-    /// Applies an event to the state. This cannot fail, because the event has happened. If it panics on an event of a new
-    /// command, none of the events of that command are stored.
+    /// Applies an event to the state. This cannot fail, because the event has happened. If it panics on an
+    /// event of a new command, none of the events of that command are stored.
     fn apply(&mut self, event: &Self::Event);
 }
 
 /// An aggregate whose state can be stored, so that long streams need not be read from the beginning.
 pub trait Snapshot: Aggregate {
-    /// The version of the stored form, and of what [`apply`](Aggregate::apply) does. Snapshots of other versions are ignored.
+    /// The version of the stored form, and of what [`apply`](Aggregate::apply) does. Snapshots of other
+    /// versions are ignored.
     const SCHEMA: u32;
 
     /// Appends the stored form of the state to `bytes`.
@@ -58,8 +60,9 @@ pub trait Snapshot: Aggregate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Done<E> {
-    /// The events of the command. Empty if there was nothing to do. A repeated command returns all events of its first execution.
-    /// If an earlier release of this crate has stored them, only the last one is returned.
+    /// The events of the command. Empty if there was nothing to do. A repeated command returns all events of
+    /// its first execution. If an earlier release of this crate has stored them, only the last one is
+    /// returned.
     pub events: Vec<E>,
     /// The version of the aggregate after the command.
     pub version: u64,
@@ -71,11 +74,21 @@ pub struct Done<E> {
 
 impl<E> Done<E> {
     pub(crate) const fn new(events: Vec<E>, at: Appended) -> Self {
-        Self { events, version: at.version, position: at.position, repeated: false }
+        Self {
+            events,
+            version: at.version,
+            position: at.position,
+            repeated: false,
+        }
     }
 
     pub(crate) const fn repeated(first: Appended) -> Self {
-        Self { events: Vec::new(), version: first.version, position: first.position, repeated: true }
+        Self {
+            events: Vec::new(),
+            version: first.version,
+            position: first.position,
+            repeated: true,
+        }
     }
 }
 
@@ -98,7 +111,8 @@ pub enum CommandError<E> {
     /// The aggregate refused the command.
     Refused(E),
     /// The store failed, or other writers were first in every attempt (`Conflict`). After an
-    /// [`Ambiguous`](crate::Retry::Ambiguous) error, the command may have been done: send it again with its id.
+    /// [`Ambiguous`](crate::Retry::Ambiguous) error, the command may have been done: send it again with its
+    /// id.
     Failed(Error),
 }
 
@@ -136,7 +150,8 @@ impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
     }
 }
 
-/// A refusal becomes an error of the kind `Invalid`, which is not retried. The error of a store stays as it is.
+/// A refusal becomes an error of the kind `Invalid`, which is not retried. The error of a store stays as it
+/// is.
 impl<E: fmt::Display> From<CommandError<E>> for Error {
     fn from(error: CommandError<E>) -> Self {
         match error {

@@ -22,8 +22,9 @@ use state_cache::StateCache;
 
 /// All aggregates of one type, by their keys. Clones share the loaded states.
 ///
-/// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on the length of the
-/// stream. If another writer has appended meanwhile, the append fails, and the command is decided again on the new state.
+/// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on
+/// the length of the stream. If another writer has appended meanwhile, the append fails, and the command is
+/// decided again on the new state.
 pub struct Aggregates<A: Aggregate, S = Memory> {
     inner: Arc<Inner<A, S>>,
     /// The stored form of the metadata for new events.
@@ -62,14 +63,20 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     /// Creates aggregates with settings.
     #[must_use]
     pub fn builder(store: &S) -> AggregatesBuilder<A, S> {
-        AggregatesBuilder { store: store.clone(), capacity: 1 << 20, retries: 32, snapshots: None }
+        AggregatesBuilder {
+            store: store.clone(),
+            capacity: 1 << 20,
+            retries: 32,
+            snapshots: None,
+        }
     }
 
-    /// Returns a handle on the same aggregates that stores `metadata` with each event of its commands, instead of any that this handle
-    /// stores. It is cheap enough to be made for each request.
+    /// Returns a handle on the same aggregates that stores `metadata` with each event of its commands,
+    /// instead of any that this handle stores. It is cheap enough to be made for each request.
     ///
-    /// A repeated command keeps the metadata of its first execution. Commands fail with `Invalid` if the metadata has more than
-    /// [`Metadata::MAX_BYTES`], and with `Unsupported` if the store cannot keep metadata.
+    /// A repeated command keeps the metadata of its first execution. Commands fail with `Invalid` if the
+    /// metadata has more than [`Metadata::MAX_BYTES`], and with `Unsupported` if the store cannot keep
+    /// metadata.
     ///
     /// ```
     /// use cqrs::{Aggregate, Aggregates, Metadata};
@@ -82,7 +89,10 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     #[must_use]
     pub fn with_metadata(&self, metadata: &Metadata) -> Self {
         let metadata = (!metadata.is_empty()).then(|| metadata.encode().into());
-        Self { inner: Arc::clone(&self.inner), metadata }
+        Self {
+            inner: Arc::clone(&self.inner),
+            metadata,
+        }
     }
 
     /// Executes a command on the aggregate with this key. An aggregate begins with its first event.
@@ -97,14 +107,15 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the command was done, is still done later, or is not done. Give it an id to repeat it safely.
+    /// If the future is dropped, the command was done, is still done later, or is not done. Give it an id to
+    /// repeat it safely.
     pub async fn execute(&self, key: &str, command: A::Command) -> Answer<A> {
         self.send(key, command, None).await
     }
 
-    /// Executes a command only once, however often it is sent with this id. Later calls return the result of the first, with its
-    /// events. A command that was refused, or that had nothing to do, is decided again. Later commands may have reversed those events,
-    /// which the [current state](Self::current) tells.
+    /// Executes a command only once, however often it is sent with this id. Later calls return the result of
+    /// the first, with its events. A command that was refused, or that had nothing to do, is decided again.
+    /// Later commands may have reversed those events, which the [current state](Self::current) tells.
     ///
     /// # Errors
     ///
@@ -116,7 +127,8 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the command was done, is still done later, or is not done. It is safe to send it again.
+    /// If the future is dropped, the command was done, is still done later, or is not done. It is safe to
+    /// send it again.
     pub async fn execute_once(&self, id: CommandId, key: &str, command: A::Command) -> Answer<A> {
         self.send(key, command, Some(id)).await
     }
@@ -143,11 +155,13 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
                 }
             }
         };
+
         if let (Ok(done), Some(id)) = (&mut answer, id)
             && done.repeated
         {
             done.events = inner.events_of(key, id, done.version).await?;
         }
+
         telemetry::command(
             inner.backend,
             match &answer {
@@ -157,11 +171,12 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
                 Err(CommandError::Failed(error)) => error.kind().as_str(),
             },
         );
+
         answer
     }
 
-    /// Returns the state of an aggregate, including all events that were acknowledged before. An aggregate that does not exist
-    /// has the default state, at version 0.
+    /// Returns the state of an aggregate, including all events that were acknowledged before. An aggregate
+    /// that does not exist has the default state, at version 0.
     ///
     /// Cancel safe.
     ///
@@ -173,14 +188,19 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         let stream = StreamId::new(A::CATEGORY, key)?;
         let mut loaded = inner.states.copy(&stream).unwrap_or_default();
         inner.load(&stream, &mut loaded).await?;
+
         let LoadedState { state, at, .. } = loaded;
-        Ok(Current { state, version: at.version, position: at.position })
+        Ok(Current {
+            state,
+            version: at.version,
+            position: at.position,
+        })
     }
 }
 
 impl<A: Aggregate, S: EventStore> Inner<A, S> {
-    /// Returns the events of a command that was done before, and ended at the version `last`. Repeats reads that fail, like an
-    /// append whose outcome is unknown.
+    /// Returns the events of a command that was done before, and ended at the version `last`. Repeats reads
+    /// that fail, like an append whose outcome is unknown.
     async fn events_of(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let mut backoff = task::BACKOFF;
         for _ in 0..task::LOOKS {
@@ -189,30 +209,41 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                 read => return read,
             }
         }
+
         self.read_command(key, id, last).await
     }
 
     async fn read_command(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let stream = StreamId::new(A::CATEGORY, key)?;
-        let first = self.store.find(&stream, id.of_first_event()).await?.map_or(last, |first| first.version);
+        let first = self
+            .store
+            .find(&stream, id.of_first_event())
+            .await?
+            .map_or(last, |first| first.version);
+
         let mut events = Vec::new();
         let mut before = first.saturating_sub(1);
         while before < last {
             let batch = self.store.read(&stream, before, (last - before) as usize).await?;
-            let Some(end) = batch.last().map(|event| event.version()) else { break };
+            let Some(end) = batch.last().map(|event| event.version()) else {
+                break;
+            };
+
             for event in batch.iter() {
                 events.push(event.decode().map_err(|error| {
                     Error::new(ErrorKind::Corrupt, "event", "read", format!("{event:?}: {error}"))
                         .with_source(error)
                 })?);
             }
+
             before = end;
         }
+
         Ok(events)
     }
 
-    /// Applies the events of the store that `loaded` lacks, and returns whether there were any. If the store has lost events
-    /// that the state includes, rebuilds the state from the remaining ones.
+    /// Applies the events of the store that `loaded` lacks, and returns whether there were any. If the store
+    /// has lost events that the state includes, rebuilds the state from the remaining ones.
     async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) -> Result<bool> {
         let before = loaded.at.version;
         if before == 0
@@ -220,16 +251,21 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         {
             snapshots.load(stream, loaded).await;
         }
+
         let mut is_anew = loaded.at.version == 0;
         loop {
             let batch = match self.store.read(stream, loaded.at.version, 1_024).await {
                 Err(error) if error.kind() == ErrorKind::Corrupt && !is_anew => {
-                    *loaded = LoadedState { revision: loaded.revision, ..LoadedState::default() };
+                    *loaded = LoadedState {
+                        revision: loaded.revision,
+                        ..LoadedState::default()
+                    };
                     is_anew = true;
                     continue;
                 }
                 read => read?,
             };
+
             loaded.read(&batch)?;
             if batch.is_end() || batch.is_empty() {
                 return Ok(loaded.at.version != before);
@@ -239,7 +275,8 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
 }
 
 impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
-    /// Sets how many states are kept in memory. The default is 2^20. Other states are loaded from their events.
+    /// Sets how many states are kept in memory. The default is 2^20. Other states are loaded from their
+    /// events.
     #[must_use]
     pub fn capacity(self, capacity: usize) -> Self {
         Self { capacity, ..self }
@@ -251,20 +288,29 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
         Self { retries, ..self }
     }
 
-    /// Stores the state of an aggregate in `registers` after every `every` events. The snapshots are a cache: if one is missing
-    /// or not valid, the events are read instead.
+    /// Stores the state of an aggregate in `registers` after every `every` events. The snapshots are a cache:
+    /// if one is missing or not valid, the events are read instead.
     #[must_use]
     pub fn snapshots(self, registers: &(impl Registers + Clone + 'static), every: u64) -> Self
     where
         A: Snapshot,
     {
-        Self { snapshots: Some(Snapshots::new(Arc::new(registers.clone()), every)), ..self }
+        Self {
+            snapshots: Some(Snapshots::new(Arc::new(registers.clone()), every)),
+            ..self
+        }
     }
 
     /// Creates the aggregates.
     #[must_use]
     pub fn build(self) -> Aggregates<A, S> {
-        let Self { store, capacity, retries, snapshots } = self;
+        let Self {
+            store,
+            capacity,
+            retries,
+            snapshots,
+        } = self;
+
         let capability = store.capability();
         let inner = Arc::new(Inner {
             backend: capability.backend,
@@ -274,19 +320,27 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
             snapshots,
             states: StateCache::new(capacity),
         });
-        Aggregates { inner, metadata: None }
+
+        Aggregates {
+            inner,
+            metadata: None,
+        }
     }
 }
 
 impl<A: Aggregate, S> Clone for Aggregates<A, S> {
     fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), metadata: self.metadata.clone() }
+        Self {
+            inner: Arc::clone(&self.inner),
+            metadata: self.metadata.clone(),
+        }
     }
 }
 
 impl<A: Aggregate, S> fmt::Debug for Aggregates<A, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (category, backend) = (A::CATEGORY, self.inner.backend);
+        let category = A::CATEGORY;
+        let backend = self.inner.backend;
         f.debug_struct("Aggregates")
             .field("category", &category)
             .field("backend", &backend)
@@ -296,7 +350,13 @@ impl<A: Aggregate, S> fmt::Debug for Aggregates<A, S> {
 
 impl<A: Aggregate, S: fmt::Debug> fmt::Debug for AggregatesBuilder<A, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { store, capacity, retries, .. } = self;
+        let Self {
+            store,
+            capacity,
+            retries,
+            ..
+        } = self;
+
         f.debug_struct("AggregatesBuilder")
             .field("aggregate", &type_name::<A>())
             .field("store", store)

@@ -35,8 +35,8 @@ impl CommandId {
         Self(u128::from(*PROCESS) << 64 | u128::from(count))
     }
 
-    /// The id of the command with the number `index` among those that follow from the event at `position`. It is the same in
-    /// every attempt. `source` names the sender.
+    /// The id of the command with the number `index` among those that follow from the event at `position`. It
+    /// is the same in every attempt. `source` names the sender.
     #[must_use]
     pub fn following(source: &str, position: Position, index: u16) -> Self {
         // The position and the index are stored unhashed, so ids of the same source cannot collide.
@@ -84,14 +84,14 @@ impl NewEvents {
     ///
     /// # Errors
     ///
-    /// `Invalid` if an event cannot be encoded, if it has more than [`MOST_BYTES`](Self::MOST_BYTES), or if the list already
-    /// contains the command. Nothing is added then.
+    /// `Invalid` if an event cannot be encoded, if it has more than [`MOST_BYTES`](Self::MOST_BYTES), or if
+    /// the list already contains the command. Nothing is added then.
     pub fn add<E: Event>(&mut self, events: &[E], command: Option<CommandId>) -> Result<()> {
         self.add_encoded(events, command, &[])
     }
 
-    /// Adds the events of a command, each with `metadata`. A store keeps it if its [`Capability`](crate::Capability) says so, as all
-    /// stores of this crate do.
+    /// Adds the events of a command, each with `metadata`. A store keeps it if its
+    /// [`Capability`](crate::Capability) says so, as all stores of this crate do.
     ///
     /// # Errors
     ///
@@ -112,21 +112,32 @@ impl NewEvents {
         metadata: &[u8],
     ) -> Result<()> {
         if metadata.len() > Metadata::MAX_BYTES {
-            let text = format!("the metadata has {} bytes: at most {}", metadata.len(), Metadata::MAX_BYTES);
+            let text = format!(
+                "the metadata has {} bytes: at most {}",
+                metadata.len(),
+                Metadata::MAX_BYTES
+            );
             return Err(Error::new(ErrorKind::Invalid, "event", "append", text));
         }
 
-        let (count, bytes) = (self.events.len(), self.payload.len());
+        let count = self.events.len();
+        let bytes = self.payload.len();
         let metadata_range = self.metadata.len()..self.metadata.len() + metadata.len();
+
         let mut add = || {
             if command.is_some_and(|command| self.has(command)) {
                 return Err("the command was appended already".to_owned());
             }
+
             for event in events {
                 let start = self.payload.len();
-                event.encode(&mut self.payload).map_err(|error| error.to_string())?;
+                event
+                    .encode(&mut self.payload)
+                    .map_err(|error| error.to_string())?;
+
                 let end = self.payload.len();
                 let kind = event.kind();
+
                 if end - start > Self::MOST_BYTES {
                     let most = Self::MOST_BYTES;
                     return Err(format!(
@@ -135,13 +146,21 @@ impl NewEvents {
                         end - start
                     ));
                 }
+
                 if kind.name().len() > usize::from(u8::MAX) {
                     return Err("the name of an event has more than 255 bytes".to_owned());
                 }
-                self.events.push(EventBounds { kind, end, metadata: metadata_range.clone() });
+
+                self.events.push(EventBounds {
+                    kind,
+                    end,
+                    metadata: metadata_range.clone(),
+                });
             }
+
             Ok(())
         };
+
         if let Err(why) = add() {
             self.events.truncate(count);
             self.payload.truncate(bytes);
@@ -149,11 +168,13 @@ impl NewEvents {
         }
 
         self.metadata.extend_from_slice(metadata);
+
         if let Some(command) = command
             && !events.is_empty()
         {
             self.commands.push((command, self.events.len()));
         }
+
         Ok(())
     }
 
@@ -165,12 +186,15 @@ impl NewEvents {
         metadata: &[u8],
     ) -> Result<()> {
         self.add_encoded(events, command, metadata)?;
+
         if let Some(command) = command
             && events.len() > 1
         {
             // Behind the command itself, which a store therefore finds first when it is repeated.
-            self.commands.push((command.of_first_event(), self.events.len() - events.len() + 1));
+            self.commands
+                .push((command.of_first_event(), self.events.len() - events.len() + 1));
         }
+
         Ok(())
     }
 
@@ -202,10 +226,12 @@ impl NewEvents {
         })
     }
 
-    /// The stored metadata of each event, in order; empty for an event without any. A backend passes it unchanged to
-    /// [`BatchBuilder::push_with_metadata`](crate::BatchBuilder::push_with_metadata).
+    /// The stored metadata of each event, in order; empty for an event without any. A backend passes it
+    /// unchanged to [`BatchBuilder::push_with_metadata`](crate::BatchBuilder::push_with_metadata).
     pub fn raw_metadata(&self) -> impl Iterator<Item = &[u8]> {
-        self.events.iter().map(|event| &self.metadata[event.metadata.clone()])
+        self.events
+            .iter()
+            .map(|event| &self.metadata[event.metadata.clone()])
     }
 
     /// Returns whether any event has metadata.
@@ -223,7 +249,12 @@ impl NewEvents {
     #[cfg(feature = "scylla")]
     pub(crate) fn stored_bytes(&self) -> usize {
         let kinds: usize = self.events.iter().map(|event| 9 + event.kind.name().len()).sum();
-        let lengths = if self.has_metadata() { 9 + 4 * self.events.len() } else { 0 };
+        let lengths = if self.has_metadata() {
+            9 + 4 * self.events.len()
+        } else {
+            0
+        };
+
         let metadata: usize = self.raw_metadata().map(<[u8]>::len).sum();
         self.payload.len() + kinds + lengths + metadata + 20 * self.commands.len()
     }
@@ -237,7 +268,12 @@ impl NewEvents {
 
     /// Returns an id by which the whole append can be found. Gives the last command an id if it has none.
     pub(crate) fn sign(&mut self) -> CommandId {
-        match self.commands.iter().rev().find(|(_, count)| *count == self.events.len()) {
+        match self
+            .commands
+            .iter()
+            .rev()
+            .find(|(_, count)| *count == self.events.len())
+        {
             Some((command, _)) => *command,
             None => {
                 let command = CommandId::unique();
@@ -273,8 +309,8 @@ pub enum AppendError {
         /// The last event of the command.
         first: Appended,
     },
-    /// The store failed. After an [`Ambiguous`](crate::Retry::Ambiguous) error, the events may have been appended. It is safe
-    /// to repeat the call if the commands have ids, since each id is stored only once.
+    /// The store failed. After an [`Ambiguous`](crate::Retry::Ambiguous) error, the events may have been
+    /// appended. It is safe to repeat the call if the commands have ids, since each id is stored only once.
     Failed(Error),
 }
 

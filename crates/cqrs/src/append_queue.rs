@@ -23,7 +23,8 @@ pub(crate) struct PendingAppend {
 pub(crate) type AppendQueue = Queue<PendingAppend>;
 pub(crate) type AppendWorker = Worker<PendingAppend>;
 
-/// Adds an append to the queue of a shard, and waits for its answer. Calls `spawn` if no task executes the appends.
+/// Adds an append to the queue of a shard, and waits for its answer. Calls `spawn` if no task executes the
+/// appends.
 pub(crate) async fn append(
     backend: &'static str,
     (shard, queue): (u32, &AppendQueue),
@@ -31,7 +32,13 @@ pub(crate) async fn append(
     spawn: impl FnOnce(AppendWorker),
 ) -> Answer {
     let (answer, answered) = oneshot::channel();
-    let job = PendingAppend { stream: stream.clone(), expected, events: events.clone(), answer };
+    let job = PendingAppend {
+        stream: stream.clone(),
+        expected,
+        events: events.clone(),
+        answer,
+    };
+
     match queue.push(job, MOST_WAITING) {
         Ok(Some(worker)) => spawn(worker),
         Ok(None) => {}
@@ -40,7 +47,10 @@ pub(crate) async fn append(
             return Err(Error::new(ErrorKind::Overloaded, backend, "append", text).into());
         }
     }
-    answered.await.unwrap_or_else(|_| Err(abandoned(backend, "append").into()))
+
+    answered
+        .await
+        .unwrap_or_else(|_| Err(abandoned(backend, "append").into()))
 }
 
 /// Answers all jobs with the same error.

@@ -35,8 +35,8 @@ pub(crate) struct Chunk {
     text: Vec<u8>,
     /// A short list, since a service has few kinds of events.
     kinds: Vec<Kind>,
-    /// The length of the metadata of each event, up to the last event that has some. Apart from the records, so that events without
-    /// metadata take no more memory.
+    /// The length of the metadata of each event, up to the last event that has some. Apart from the records,
+    /// so that events without metadata take no more memory.
     metadata_lengths: Vec<u32>,
 }
 
@@ -57,18 +57,34 @@ impl Batch {
     /// Starts a batch of events of `shard`. For backends.
     #[must_use]
     pub fn builder(shard: u32) -> BatchBuilder {
-        BatchBuilder { shard, chunk: Chunk::default() }
+        BatchBuilder {
+            shard,
+            chunk: Chunk::default(),
+        }
     }
 
     pub(crate) const fn new(shard: u32, chunk: Arc<Chunk>, range: Range<usize>, is_end: bool) -> Self {
-        Self { shard, chunk: Some(chunk), range, is_end, server: None }
+        Self {
+            shard,
+            chunk: Some(chunk),
+            range,
+            is_end,
+            server: None,
+        }
     }
 
     pub(crate) const fn empty(shard: u32) -> Self {
-        Self { shard, chunk: None, range: 0..0, is_end: true, server: None }
+        Self {
+            shard,
+            chunk: None,
+            range: 0..0,
+            is_end: true,
+            server: None,
+        }
     }
 
-    /// Identifies the run of the server that has returned the batch. Another one may have other events at the same positions.
+    /// Identifies the run of the server that has returned the batch. Another one may have other events at the
+    /// same positions.
     pub(crate) const fn server(&self) -> Option<NonZeroU64> {
         self.server
     }
@@ -122,7 +138,10 @@ impl Batch {
     pub(crate) fn after(&self, number: u64) -> Self {
         let first = self.get(0).map_or(0, |event| event.position().number);
         let passed = (number + 1).saturating_sub(first).min(self.len() as u64) as usize;
-        Self { range: self.range.start + passed..self.range.end, ..self.clone() }
+        Self {
+            range: self.range.start + passed..self.range.end,
+            ..self.clone()
+        }
     }
 
     /// Returns the last event.
@@ -155,7 +174,8 @@ impl BatchBuilder {
         self.push_with_metadata(number, stream, version, kind, payload, &[])
     }
 
-    /// Like [`push`](Self::push), with what [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata) returned for the event.
+    /// Like [`push`](Self::push), with what [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata)
+    /// returned for the event.
     #[must_use]
     pub fn push_with_metadata(
         &mut self,
@@ -170,11 +190,25 @@ impl BatchBuilder {
         if chunk.records.is_empty() {
             chunk.base = number;
         }
+
         let fits = chunk.text.len() < Self::FULL && u16::try_from(stream.len()).is_ok();
         match u32::try_from(number - chunk.base) {
             Ok(from_base) if fits => {
-                let at = EventPosition { from_base, version, back: 0 };
-                chunk.push(at, stream.as_bytes(), kind, || Kind::stored(kind.0, kind.1), payload, metadata);
+                let at = EventPosition {
+                    from_base,
+                    version,
+                    back: 0,
+                };
+
+                chunk.push(
+                    at,
+                    stream.as_bytes(),
+                    kind,
+                    || Kind::stored(kind.0, kind.1),
+                    payload,
+                    metadata,
+                );
+
                 true
             }
             _ => false,
@@ -184,12 +218,24 @@ impl BatchBuilder {
     /// Adds at most `most` events of another batch, and returns how many fitted.
     #[cfg(feature = "kafka")]
     pub(crate) fn extend(&mut self, batch: &Batch, most: usize) -> usize {
-        batch.iter().take(most).take_while(|event| self.push_copy(event)).count()
+        batch
+            .iter()
+            .take(most)
+            .take_while(|event| self.push_copy(event))
+            .count()
     }
 
     /// Like [`push`](Self::push), for an event of another batch.
     pub(crate) fn push_copy(&mut self, event: &Recorded<'_>) -> bool {
-        let Recorded { position, version, kind, payload, metadata, .. } = *event;
+        let Recorded {
+            position,
+            version,
+            kind,
+            payload,
+            metadata,
+            ..
+        } = *event;
+
         let kind = (kind.name(), kind.version());
         self.push_with_metadata(position.number, event.stream(), version, kind, payload, metadata)
     }
@@ -213,8 +259,15 @@ pub(crate) struct EventPosition {
 impl Chunk {
     /// An empty chunk with room for this many records and bytes.
     pub(crate) fn with_capacity(base: u64, records: usize, bytes: usize) -> Self {
-        let (records, text) = (Vec::with_capacity(records), Vec::with_capacity(bytes));
-        Self { base, records, text, ..Self::default() }
+        let records = Vec::with_capacity(records);
+        let text = Vec::with_capacity(bytes);
+
+        Self {
+            base,
+            records,
+            text,
+            ..Self::default()
+        }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -239,18 +292,24 @@ impl Chunk {
         payload: &[u8],
         metadata: &[u8],
     ) {
-        let known = self.kinds.iter().position(|known| known.version() == kind.1 && known.name() == kind.0);
+        let known = self
+            .kinds
+            .iter()
+            .position(|known| known.version() == kind.1 && known.name() == kind.0);
         let kind = known.unwrap_or_else(|| {
             self.kinds.push(new());
             self.kinds.len() - 1
         });
+
         self.text.extend_from_slice(stream);
         self.text.extend_from_slice(payload);
+
         if !metadata.is_empty() {
             self.text.extend_from_slice(metadata);
             self.metadata_lengths.resize(self.records.len(), 0);
             self.metadata_lengths.push(metadata.len() as u32);
         }
+
         self.records.push(Record {
             version: place.version,
             number: place.from_base,
@@ -263,11 +322,20 @@ impl Chunk {
 
     /// Copies some of the events.
     pub(crate) fn part(&self, range: Range<usize>) -> Self {
-        let (from, to) = (self.start(range.start), self.start(range.end));
-        let metadata_lengths =
-            self.metadata_lengths.iter().take(range.end).skip(range.start).copied().collect();
+        let from = self.start(range.start);
+        let to = self.start(range.end);
+
+        let metadata_lengths = self
+            .metadata_lengths
+            .iter()
+            .take(range.end)
+            .skip(range.start)
+            .copied()
+            .collect();
+
         let mut records = self.records[range].to_vec();
         records.iter_mut().for_each(|record| record.end -= from as u32);
+
         Self {
             base: self.base,
             records,
@@ -280,11 +348,18 @@ impl Chunk {
     pub(crate) fn recorded(&self, shard: u32, index: usize) -> Recorded<'_> {
         let record = &self.records[index];
         let text = &self.text[self.start(index)..record.end as usize];
-        let metadata_length = self.metadata_lengths.get(index).map_or(0, |length| *length as usize);
+        let metadata_length = self
+            .metadata_lengths
+            .get(index)
+            .map_or(0, |length| *length as usize);
         let (text, metadata) = text.split_at(text.len() - metadata_length);
         let (stream, payload) = text.split_at(usize::from(record.name));
+
         Recorded {
-            position: Position { shard, number: self.base + u64::from(record.number) },
+            position: Position {
+                shard,
+                number: self.base + u64::from(record.number),
+            },
             version: record.version,
             stream,
             kind: &self.kinds[usize::from(record.kind)],
@@ -295,7 +370,9 @@ impl Chunk {
 
     /// The start of the text of an event.
     fn start(&self, index: usize) -> usize {
-        index.checked_sub(1).map_or(0, |before| self.records[before].end as usize)
+        index
+            .checked_sub(1)
+            .map_or(0, |before| self.records[before].end as usize)
     }
 }
 
@@ -368,7 +445,9 @@ impl<'a> Recorded<'a> {
 
     fn parts(&self) -> (&'a [u8], &'a [u8]) {
         let dash = self.stream.iter().position(|byte| *byte == b'-');
-        dash.map_or((self.stream, &[]), |dash| (&self.stream[..dash], &self.stream[dash + 1..]))
+        dash.map_or((self.stream, &[]), |dash| {
+            (&self.stream[..dash], &self.stream[dash + 1..])
+        })
     }
 }
 
@@ -387,8 +466,17 @@ backends::impl_debug!(BatchBuilder { events: chunk.len() });
 
 impl fmt::Debug for Recorded<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { position, version, kind, payload, .. } = self;
-        let (stream, name, bytes) = (self.stream(), kind.name(), payload.len());
+        let Self {
+            position,
+            version,
+            kind,
+            payload,
+            ..
+        } = self;
+
+        let stream = self.stream();
+        let name = kind.name();
+        let bytes = payload.len();
         write!(f, "{stream}@{version} at {position}: {name} of {bytes} bytes")
     }
 }

@@ -34,8 +34,8 @@ pub struct Fixture {
     hold: Arc<Hold>,
 }
 
-/// Appends to a new stream, and calls the last argument before the append is complete. The append is delayed until that
-/// returns, which blocks its thread.
+/// Appends to a new stream, and calls the last argument before the append is complete. The append is delayed
+/// until that returns, which blocks its thread.
 pub type Hold = dyn Fn(StreamId, NewEvents, Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<Appended, AppendError>>
     + Send
     + Sync;
@@ -55,18 +55,25 @@ pub fn cases() -> Vec<Case> {
         registers::cases,
         lifecycle::cases,
     ];
+
     all.into_iter().flat_map(|cases| cases()).collect()
 }
 
 impl Fixture {
-    /// Creates a fixture from two handles on one empty store, its registers, and a function that delays an append.
+    /// Creates a fixture from two handles on one empty store, its registers, and a function that delays an
+    /// append.
     pub fn new(
         store: Arc<dyn DynStore>,
         other: Arc<dyn DynStore>,
         registers: Arc<dyn DynRegisters>,
         hold: Arc<Hold>,
     ) -> Self {
-        Self { store, other, registers, hold }
+        Self {
+            store,
+            other,
+            registers,
+            hold,
+        }
     }
 
     /// Appends strings as events, and panics if that fails.
@@ -89,14 +96,21 @@ impl Fixture {
                 let batch = done(self.store.read_shard(shard, after, 1_000).await);
                 log.extend(batch.iter().map(|event| {
                     assert_eq!(event.position().shard, shard);
-                    (event.position().number, event.stream().to_owned(), event.version())
+                    (
+                        event.position().number,
+                        event.stream().to_owned(),
+                        event.version(),
+                    )
                 }));
+
                 if batch.is_empty() {
                     break;
                 }
             }
+
             logs.push(log);
         }
+
         logs
     }
 }
@@ -119,7 +133,9 @@ impl Event for Text {
 
     fn decode(name: &str, version: u32, payload: &[u8]) -> Result<Self, EventError> {
         match (name, version) {
-            ("text", 1) => String::from_utf8(payload.to_vec()).map(Self).map_err(EventError::new),
+            ("text", 1) => String::from_utf8(payload.to_vec())
+                .map(Self)
+                .map_err(EventError::new),
             _ => Err(EventError::unknown(name, version)),
         }
     }

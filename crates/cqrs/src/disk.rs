@@ -33,8 +33,8 @@ const OTHERS: Duration = Duration::from_millis(50);
 
 /// A store in a local folder. Acknowledged events survive `kill -9` and a power cut.
 ///
-/// All events of a store have one order. Concurrent writes share one synchronisation of the disk. Several processes may use the
-/// same store.
+/// All events of a store have one order. Concurrent writes share one synchronisation of the disk. Several
+/// processes may use the same store.
 #[derive(Clone)]
 pub struct DiskStore(Arc<Inner>);
 
@@ -50,7 +50,8 @@ struct Inner {
 }
 
 impl DiskStore {
-    /// Opens the store `name` in a folder, and creates it if it does not exist. Stores of different names are separate.
+    /// Opens the store `name` in a folder, and creates it if it does not exist. Stores of different names are
+    /// separate.
     ///
     /// Cancel safe.
     ///
@@ -61,8 +62,13 @@ impl DiskStore {
         disk.migrate("cqrs", sql::STEPS).await?;
         disk.migrate("cqrs-metadata", sql::METADATA_STEPS).await?;
         let owned = name.to_owned();
-        let log = disk.write("open", move |connection| sql::log(connection, &owned)).await?;
-        let head = disk.read("open", move |connection| sql::head(connection, log)).await?;
+        let log = disk
+            .write("open", move |connection| sql::log(connection, &owned))
+            .await?;
+        let head = disk
+            .read("open", move |connection| sql::head(connection, log))
+            .await?;
+
         Ok(Self(Arc::new(Inner {
             disk: disk.clone(),
             name: name.into(),
@@ -73,8 +79,9 @@ impl DiskStore {
         })))
     }
 
-    /// Appends like [`EventStore::append`], within your own transaction: your rows and the events are committed together. Call
-    /// it inside [`Disk::write`] on the folder of this store. Feature `rusqlite-0_39`.
+    /// Appends like [`EventStore::append`], within your own transaction: your rows and the events are
+    /// committed together. Call it inside [`Disk::write`] on the folder of this store. Feature
+    /// `rusqlite-0_39`.
     ///
     /// # Errors
     ///
@@ -101,7 +108,11 @@ impl DiskStore {
     }
 
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.0.is_closed.load(Ordering::Acquire) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.0.is_closed.load(Ordering::Acquire) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     /// Notes that an event of this number exists, and wakes waiting readers.
@@ -119,11 +130,17 @@ impl DiskStore {
     ) -> Result<T> {
         self.check(op)?;
         let log = self.0.log;
-        self.0.disk.read(op, move |connection| read(connection, log)).await
+        self.0
+            .disk
+            .read(op, move |connection| read(connection, log))
+            .await
     }
 }
 
-backends::impl_debug!(DiskStore { disk: 0.disk, name: 0.name });
+backends::impl_debug!(DiskStore {
+    disk: 0.disk,
+    name: 0.name
+});
 
 impl Feed for DiskStore {
     fn capability(&self) -> Capability {
@@ -135,7 +152,11 @@ impl Feed for DiskStore {
         if shard > 0 || limit == 0 {
             return Ok(Batch::empty(shard));
         }
-        self.read_by("read", move |connection, log| sql::read_log(connection, log, after, limit)).await
+
+        self.read_by("read", move |connection, log| {
+            sql::read_log(connection, log, after, limit)
+        })
+        .await
     }
 
     async fn news(&self, seen: &Token) -> Result<()> {
@@ -171,9 +192,13 @@ impl EventStore for DiskStore {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         self.check("append")?;
-        let (log, stream, events) = (self.0.log, stream.clone(), events.clone());
+        let log = self.0.log;
+        let stream = stream.clone();
+        let events = events.clone();
+
         let append =
             move |connection: &Connection| sql::append(connection, log, stream.as_str(), expected, &events);
+
         let appended = self.0.disk.write("append", append).await??;
         self.saw(appended.position.number);
         Ok(appended)
@@ -181,15 +206,19 @@ impl EventStore for DiskStore {
 
     async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         let stream = stream.clone();
-        self.read_by("read", move |connection, log| sql::read(connection, log, stream.as_str(), after, limit))
-            .await
+        self.read_by("read", move |connection, log| {
+            sql::read(connection, log, stream.as_str(), after, limit)
+        })
+        .await
     }
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let stream = stream.clone();
-        self.read_by("find", move |connection, log| match sql::stream(connection, log, stream.as_str())? {
-            Some(found) => sql::command(connection, found.stream, command),
-            None => Ok(None),
+        self.read_by("find", move |connection, log| {
+            match sql::stream(connection, log, stream.as_str())? {
+                Some(found) => sql::command(connection, found.stream, command),
+                None => Ok(None),
+            }
         })
         .await
     }
@@ -202,13 +231,19 @@ impl EventStore for DiskStore {
 impl Registers for DiskStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         let name = self.register(name);
-        self.read_by("load", move |connection, _| sql::load(connection, &name)).await
+        self.read_by("load", move |connection, _| sql::load(connection, &name))
+            .await
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
         self.check("save")?;
         let register = self.register(name);
         let save = move |connection: &Connection| sql::save(connection, &register, revision, &value);
-        self.0.disk.write("save", save).await?.map_err(|found| revision_conflict(BACKEND, name, found))
+
+        self.0
+            .disk
+            .write("save", save)
+            .await?
+            .map_err(|found| revision_conflict(BACKEND, name, found))
     }
 }

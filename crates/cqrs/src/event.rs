@@ -40,13 +40,19 @@ impl Kind {
     /// A kind of event that this program writes.
     #[must_use]
     pub const fn new(name: &'static str, version: u32) -> Self {
-        Self { name: Cow::Borrowed(name), version }
+        Self {
+            name: Cow::Borrowed(name),
+            version,
+        }
     }
 
     /// A kind of event that was read from a store.
     #[must_use]
     pub fn stored(name: &str, version: u32) -> Self {
-        Self { name: Cow::Owned(name.to_owned()), version }
+        Self {
+            name: Cow::Owned(name.to_owned()),
+            version,
+        }
     }
 
     /// The name, such as `deposited`.
@@ -62,7 +68,8 @@ impl Kind {
     }
 }
 
-/// Converts an earlier stored form to a later one. It is a pure function, and runs whenever such an event is read.
+/// Converts an earlier stored form to a later one. It is a pure function, and runs whenever such an event is
+/// read.
 #[derive(Clone, Copy, Debug)]
 pub struct Upcast {
     /// The name and version that the function converts.
@@ -80,7 +87,10 @@ pub struct Upcast {
 /// The errors of the upcasts and of [`Event::decode`].
 pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<E, EventError> {
     let step = |from: (&str, u32)| E::UPCASTS.iter().find(|upcast| upcast.from == from);
-    let Some(mut upcast) = step((name, version)) else { return E::decode(name, version, payload) };
+    let Some(mut upcast) = step((name, version)) else {
+        return E::decode(name, version, payload);
+    };
+
     let mut payload = (upcast.change)(payload)?;
     // The limit also ends upcasts that form a cycle.
     for _ in 1..E::UPCASTS.len() {
@@ -88,6 +98,7 @@ pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<
         payload = (next.change)(&payload)?;
         upcast = next;
     }
+
     E::decode(upcast.to.0, upcast.to.1, &payload)
 }
 
@@ -104,7 +115,9 @@ impl EventError {
     /// The error for a name and version that this program does not know.
     #[must_use]
     pub fn unknown(name: &str, version: u32) -> Self {
-        Self::new(format_args!("no event {name:?} of version {version} is known here"))
+        Self::new(format_args!(
+            "no event {name:?} of version {version} is known here"
+        ))
     }
 }
 
@@ -116,7 +129,8 @@ impl fmt::Display for EventError {
 
 impl error::Error for EventError {}
 
-/// `Corrupt`, which is not retried: in a [`Reaction`](crate::Reaction), `?` parks the stream of an event that cannot be read.
+/// `Corrupt`, which is not retried: in a [`Reaction`](crate::Reaction), `?` parks the stream of an event that
+/// cannot be read.
 impl From<EventError> for Error {
     fn from(error: EventError) -> Self {
         Self::new(ErrorKind::Corrupt, "event", "read", error.0)

@@ -1,5 +1,5 @@
-//! The common part of all readers of a log: they follow it in the background, report their progress, and let callers wait for
-//! it.
+//! The common part of all readers of a log: they follow it in the background, report their progress, and let
+//! callers wait for it.
 
 use std::{
     future::{pending, ready},
@@ -47,13 +47,14 @@ pub(crate) trait EventSink: Send + Sync + 'static {
     /// Begins another round for parked streams.
     fn begin_round(&self) -> Pass;
 
-    /// Makes the target retry its parked streams by itself, and returns the round. `None` if the events have to be offered
-    /// again.
+    /// Makes the target retry its parked streams by itself, and returns the round. `None` if the events have
+    /// to be offered again.
     fn retry(&self) -> Option<u64> {
         None
     }
 
-    /// Continues with streams that wait in the target itself. Returns the number of events that were read for them.
+    /// Continues with streams that wait in the target itself. Returns the number of events that were read for
+    /// them.
     fn resume_waiting(&self) -> BoxFuture<'_, Result<usize>> {
         Box::pin(ready(Ok(0)))
     }
@@ -64,8 +65,8 @@ pub(crate) trait EventSink: Send + Sync + 'static {
     }
 }
 
-/// A reader that follows a store in the background. Every [`View`](crate::View) and [`Reactor`](crate::Reactor) is one. It
-/// stops when the last clone is dropped.
+/// A reader that follows a store in the background. Every [`View`](crate::View) and
+/// [`Reactor`](crate::Reactor) is one. It stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Follower {
     shared: Arc<Inner>,
@@ -112,8 +113,8 @@ pub struct Status {
     pub seen: Token,
     /// The number of parked streams.
     pub parked: usize,
-    /// The number of streams of a [`Reactor`](crate::Reactor) that wait for another attempt, or catch up after one. All others
-    /// continue.
+    /// The number of streams of a [`Reactor`](crate::Reactor) that wait for another attempt, or catch up
+    /// after one. All others continue.
     pub waiting: usize,
     /// The error that delays the reader, or one of its streams.
     pub trouble: Option<Arc<str>>,
@@ -128,6 +129,7 @@ impl Follower {
         trial: Duration,
     ) -> Self {
         telemetry::begin(name);
+
         let shared = Arc::new(Inner {
             name: name.into(),
             feed,
@@ -142,29 +144,38 @@ impl Follower {
             has_caught_up: AtomicBool::new(false),
             is_over: AtomicBool::new(false),
         });
+
         let task = tokio::spawn(Arc::clone(&shared).run());
-        Self { shared, _task: Arc::new(Task(task.abort_handle())) }
+        Self {
+            shared,
+            _task: Arc::new(Task(task.abort_handle())),
+        }
     }
 
-    /// Waits until this reader has seen `goal`: the position of a write, or a [`Token`] of several. Later reads include these
-    /// writes.
+    /// Waits until this reader has seen `goal`: the position of a write, or a [`Token`] of several. Later
+    /// reads include these writes.
     ///
-    /// If a stream of a [`Reactor`](crate::Reactor) waits for another attempt, it delays callers that wait for one of its
-    /// events. It also delays callers that wait for a token of several writes with later positions in its shard.
+    /// If a stream of a [`Reactor`](crate::Reactor) waits for another attempt, it delays callers that wait
+    /// for one of its events. It also delays callers that wait for a token of several writes with later
+    /// positions in its shard.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Timeout` if the reader has not seen the goal `within` this time; `Corrupt` if the stream of the event is parked, or if
-    /// the reader has seen events that the store has lost; `Closed` if the store was closed.
+    /// `Timeout` if the reader has not seen the goal `within` this time; `Corrupt` if the stream of the event
+    /// is parked, or if the reader has seen events that the store has lost; `Closed` if the store was closed.
     pub async fn wait(&self, goal: impl Into<Token>, within: Duration) -> Result<()> {
-        let (goal, shared, start) = (goal.into(), &*self.shared, Instant::now());
+        let goal = goal.into();
+        let shared = &*self.shared;
+        let start = Instant::now();
         shared.check_history()?;
+
         if !shared.covers(&goal) {
             let reached = shared.reached.until(|| {
                 shared.caller_waits.notify_one();
                 let is_over = shared.is_over.load(Ordering::Acquire);
+
                 if shared.covers(&goal) {
                     Some(Ok(()))
                 } else if is_over {
@@ -173,25 +184,31 @@ impl Follower {
                     shared.check_history().err().map(Err)
                 }
             });
-            timeout(within, reached).await.unwrap_or_else(|_| Err(shared.too_late(&goal, within)))?;
+
+            timeout(within, reached)
+                .await
+                .unwrap_or_else(|_| Err(shared.too_late(&goal, within)))?;
         }
+
         if shared.look(|progress| progress.parked().is_empty()) {
             return Ok(());
         }
+
         let events = shared.streams_at(&goal).await?;
         let settled = shared.reached.until(|| {
             let was_tried = shared.was_tried.load(Ordering::Acquire);
             let settled = shared.look(|progress| progress.settled(&goal, &events));
             settled.filter(|settled| was_tried || goal.is_one() && settled.is_ok())
         });
+
         match timeout(within.saturating_sub(start.elapsed()), settled).await {
             Ok(settled) => settled.map_err(|why| shared.error(ErrorKind::Corrupt, &why)),
             Err(_) => Err(shared.too_late(&goal, within)),
         }
     }
 
-    /// Waits until this reader has caught up with the store for the first time since its start. A service calls it before it
-    /// answers from a new [`View`](crate::View), which is empty at first.
+    /// Waits until this reader has caught up with the store for the first time since its start. A service
+    /// calls it before it answers from a new [`View`](crate::View), which is empty at first.
     ///
     /// Cancel safe.
     ///
@@ -203,6 +220,7 @@ impl Follower {
         let caught_up = shared.reached.until(|| {
             // Either this sees the change, or the reader sees the waiting caller.
             fence(Ordering::SeqCst);
+
             if shared.has_caught_up.load(Ordering::Acquire) {
                 Some(Ok(()))
             } else {
@@ -210,10 +228,15 @@ impl Follower {
                 is_over.then(|| Err(shared.error(ErrorKind::Closed, "the store was closed")))
             }
         });
+
         timeout(within, caught_up).await.unwrap_or_else(|_| {
-            let trouble = shared.trouble().map_or_else(String::new, |trouble| format!("; {trouble}"));
+            let trouble = shared
+                .trouble()
+                .map_or_else(String::new, |trouble| format!("; {trouble}"));
             let text = format!("has not caught up after {within:?}{trouble}");
-            Err(shared.error(ErrorKind::Timeout, &text).with_retry(backends::Retry::Safe))
+            Err(shared
+                .error(ErrorKind::Timeout, &text)
+                .with_retry(backends::Retry::Safe))
         })
     }
 
@@ -222,9 +245,19 @@ impl Follower {
     pub fn status(&self) -> Status {
         let trouble = self.shared.trouble();
         self.shared.look(|progress| {
-            let parked = progress.parked().values().filter(|parked| parked.is_given_up()).count();
+            let parked = progress
+                .parked()
+                .values()
+                .filter(|parked| parked.is_given_up())
+                .count();
+
             let waiting = progress.parked().len() - parked;
-            Status { seen: progress.seen().clone(), parked, waiting, trouble: trouble.clone() }
+            Status {
+                seen: progress.seen().clone(),
+                parked,
+                waiting,
+                trouble: trouble.clone(),
+            }
         })
     }
 
@@ -232,13 +265,19 @@ impl Follower {
     #[must_use]
     pub fn parked(&self) -> Vec<(String, Parked)> {
         self.shared.look(|progress| {
-            let parked = progress.parked().iter().filter(|(_, parked)| parked.is_given_up());
-            parked.map(|(stream, parked)| (stream.to_string(), parked.clone())).collect()
+            let parked = progress
+                .parked()
+                .iter()
+                .filter(|(_, parked)| parked.is_given_up());
+            parked
+                .map(|(stream, parked)| (stream.to_string(), parked.clone()))
+                .collect()
         })
     }
 
-    /// Retries all parked streams, each in order from the event that failed. A read model applies no new events meanwhile.
-    /// Returns the number of streams that still wait. Each start of a reader does this once, too.
+    /// Retries all parked streams, each in order from the event that failed. A read model applies no new
+    /// events meanwhile. Returns the number of streams that still wait. Each start of a reader does this
+    /// once, too.
     ///
     /// Cancel safe: streams that were not retried stay parked.
     ///
@@ -252,12 +291,14 @@ impl Follower {
                 let is_over = shared.is_over.load(Ordering::Acquire);
                 (is_over || shared.look(|progress| progress.is_tried(round))).then_some(is_over)
             };
+
             if shared.reached.until(tried).await {
                 return Err(shared.error(ErrorKind::Closed, "the store was closed"));
             }
         } else {
             shared.offer_parked().await?;
         }
+
         Ok(shared.look(|progress| progress.parked().len()))
     }
 
@@ -296,6 +337,7 @@ impl Inner {
                 }
                 Err(error) => Err(error),
             };
+
             match went {
                 Ok(()) => {
                     backoff = BACKOFF;
@@ -312,6 +354,7 @@ impl Inner {
                 }
             }
         }
+
         self.is_over.store(true, Ordering::Release);
         self.reached.notify();
     }
@@ -328,6 +371,7 @@ impl Inner {
     async fn offer_parked(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
         let pass = self.target.begin_round();
+
         let (first, seen) =
             self.look(|progress| (first(progress.parked().values()), progress.seen().clone()));
         for Position { shard, number } in first {
@@ -339,27 +383,34 @@ impl Inner {
                 self.target.take(pass, &batch).await?;
             }
         }
+
         self.reached.notify();
         Ok(())
     }
 
     /// Applies the new events of each shard, and returns their number.
     async fn pass(&self) -> Result<usize> {
-        let Capability { shards, immediate, .. } = self.feed.capability();
+        let Capability {
+            shards, immediate, ..
+        } = self.feed.capability();
         let together = if immediate { 1 } else { TOGETHER };
         let is_parked = self.look(|progress| !progress.parked().is_empty());
         let is_due = !self.was_tried.load(Ordering::Acquire) && (!is_parked || Instant::now() >= self.trial);
+
         // This release may be able to apply events that an earlier one has parked.
         if is_due && is_parked && self.target.retry().is_none() {
             self.offer_parked().await?;
         }
+
         let mut moved = {
             let _turn = self.turn.lock().await;
             self.target.resume_waiting().await?
         };
+
         if is_due {
             self.was_tried.store(true, Ordering::Release);
         }
+
         self.reached.notify();
         let mut is_behind = false;
         for first in (0..shards).step_by(together) {
@@ -367,13 +418,15 @@ impl Inner {
             // In this order, a new history never meets the positions of a replaced target.
             let history = Arc::clone(&self.history.lock());
             let seen = self.look(|progress| progress.seen().clone());
+
             let reads = all.map(|shard| history.read(&*self.feed, shard, seen.at(shard), BATCH));
             for batch in join_all(reads).await {
                 let batch = batch?;
                 is_behind |= !batch.is_empty() && !batch.is_end();
+
                 if !batch.is_empty() {
-                    // The lock is released between batches for other users. Events that were applied meanwhile are not applied
-                    // again.
+                    // The lock is released between batches for other users. Events that were applied
+                    // meanwhile are not applied again.
                     let _turn = self.turn.lock().await;
                     self.target.take(Pass::Next, &batch).await?;
                     moved += batch.len();
@@ -381,6 +434,7 @@ impl Inner {
                 }
             }
         }
+
         if !is_behind && !self.has_caught_up.swap(true, Ordering::AcqRel) {
             fence(Ordering::SeqCst);
             self.reached.notify();
@@ -397,7 +451,8 @@ impl Inner {
 
     fn look<T>(&self, mut look: impl FnMut(&Progress) -> T) -> T {
         let mut seen = None;
-        self.target.read_progress(&mut |progress| seen = Some(look(progress)));
+        self.target
+            .read_progress(&mut |progress| seen = Some(look(progress)));
         seen.unwrap_or_else(|| look(&Progress::default()))
     }
 
@@ -414,13 +469,18 @@ impl Inner {
     /// The streams of the events at `goal` itself, if a parked stream may be among them.
     async fn streams_at(&self, goal: &Token) -> Result<Vec<(Position, String)>> {
         let first = self.look(|progress| first(progress.parked().values()));
-        let is_behind =
-            |at: &Position| first.iter().any(|first| first.shard == at.shard && first.number <= at.number);
+        let is_behind = |at: &Position| {
+            first
+                .iter()
+                .any(|first| first.shard == at.shard && first.number <= at.number)
+        };
+
         let mut streams = Vec::new();
         for at in goal.positions().filter(is_behind) {
             let batch = self.feed.read_shard(at.shard, at.number - 1, 1).await?;
             streams.extend(batch.last().map(|event| (at, event.stream().to_owned())));
         }
+
         Ok(streams)
     }
 
@@ -433,11 +493,17 @@ impl Inner {
     fn too_late(&self, goal: &Token, within: Duration) -> Error {
         let behind: u64 = self.look(|progress| {
             let seen = progress.seen();
-            goal.positions().map(|at| at.number.saturating_sub(seen.at(at.shard))).sum()
+            goal.positions()
+                .map(|at| at.number.saturating_sub(seen.at(at.shard)))
+                .sum()
         });
-        let trouble = self.trouble().map_or_else(String::new, |trouble| format!("; {trouble}"));
+
+        let trouble = self
+            .trouble()
+            .map_or_else(String::new, |trouble| format!("; {trouble}"));
         let text = format!("still {behind} events behind after {within:?}{trouble}");
-        self.error(ErrorKind::Timeout, &text).with_retry(backends::Retry::Safe)
+        self.error(ErrorKind::Timeout, &text)
+            .with_retry(backends::Retry::Safe)
     }
 
     fn error(&self, kind: ErrorKind, text: &str) -> Error {
@@ -445,4 +511,7 @@ impl Inner {
     }
 }
 
-backends::impl_debug!(Follower { name: shared.name, status: status() });
+backends::impl_debug!(Follower {
+    name: shared.name,
+    status: status()
+});

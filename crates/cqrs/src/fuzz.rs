@@ -1,18 +1,25 @@
 //! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
 
-#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+#![allow(
+    clippy::missing_panics_doc,
+    reason = "each function panics if its property is broken"
+)]
 
 use crate::{Token, progress::Progress};
 
 /// The stored progress of a reader is refused, or is stored again without a change.
 pub fn progress(bytes: &[u8]) {
-    let Some(progress) = Progress::decode(bytes) else { return };
+    let Some(progress) = Progress::decode(bytes) else {
+        return;
+    };
     assert_eq!(Progress::decode(&progress.encode()), Some(progress));
 }
 
 /// A token from a client is refused, or is read back from its own text.
 pub fn token(bytes: &[u8]) {
-    let Ok(Ok(token)) = str::from_utf8(bytes).map(str::parse::<Token>) else { return };
+    let Ok(Ok(token)) = str::from_utf8(bytes).map(str::parse::<Token>) else {
+        return;
+    };
     assert!(token.positions().all(|position| position.number <= token.total()));
     assert_eq!(token.to_string().parse().ok(), Some(token));
 }
@@ -33,7 +40,11 @@ mod tests {
         // Without its parked stream, it is the progress of another reader.
         let without_parked = 21;
         for len in 0..STORED.len() {
-            assert_eq!(Progress::decode(&STORED[..len]).is_some(), len == without_parked, "{len} bytes");
+            assert_eq!(
+                Progress::decode(&STORED[..len]).is_some(),
+                len == without_parked,
+                "{len} bytes"
+            );
         }
 
         // The format, a digit of the token, and a letter of the stream.

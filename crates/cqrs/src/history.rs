@@ -1,7 +1,8 @@
 //! Notices that a log has other events than those which a reader has seen.
 //!
-//! After a failover to a replica that lags, new events get the numbers of lost ones. A position alone does not show that once the log has
-//! grown again. So a reader remembers digests of its last events, and compares them whenever a batch comes from another server.
+//! After a failover to a replica that lags, new events get the numbers of lost ones. A position alone does
+//! not show that once the log has grown again. So a reader remembers digests of its last events, and compares
+//! them whenever a batch comes from another server.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,7 +15,8 @@ use parking_lot::Mutex;
 
 use crate::{Batch, DynFeed, Recorded};
 
-/// How many events of a shard are compared. Clients repeat lost commands, so a single event may well be the same again.
+/// How many events of a shard are compared. Clients repeat lost commands, so a single event may well be the
+/// same again.
 const WINDOW: usize = 64;
 /// How many bytes of a payload count for its digest.
 const MAX_HASHED: usize = 1_024;
@@ -38,7 +40,8 @@ struct Tail {
 }
 
 impl History {
-    /// Reads like [`DynFeed::read_shard`]. Returns `Corrupt` if the log no longer has the events that earlier calls have returned.
+    /// Reads like [`DynFeed::read_shard`]. Returns `Corrupt` if the log no longer has the events that earlier
+    /// calls have returned.
     pub(crate) async fn read(
         &self,
         feed: &dyn DynFeed,
@@ -55,6 +58,7 @@ impl History {
                 Err(_) => {}
             }
         }
+
         result
     }
 
@@ -65,7 +69,9 @@ impl History {
 
     async fn read_checked(&self, feed: &dyn DynFeed, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let batch = feed.read_shard(shard, after, limit).await?;
-        let Some(server) = batch.server() else { return Ok(batch) };
+        let Some(server) = batch.server() else {
+            return Ok(batch);
+        };
 
         let known = match self.shards.lock().get(&shard) {
             Some(tail) if tail.server == server => return Ok(batch),
@@ -75,13 +81,20 @@ impl History {
         // A reader that resumes from a checkpoint takes the events before it as they are now.
         let end = known.as_ref().map_or(after, |tail| tail.end);
         let length = known.as_ref().map_or(WINDOW, |tail| tail.digests.len());
+
         let found = Tail::read(feed, shard, server, end, length).await?;
 
         if known.is_some_and(|known| known.digests != found.digests) {
             let text = format!(
                 "the log of shard {shard} has other events up to {end} than were seen: the server has lost events"
             );
-            return Err(Error::new(ErrorKind::Corrupt, feed.capability().backend, "read", text));
+
+            return Err(Error::new(
+                ErrorKind::Corrupt,
+                feed.capability().backend,
+                "read",
+                text,
+            ));
         }
 
         self.shards.lock().insert(shard, found);
@@ -99,20 +112,30 @@ impl Tail {
         length: usize,
     ) -> Result<Self> {
         let start = end.saturating_sub(length as u64);
-        let mut tail = Self { server, end: start, digests: VecDeque::new(), loss: None };
+        let mut tail = Self {
+            server,
+            end: start,
+            digests: VecDeque::new(),
+            loss: None,
+        };
 
         while tail.end < end {
-            let batch = feed.read_shard(shard, tail.end, (end - tail.end) as usize).await?;
+            let batch = feed
+                .read_shard(shard, tail.end, (end - tail.end) as usize)
+                .await?;
+
             if batch.server() != Some(server) {
                 let text = "the server has changed during the request";
                 let error = Error::new(ErrorKind::Unavailable, feed.capability().backend, "read", text);
                 return Err(error.with_retry(Retry::Safe));
             }
+
             if batch.is_empty() {
                 break;
             }
             tail.extend(&batch);
         }
+
         Ok(tail)
     }
 
@@ -131,6 +154,7 @@ impl Tail {
             } else if self.digests.len() == WINDOW {
                 self.digests.pop_front();
             }
+
             self.digests.push_back(digest(&event));
             self.end = number;
         }
@@ -142,6 +166,14 @@ fn digest(event: &Recorded<'_>) -> u64 {
     let start = &payload[..payload.len().min(MAX_HASHED)];
 
     let mut hasher = DefaultHasher::new();
-    (event.stream(), event.version(), event.kind().name(), payload.len(), start).hash(&mut hasher);
+    (
+        event.stream(),
+        event.version(),
+        event.kind().name(),
+        payload.len(),
+        start,
+    )
+        .hash(&mut hasher);
+
     hasher.finish()
 }

@@ -22,9 +22,9 @@ pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, EventError> {
     serde_json::from_slice(payload).map_err(EventError::new)
 }
 
-/// Implements [`Event`](crate::Event) for an enum that supports serde. Each variant has the name and the version of its stored
-/// form. Upcasts convert the forms of earlier releases. Deploy a release that reads a new event before one that writes it: a reader that
-/// does not know an event parks its stream.
+/// Implements [`Event`](crate::Event) for an enum that supports serde. Each variant has the name and the
+/// version of its stored form. Upcasts convert the forms of earlier releases. Deploy a release that reads a
+/// new event before one that writes it: a reader that does not know an event parks its stream.
 ///
 /// ```
 /// use cqrs::{EventError, Upcast};

@@ -1,9 +1,11 @@
-//! The logs of a store on Kafka: a relay copies them, and read models in other services follow them. Feature `kafka`.
+//! The logs of a store on Kafka: a relay copies them, and read models in other services follow them. Feature
+//! `kafka`.
 //!
-//! Partition `n` of the topic has the log of shard `n`. Each record contains consecutive events, in the format of `record.rs`.
-//! A relay sends a record after the previous one is confirmed, and starts where the partition ends. So the events are stored in
-//! order, however many relays there are and wherever they end: before the first record of an event, all earlier events are
-//! stored. Some events are stored repeatedly. A reader takes an event if it is the next one, and skips all others.
+//! Partition `n` of the topic has the log of shard `n`. Each record contains consecutive events, in the
+//! format of `record.rs`. A relay sends a record after the previous one is confirmed, and starts where the
+//! partition ends. So the events are stored in order, however many relays there are and wherever they end:
+//! before the first record of an event, all earlier events are stored. Some events are stored repeatedly. A
+//! reader takes an event if it is the next one, and skips all others.
 
 use std::sync::{
     Arc,
@@ -36,9 +38,9 @@ use tail::{Lookup, Tail};
 
 const BACKEND: &str = "kafka";
 
-/// The logs of a store, copied to a Kafka topic by a [`KafkaRelay`], for read models without a connection to the store. The
-/// positions are those of the store, so a view on this feed can wait for a write to the store. Clones share what they have
-/// read.
+/// The logs of a store, copied to a Kafka topic by a [`KafkaRelay`], for read models without a connection to
+/// the store. The positions are those of the store, so a view on this feed can wait for a write to the store.
+/// Clones share what they have read.
 ///
 /// ```no_run
 /// # async fn f(written: cqrs::Position) -> cqrs::Result<()> {
@@ -73,69 +75,120 @@ impl KafkaFeed {
     ///
     /// `Unavailable` if the topic does not exist, because no relay has created it; the errors of the brokers.
     pub async fn open(kafka: Kafka, topic: &str) -> Result<Self> {
-        let Some(shards) = Topic { kafka: &kafka, op: "open", name: topic }.partitions().await? else {
+        let Some(shards) = Topic {
+            kafka: &kafka,
+            op: "open",
+            name: topic,
+        }
+        .partitions()
+        .await?
+        else {
             let text = format!("there is no topic {topic}: no relay has created it yet");
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         };
-        let (config, patience) = (partition::config(kafka.client_config(), topic), kafka.request_deadline());
+
+        let config = partition::config(kafka.client_config(), topic);
+        let patience = kafka.request_deadline();
+
         // Unlike the other consumers, this one waits for new records.
         let consumer: KafkaResult<StreamConsumer> = config.clone().set("fetch.wait.max.ms", "500").create();
         let consumer = consumer.map_err(|error| kafka_error("open", error))?;
-        let (consumer, name) = (Arc::new(consumer), topic.to_owned());
+        let consumer = Arc::new(consumer);
+        let name = topic.to_owned();
         let asked = Arc::clone(&consumer);
+
         let ends: Vec<(i64, i64)> = waiting(move || {
             let ends = (0..shards.cast_signed()).map(|shard| asked.fetch_watermarks(&name, shard, patience));
-            ends.collect::<KafkaResult<_>>().map_err(|error| kafka_error("open", error).of_read())
+            ends.collect::<KafkaResult<_>>()
+                .map_err(|error| kafka_error("open", error).of_read())
         })
         .await?;
+
         let starts = || ends.iter().map(|(low, high)| *low.max(&(high - LAST)));
         let mut partitions = TopicPartitionList::new();
         for (shard, start) in (0..).zip(starts()) {
             let added = partitions.add_partition_offset(topic, shard, Offset::Offset(start));
             added.map_err(|error| kafka_error("open", error))?;
         }
-        consumer.assign(&partitions).map_err(|error| kafka_error("open", error))?;
+
+        consumer
+            .assign(&partitions)
+            .map_err(|error| kafka_error("open", error))?;
+
         let tail = Arc::new(Tail::new(starts()));
         let following = Arc::clone(&tail);
         let task = Task(tokio::spawn(async move { following.follow(&consumer).await }).abort_handle());
+
         // From here on, the ends of the logs are known.
         let highs: Vec<_> = ends.iter().map(|(_, high)| *high).collect();
         let is_there = || tail.has_passed(&highs).then_some(());
-        let late = || Error::new(ErrorKind::Timeout, BACKEND, "open", "the brokers sent no record in time");
+
+        let late = || {
+            Error::new(
+                ErrorKind::Timeout,
+                BACKEND,
+                "open",
+                "the brokers sent no record in time",
+            )
+        };
+
         let passed = timeout(patience, tail.notifier.until(is_there)).await;
         passed.map_err(|_| tail.take_fault().unwrap_or_else(late).of_read())?;
         let history = Arc::new(History::new(config, topic, patience));
-        Ok(Self(Arc::new(Inner { kafka, tail, history, is_closed: AtomicBool::new(false), _task: task })))
+
+        Ok(Self(Arc::new(Inner {
+            kafka,
+            tail,
+            history,
+            is_closed: AtomicBool::new(false),
+            _task: task,
+        })))
     }
 }
 
 impl Inner {
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl Feed for KafkaFeed {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.tail.shards()).durable().shared().metadata()
+        Capability::new(BACKEND, self.0.tail.shards())
+            .durable()
+            .shared()
+            .metadata()
     }
 
-    /// Returns `Corrupt` if the brokers have deleted events after `after`, or if the topic contains anything but events.
+    /// Returns `Corrupt` if the brokers have deleted events after `after`, or if the topic contains anything
+    /// but events.
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
         inner.check("read")?;
+
         if shard >= inner.tail.shards() || limit == 0 {
             return Ok(Batch::empty(shard));
         }
+
         let known = match inner.tail.read(shard, after, limit)? {
             Lookup::Here(batch) => return Ok(batch),
             Lookup::Before(number) => number,
         };
+
         let gone = || {
             let text = format!("the brokers have deleted events of shard {shard} after {after}");
             Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
         };
-        inner.history.read(shard, after, limit, known).await?.ok_or_else(gone)
+
+        inner
+            .history
+            .read(shard, after, limit, known)
+            .await?
+            .ok_or_else(gone)
     }
 
     async fn news(&self, seen: &Token) -> Result<()> {
@@ -145,8 +198,12 @@ impl Feed for KafkaFeed {
             if let Err(error) = inner.check("news") {
                 return Some(Err(error));
             }
-            fault.map(Err).or_else(|| inner.tail.has_news(seen).then_some(Ok(())))
+
+            fault
+                .map(Err)
+                .or_else(|| inner.tail.has_news(seen).then_some(Ok(())))
         };
+
         inner.tail.notifier.until(look).await
     }
 
@@ -158,12 +215,15 @@ impl Feed for KafkaFeed {
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        // Waiting readers check `is_closed` under the same lock before they wait. So either they see the change, or this call
-        // wakes them.
+        // Waiting readers check `is_closed` under the same lock before they wait. So either they see the
+        // change, or this call wakes them.
         drop(self.0.tail.take_fault());
         self.0.tail.notifier.notify();
         Ok(())
     }
 }
 
-backends::impl_debug!(KafkaFeed { kafka: 0.kafka, topic: 0.history.topic });
+backends::impl_debug!(KafkaFeed {
+    kafka: 0.kafka,
+    topic: 0.history.topic
+});

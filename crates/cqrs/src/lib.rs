@@ -1,6 +1,7 @@
-// How a command travels: `Aggregates::execute` loads the state of the aggregate, calls `Aggregate::handle`, and appends the
-// new events to the `EventStore`. After a conflict with another writer, it decides again. Each `View`, `Reactor` and `Tables`
-// is a `Follower`, which reads the log of every shard in batches, and stores its progress together with the results.
+// How a command travels: `Aggregates::execute` loads the state of the aggregate, calls `Aggregate::handle`,
+// and appends the new events to the `EventStore`. After a conflict with another writer, it decides again.
+// Each `View`, `Reactor` and `Tables` is a `Follower`, which reads the log of every shard in batches, and
+// stores its progress together with the results.
 //
 // The example in the README needs this feature.
 #![cfg_attr(any(not(doctest), feature = "json"), doc = include_str!("../README.md"))]

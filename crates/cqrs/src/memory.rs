@@ -23,8 +23,8 @@ pub(crate) const BACKEND: &str = "memory";
 
 /// A store in the memory of this process. Clones share the events.
 ///
-/// Appends to different shards do not wait for each other. An event takes 24 bytes in addition to its payload and the name of
-/// its stream.
+/// Appends to different shards do not wait for each other. An event takes 24 bytes in addition to its payload
+/// and the name of its stream.
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
@@ -50,15 +50,18 @@ impl Memory {
         Self::with_shards(Self::SHARDS)
     }
 
-    /// An empty store with this number of shards, from 1 to [`Token::MOST_SHARDS`]. Other numbers are replaced by the nearest
-    /// valid one. With one shard, all events have one order.
+    /// An empty store with this number of shards, from 1 to [`Token::MOST_SHARDS`]. Other numbers are
+    /// replaced by the nearest valid one. With one shard, all events have one order.
     #[must_use]
     pub fn with_shards(shards: u32) -> Self {
         static TAGS: AtomicU32 = AtomicU32::new(1);
+
         let shards = shards.clamp(1, Token::MOST_SHARDS);
         Self(Arc::new(Inner {
             tag: TAGS.fetch_add(1, Ordering::Relaxed),
-            shards: (0..shards).map(|shard| CachePadded(Mutex::new(Shard::new(shard)))).collect(),
+            shards: (0..shards)
+                .map(|shard| CachePadded(Mutex::new(Shard::new(shard))))
+                .collect(),
             notifier: Notifier::default(),
             registers: Mutex::default(),
         }))
@@ -75,7 +78,10 @@ impl Memory {
         expected: u64,
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
-        let appended = self.shard_of(stream).lock().append(self.0.tag, stream, expected, events);
+        let appended = self
+            .shard_of(stream)
+            .lock()
+            .append(self.0.tag, stream, expected, events);
         self.0.notifier.notify();
         appended
     }
@@ -86,7 +92,9 @@ impl Memory {
     ///
     /// The errors of [`EventStore::read`].
     pub fn read_now(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
-        self.shard_of(stream).lock().read(self.0.tag, stream, after, limit)
+        self.shard_of(stream)
+            .lock()
+            .read(self.0.tag, stream, after, limit)
     }
 
     /// [`Feed::read_shard`] without a future.
@@ -146,11 +154,15 @@ impl Default for Memory {
     }
 }
 
-backends::impl_debug!(Memory { shards: 0.shards.len() });
+backends::impl_debug!(Memory {
+    shards: 0.shards.len()
+});
 
 impl Feed for Memory {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.shards.len() as u32).immediate().metadata()
+        Capability::new(BACKEND, self.0.shards.len() as u32)
+            .immediate()
+            .metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
@@ -166,7 +178,10 @@ impl Feed for Memory {
     }
 
     async fn close(&self) -> Result<()> {
-        self.0.shards.iter().for_each(|CachePadded(shard)| shard.lock().close());
+        self.0
+            .shards
+            .iter()
+            .for_each(|CachePadded(shard)| shard.lock().close());
         self.0.notifier.notify();
         Ok(())
     }
@@ -206,7 +221,11 @@ impl Registers for Memory {
         if found != revision {
             return Err(revision_conflict(BACKEND, name, found));
         }
-        let register = Register { revision: revision + 1, value: value.into() };
+
+        let register = Register {
+            revision: revision + 1,
+            value: value.into(),
+        };
         registers.insert(name.to_owned(), register);
         Ok(revision + 1)
     }
@@ -222,9 +241,14 @@ pub(crate) fn revision_conflict(backend: &'static str, name: &str, found: u64) -
 pub(crate) fn check_store(backend: &'static str, name: &str, shards: u32) -> Result<()> {
     let invalid = |text| Error::new(ErrorKind::Invalid, backend, "open", text);
     backends::text::check_name("a store", name).map_err(invalid)?;
+
     if !(1..=Token::MOST_SHARDS).contains(&shards) {
-        return Err(invalid(format!("{shards} shards: use 1 to {}", Token::MOST_SHARDS)));
+        return Err(invalid(format!(
+            "{shards} shards: use 1 to {}",
+            Token::MOST_SHARDS
+        )));
     }
+
     Ok(())
 }
 
@@ -233,9 +257,17 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, backend, op, "the store was closed")
 }
 
-/// Returns the end of a command within an append of `of` events that ends at `last`. The command ends with the event `count`.
+/// Returns the end of a command within an append of `of` events that ends at `last`. The command ends with
+/// the event `count`.
 pub(crate) fn within(last: Appended, of: usize, count: usize) -> Appended {
     let after = (of - count) as u64;
     let Position { shard, number } = last.position;
-    Appended { version: last.version - after, position: Position { shard, number: number - after } }
+
+    Appended {
+        version: last.version - after,
+        position: Position {
+            shard,
+            number: number - after,
+        },
+    }
 }

@@ -1,7 +1,8 @@
 //! Metadata of events, and its stored form.
 //!
-//! The stored form is empty if there are no entries. Otherwise it is the version of the format, 1 byte, and then each name and each value,
-//! followed by the byte 255, which UTF-8 never contains. Backends store it apart from the payload, where releases without metadata do not look.
+//! The stored form is empty if there are no entries. Otherwise it is the version of the format, 1 byte, and
+//! then each name and each value, followed by the byte 255, which UTF-8 never contains. Backends store it
+//! apart from the payload, where releases without metadata do not look.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,11 @@ use crate::EventError;
 const FORMAT: u8 = 1;
 const TERMINATOR: u8 = 0xff;
 
-/// Named strings beside an event: who caused it, why, and in which request. They are not part of the event, so
-/// [`Aggregate::apply`](crate::Aggregate::apply) does not see them.
+/// Named strings beside an event: who caused it, why, and in which request. They are not part of the event,
+/// so [`Aggregate::apply`](crate::Aggregate::apply) does not see them.
 ///
-/// [`Aggregates::with_metadata`](crate::Aggregates::with_metadata) stores them, and [`Recorded::metadata`](crate::Recorded::metadata)
-/// returns them.
+/// [`Aggregates::with_metadata`](crate::Aggregates::with_metadata) stores them, and
+/// [`Recorded::metadata`](crate::Recorded::metadata) returns them.
 ///
 /// ```
 /// let metadata = cqrs::Metadata::new().with("user", "ann").with("correlation_id", "request-17");
@@ -67,6 +68,7 @@ impl Metadata {
             bytes.extend(text.as_bytes());
             bytes.push(TERMINATOR);
         }
+
         bytes
     }
 
@@ -76,31 +78,40 @@ impl Metadata {
             [FORMAT, entries @ ..] => {
                 Self::decode_entries(entries).ok_or_else(|| EventError::new("the metadata is damaged"))
             }
-            [format, ..] => {
-                Err(EventError::new(format_args!("the metadata has the unknown format {format}")))
-            }
+            [format, ..] => Err(EventError::new(format_args!(
+                "the metadata has the unknown format {format}"
+            ))),
         }
     }
 
     fn decode_entries(entries: &[u8]) -> Option<Self> {
-        let mut texts = entries.strip_suffix(&[TERMINATOR])?.split(|byte| *byte == TERMINATOR);
+        let mut texts = entries
+            .strip_suffix(&[TERMINATOR])?
+            .split(|byte| *byte == TERMINATOR);
 
         let mut metadata = Self::new();
         while let Some(name) = texts.next() {
             let value = texts.next()?;
             metadata = metadata.with(str::from_utf8(name).ok()?, str::from_utf8(value).ok()?);
         }
+
         Some(metadata)
     }
 }
 
 impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(entries: I) -> Self {
-        Self(entries.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
+        Self(
+            entries
+                .into_iter()
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+        )
     }
 }
 
-/// The stored metadata of consecutive events, each after its length: 4 bytes, little-endian. Events without any have no list.
+/// The stored metadata of consecutive events, each after its length: 4 bytes, little-endian. Events without
+/// any have no list.
 #[cfg(any(feature = "scylla", feature = "kafka"))]
 pub(crate) mod list {
     use crate::parts::take;
@@ -136,7 +147,13 @@ mod tests {
 
     #[test]
     fn other_bytes_are_an_error() {
-        for bytes in [&b"\x02a\xffb\xff"[..], b"\x01", b"\x01a\xff", b"\x01a\xffb", b"\x01a\xff\xc3\xff"] {
+        for bytes in [
+            &b"\x02a\xffb\xff"[..],
+            b"\x01",
+            b"\x01a\xff",
+            b"\x01a\xffb",
+            b"\x01a\xff\xc3\xff",
+        ] {
             assert!(Metadata::decode(bytes).is_err(), "{bytes:?}");
         }
     }

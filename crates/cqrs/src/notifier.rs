@@ -15,8 +15,8 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Wakes the waiting callers. Make the change under the lock that their `look` takes: then either `look` sees the change,
-    /// or this call sees the waiting caller.
+    /// Wakes the waiting callers. Make the change under the lock that their `look` takes: then either `look`
+    /// sees the change, or this call sees the waiting caller.
     pub(crate) fn notify(&self) {
         if self.is_awaited() {
             self.notify.notify_waiters();
@@ -32,8 +32,10 @@ impl Notifier {
         if let Some(found) = look() {
             return found;
         }
+
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let _gone = WaitGuard(&self.waiting);
+
         let mut notified = pin!(self.notify.notified());
         loop {
             notified.as_mut().enable();
@@ -47,7 +49,8 @@ impl Notifier {
 
     /// Waits until `look` returns `true` or an error. Cancel safe.
     pub(crate) async fn until_true(&self, mut look: impl FnMut() -> Result<bool> + Send) -> Result<()> {
-        self.until(|| look().map(|is_true| is_true.then_some(())).transpose()).await
+        self.until(|| look().map(|is_true| is_true.then_some(())).transpose())
+            .await
     }
 }
 

@@ -12,11 +12,11 @@ use crate::PostgresStore;
 use crate::RedisStore;
 use crate::{DynRegisters, DynStore, Memory, Register, Registers};
 
-/// Opens the event store `name` where `backend` says: in memory, in a folder, on Redis, ScyllaDB, Cassandra or PostgreSQL. Stores of
-/// different names are separate.
+/// Opens the event store `name` where `backend` says: in memory, in a folder, on Redis, ScyllaDB, Cassandra
+/// or PostgreSQL. Stores of different names are separate.
 ///
-/// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name, or under its
-/// [substitute](Name::or_substitute) if they refuse the name.
+/// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name, or
+/// under its [substitute](Name::or_substitute) if they refuse the name.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -35,8 +35,8 @@ use crate::{DynRegisters, DynStore, Memory, Register, Registers};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold events, or its feature of this crate is not enabled; `Invalid` for a name that is no
-/// valid [`Name`]; the errors of the storage.
+/// `Unsupported` if no storage can hold events, or its feature of this crate is not enabled; `Invalid` for a
+/// name that is no valid [`Name`]; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -64,7 +64,9 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
     Ok(match storage {
         Storage::Memory => {
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
+            backend
+                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
+                .await?
         }
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(DiskStore::open(disk, name.as_str()).await?),
@@ -85,7 +87,12 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
 async fn has_store(disk: &backends::Disk, name: &str) -> bool {
     let name = name.to_owned();
     let sql = "SELECT 1 FROM cqrs_logs WHERE name = ?1";
-    disk.read("open", move |connection| connection.query_row(sql, [name], |_| Ok(()))).await.is_ok()
+
+    disk.read("open", move |connection| {
+        connection.query_row(sql, [name], |_| Ok(()))
+    })
+    .await
+    .is_ok()
 }
 
 /// For reactors and snapshots. `Unsupported` if the store has no registers.
@@ -102,6 +109,11 @@ impl Registers for Arc<dyn DynStore> {
 fn registers(store: &Arc<dyn DynStore>, op: &'static str) -> Result<Arc<dyn DynRegisters>> {
     let store = store.as_ref();
     store.registers().ok_or_else(|| {
-        Error::new(ErrorKind::Unsupported, store.capability().backend, op, "this store has no registers")
+        Error::new(
+            ErrorKind::Unsupported,
+            store.capability().backend,
+            op,
+            "this store has no registers",
+        )
     })
 }

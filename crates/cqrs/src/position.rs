@@ -4,7 +4,8 @@ use std::{fmt, str::FromStr};
 
 use backends::{Error, ErrorKind, Result};
 
-/// The position of an event in the log of its shard. A write returns it, and a read on any view can wait for it.
+/// The position of an event in the log of its shard. A write returns it, and a read on any view can wait for
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Position {
     /// The shard.
@@ -13,14 +14,15 @@ pub struct Position {
     pub number: u64,
 }
 
-/// The last position that was seen in each shard. A client passes it from its writes to its reads, and readers use it as a
-/// checkpoint.
+/// The last position that was seen in each shard. A client passes it from its writes to its reads, and
+/// readers use it as a checkpoint.
 ///
 /// Its text fits into a header or a cookie: `3:1202,7:99`.
 #[derive(Clone, Debug, Default)]
 pub struct Token {
     seen: Vec<u64>,
-    /// Whether it was made from a single position. Otherwise it may stand for any number of writes up to its positions.
+    /// Whether it was made from a single position. Otherwise it may stand for any number of writes up to its
+    /// positions.
     is_one: bool,
 }
 
@@ -44,9 +46,11 @@ impl Token {
     pub fn see(&mut self, position: Position) {
         let Position { shard, number } = position;
         self.is_one = false;
+
         if shard >= Self::MOST_SHARDS || number <= self.at(shard) {
             return;
         }
+
         let shard = shard as usize;
         if self.seen.len() <= shard {
             self.seen.resize(shard + 1, 0);
@@ -62,12 +66,16 @@ impl Token {
     /// Returns whether this token has seen everything that `other` has seen.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        other.positions().all(|position| self.at(position.shard) >= position.number)
+        other
+            .positions()
+            .all(|position| self.at(position.shard) >= position.number)
     }
 
     /// The last position that was seen in each shard.
     pub fn positions(&self) -> impl Iterator<Item = Position> {
-        let all = (0_u32..).zip(&self.seen).map(|(shard, &number)| Position { shard, number });
+        let all = (0_u32..)
+            .zip(&self.seen)
+            .map(|(shard, &number)| Position { shard, number });
         all.filter(|position| position.number > 0)
     }
 
@@ -75,7 +83,9 @@ impl Token {
     #[must_use]
     pub fn total(&self) -> u64 {
         // A token may come from a client, with any numbers.
-        self.seen.iter().fold(0, |total, number| total.saturating_add(*number))
+        self.seen
+            .iter()
+            .fold(0, |total, number| total.saturating_add(*number))
     }
 }
 
@@ -126,13 +136,19 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Self> {
         let position = |part: &str| {
             let (shard, number) = part.split_once(':')?;
-            let (shard, number) = (shard.parse().ok()?, number.parse().ok()?);
+            let shard = shard.parse().ok()?;
+            let number = number.parse().ok()?;
             (shard < Self::MOST_SHARDS).then_some(Position { shard, number })
         };
+
         let parts = text.split(',').filter(|part| !part.is_empty());
-        parts
-            .map(position)
-            .collect::<Option<Self>>()
-            .ok_or_else(|| Error::new(ErrorKind::Invalid, "token", "parse", "a token looks like 3:1202,7:99"))
+        parts.map(position).collect::<Option<Self>>().ok_or_else(|| {
+            Error::new(
+                ErrorKind::Invalid,
+                "token",
+                "parse",
+                "a token looks like 3:1202,7:99",
+            )
+        })
     }
 }

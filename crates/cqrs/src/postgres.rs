@@ -36,13 +36,18 @@ const BACKEND: &str = "postgres";
 const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/events1.sql"), include_str!("postgres/events2.sql")];
+const STEPS: &[&str] = &[
+    include_str!("postgres/events1.sql"),
+    include_str!("postgres/events2.sql"),
+];
 /// The column and the function for metadata.
 const METADATA_STEPS: &[&str] = &[include_str!("postgres/metadata1.sql")];
 
-/// A store in PostgreSQL, shared by all processes that open the same name in a database. Clones share what they know of the logs.
+/// A store in PostgreSQL, shared by all processes that open the same name in a database. Clones share what
+/// they know of the logs.
 ///
-/// Concurrent appends to a shard share one transaction. [`append_in`](Self::append_in) appends in a transaction of yours.
+/// Concurrent appends to a shard share one transaction. [`append_in`](Self::append_in) appends in a
+/// transaction of yours.
 ///
 /// ```no_run
 /// # async fn f() -> cqrs::Result<()> {
@@ -69,22 +74,22 @@ struct Inner {
 }
 
 impl PostgresStore {
-    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names are separate. Creates
-    /// the tables if they do not exist.
+    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names
+    /// are separate. Creates the tables if they do not exist.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and underscores; the errors
-    /// of the connection.
+    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and
+    /// underscores; the errors of the connection.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         Self::sized(postgres, name, Memory::SHARDS).await
     }
 
-    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to [`Token::MOST_SHARDS`]. The
-    /// number never changes: an existing store keeps its own. With one shard, all events have one order. With more, more
-    /// transactions can append at the same time.
+    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to
+    /// [`Token::MOST_SHARDS`]. The number never changes: an existing store keeps its own. With one shard, all
+    /// events have one order. With more, more transactions can append at the same time.
     ///
     /// Cancel safe.
     ///
@@ -95,11 +100,16 @@ impl PostgresStore {
         check_store(BACKEND, name, shards)?;
         postgres.migrate("cqrs", STEPS).await?;
         postgres.migrate("cqrs-metadata", METADATA_STEPS).await?;
+
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&shards.cast_signed(), Type::INT4)];
         let sql = format!("SELECT store, shards, {SERVER} FROM patterns.event_store1($1, $2)");
-        let rows = postgres.query("open", &sql, &values).await.map_err(Error::of_read)?;
+        let rows = postgres
+            .query("open", &sql, &values)
+            .await
+            .map_err(Error::of_read)?;
         let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
         let shards = column::<i32>("open", row, 1)?.cast_unsigned();
+
         let server = column::<i64>("open", row, 2)?.cast_unsigned();
         Ok(Self(Arc::new(Inner {
             store: column("open", row, 0)?,
@@ -120,13 +130,15 @@ impl PostgresStore {
         &self.0.name
     }
 
-    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own migrations.
+    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own
+    /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "cqrs", STEPS) + &migration(schema, "cqrs-metadata", METADATA_STEPS)
     }
 
-    /// Deletes the store with all its events and registers, for all its users. No process may use it meanwhile.
+    /// Deletes the store with all its events and registers, for all its users. No process may use it
+    /// meanwhile.
     ///
     /// # Errors
     ///
@@ -141,19 +153,26 @@ impl PostgresStore {
              registers AS (DELETE FROM patterns.event_registers1 WHERE store = $1),
              shards AS (DELETE FROM patterns.event_shards1 WHERE store = $1)
              DELETE FROM patterns.event_stores1 WHERE store = $1";
-        self.0.postgres.query("remove", delete, &[(&self.0.store, Type::INT4)]).await.map(drop)
+
+        self.0
+            .postgres
+            .query("remove", delete, &[(&self.0.store, Type::INT4)])
+            .await
+            .map(drop)
     }
 
-    /// Appends like [`EventStore::append`], in the transaction `tx`: your rows and the events are committed together.
+    /// Appends like [`EventStore::append`], in the transaction `tx`: your rows and the events are committed
+    /// together.
     ///
-    /// The call locks the shard of the stream until the transaction ends, so append just before the commit. A transaction that appends to
-    /// several streams calls [`lock_in`](Self::lock_in) first. Under `REPEATABLE READ` and `SERIALIZABLE`, the call returns a `Conflict` if
-    /// the shard has got events since the snapshot. Other drivers call the function `event_append1` in the database.
+    /// The call locks the shard of the stream until the transaction ends, so append just before the commit. A
+    /// transaction that appends to several streams calls [`lock_in`](Self::lock_in) first. Under
+    /// `REPEATABLE READ` and `SERIALIZABLE`, the call returns a `Conflict` if the shard has got events since
+    /// the snapshot. Other drivers call the function `event_append1` in the database.
     ///
     /// # Errors
     ///
-    /// Those of [`EventStore::append`]. Roll the transaction back after an error of the connection, and after a `Conflict` that is
-    /// `Safe`, which means to repeat all of it.
+    /// Those of [`EventStore::append`]. Roll the transaction back after an error of the connection, and after
+    /// a `Conflict` that is `Safe`, which means to repeat all of it.
     ///
     /// # Cancel safety
     ///
@@ -171,13 +190,20 @@ impl PostgresStore {
         let shard = inner.shard_of(stream);
         let mut batch = AppendBatch::new(shard);
         batch.add(stream, expected, events)?;
-        batch.append_in(inner, tx).await?.pop().ok_or_else(|| Error::unlike(BACKEND, "append"))?
+
+        batch
+            .append_in(inner, tx)
+            .await?
+            .pop()
+            .ok_or_else(|| Error::unlike(BACKEND, "append"))?
     }
 
-    /// Locks the shards of `streams` until the transaction `tx` ends. Call it before appending to more than one stream.
+    /// Locks the shards of `streams` until the transaction `tx` ends. Call it before appending to more than
+    /// one stream.
     ///
-    /// Without it, two transactions may lock two shards in opposite orders, even if they share no stream. PostgreSQL ends one of them with a
-    /// `Conflict` after `deadlock_timeout`. Other drivers call the function `event_lock2` in the database.
+    /// Without it, two transactions may lock two shards in opposite orders, even if they share no stream.
+    /// PostgreSQL ends one of them with a `Conflict` after `deadlock_timeout`. Other drivers call the
+    /// function `event_lock2` in the database.
     ///
     /// ```no_run
     /// # use cqrs::{NewEvents, PostgresStore, StreamId};
@@ -208,10 +234,16 @@ impl PostgresStore {
         self.0.check("lock")?;
         let streams: Vec<&str> = streams.iter().map(|stream| stream.as_str()).collect();
         let values: [Value<'_>; 2] = [(&self.name(), Type::TEXT), (&streams, Type::TEXT_ARRAY)];
-        self.0.postgres.query_in(tx, "lock", "SELECT patterns.event_lock2($1, $2)", &values).await.map(drop)
+
+        self.0
+            .postgres
+            .query_in(tx, "lock", "SELECT patterns.event_lock2($1, $2)", &values)
+            .await
+            .map(drop)
     }
 
-    /// Writes a register like [`Registers::save`], in the transaction `tx`: your rows and the progress are committed together.
+    /// Writes a register like [`Registers::save`], in the transaction `tx`: your rows and the progress are
+    /// committed together.
     ///
     /// # Errors
     ///
@@ -229,6 +261,7 @@ impl PostgresStore {
         value: &[u8],
     ) -> Result<u64> {
         self.0.check("save")?;
+
         let values: [Value<'_>; 4] = [
             (&self.0.store, Type::INT4),
             (&name, Type::TEXT),
@@ -241,10 +274,15 @@ impl PostgresStore {
 
 impl Inner {
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
-    /// The shard of a stream. It must never change, in any release. The function `event_shard1` returns the same.
+    /// The shard of a stream. It must never change, in any release. The function `event_shard1` returns the
+    /// same.
     fn shard_of(&self, stream: &StreamId) -> u32 {
         part_of(stream.as_str().as_bytes(), self.queues.len() as u32)
     }
@@ -258,7 +296,10 @@ impl Inner {
 
 impl Feed for PostgresStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.queues.len() as u32).durable().shared().metadata()
+        Capability::new(BACKEND, self.0.queues.len() as u32)
+            .durable()
+            .shared()
+            .metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
@@ -274,11 +315,17 @@ impl Feed for PostgresStore {
         let inner = &*self.0;
         // Another server may have other events at the positions that were seen.
         let server = inner.last_server.load(Ordering::Relaxed);
+
         let look = || {
             inner.check("news")?;
             Ok(inner.ends.has_news(seen) || inner.last_server.load(Ordering::Relaxed) != server)
         };
-        inner.ends.pace.until(&inner.notifier, look, || inner.look()).await
+
+        inner
+            .ends
+            .pace
+            .until(&inner.notifier, look, || inner.look())
+            .await
     }
 
     async fn health(&self) -> Result<()> {
@@ -304,6 +351,7 @@ impl EventStore for PostgresStore {
         let inner = &self.0;
         inner.check("append")?;
         AppendBatch::check(stream, events)?;
+
         let shard = inner.shard_of(stream);
         let queue = (shard, &inner.queues[shard as usize]);
         append_queue::append(BACKEND, queue, (stream, expected, events), |worker| {
@@ -324,14 +372,23 @@ impl EventStore for PostgresStore {
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let inner = &*self.0;
         inner.check("find")?;
+
         let values: [Value<'_>; 3] = [
             (&inner.store, Type::INT4),
             (&stream.as_str(), Type::TEXT),
             (&&command.0.to_be_bytes()[..], Type::BYTEA),
         ];
+
         let sql = "SELECT version, number FROM patterns.event_commands1 WHERE store = $1 AND stream = $2 AND command = $3";
-        let rows = inner.postgres.query("find", sql, &values).await.map_err(Error::of_read)?;
-        rows.first().map(|row| appended("find", row, 0, inner.shard_of(stream))).transpose()
+        let rows = inner
+            .postgres
+            .query("find", sql, &values)
+            .await
+            .map_err(Error::of_read)?;
+
+        rows.first()
+            .map(|row| appended("find", row, 0, inner.shard_of(stream)))
+            .transpose()
     }
 
     fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
@@ -344,12 +401,20 @@ impl Registers for PostgresStore {
         let inner = &*self.0;
         inner.check("load")?;
         let values: [Value<'_>; 2] = [(&inner.store, Type::INT4), (&name, Type::TEXT)];
-        loaded(&inner.postgres.query("load", LOAD, &values).await.map_err(Error::of_read)?)
+
+        loaded(
+            &inner
+                .postgres
+                .query("load", LOAD, &values)
+                .await
+                .map_err(Error::of_read)?,
+        )
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
         let inner = &*self.0;
         inner.check("save")?;
+
         let values: [Value<'_>; 4] = [
             (&inner.store, Type::INT4),
             (&name, Type::TEXT),
@@ -367,7 +432,10 @@ const SAVE: &str = "SELECT patterns.event_save1($1, $2, $3, $4)";
 fn loaded(rows: &[Row]) -> Result<Option<Register>> {
     let Some(row) = rows.first() else { return Ok(None) };
     let revision = column::<i64>("load", row, 0)?.cast_unsigned();
-    Ok(Some(Register { revision, value: column::<&[u8]>("load", row, 1)?.into() }))
+    Ok(Some(Register {
+        revision,
+        value: column::<&[u8]>("load", row, 1)?.into(),
+    }))
 }
 
 /// The new revision, or the error for the one that was found instead.
@@ -384,7 +452,16 @@ fn saved(name: &str, rows: &[Row]) -> Result<u64> {
 /// Reads a version from this column, and a number from the next.
 fn appended(op: &'static str, row: &Row, place: usize, shard: u32) -> Result<Appended> {
     let number = |place| column::<i64>(op, row, place).map(i64::cast_unsigned);
-    Ok(Appended { version: number(place)?, position: Position { shard, number: number(place + 1)? } })
+    Ok(Appended {
+        version: number(place)?,
+        position: Position {
+            shard,
+            number: number(place + 1)?,
+        },
+    })
 }
 
-backends::impl_debug!(PostgresStore { postgres: 0.postgres, name: 0.name });
+backends::impl_debug!(PostgresStore {
+    postgres: 0.postgres,
+    name: 0.name
+});

@@ -12,8 +12,8 @@ const FORMAT: u8 = 1;
 
 /// The progress of a reader, and its parked streams.
 ///
-/// An event that cannot be read or applied parks its stream: later events of the stream wait, and other streams continue. Only
-/// the position of the event is stored, since the events are in the log.
+/// An event that cannot be read or applied parks its stream: later events of the stream wait, and other
+/// streams continue. Only the position of the event is stored, since the events are in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     seen: Token,
@@ -105,16 +105,20 @@ impl Progress {
 
     /// The errors that delay streams which are retried automatically.
     pub(crate) fn trouble(&self) -> Option<String> {
-        let mut failing = self.parked.iter().filter(|(_, parked)| parked.wait == ParkedUntil::Retry);
+        let mut failing = self
+            .parked
+            .iter()
+            .filter(|(_, parked)| parked.wait == ParkedUntil::Retry);
         let (stream, parked) = failing.next()?;
+
         Some(match failing.count() {
             0 => format!("{stream} {parked}"),
             others => format!("{stream} {parked}; {others} other streams wait, too"),
         })
     }
 
-    /// Returns whether everything up to `goal` was applied, or `None` while that may still change. `events` are the streams at
-    /// the exact positions of `goal`. Returns an error if one of them is parked.
+    /// Returns whether everything up to `goal` was applied, or `None` while that may still change. `events`
+    /// are the streams at the exact positions of `goal`. Returns an error if one of them is parked.
     pub(crate) fn settled(&self, goal: &Token, events: &[(Position, String)]) -> Option<Result<(), String>> {
         for (at, stream) in events {
             if let Some(parked) = self.parked.get(stream.as_str())
@@ -123,6 +127,7 @@ impl Progress {
                 return (parked.wait == ParkedUntil::Replay).then(|| Err(format!("{stream} {parked}")));
             }
         }
+
         // The token may stand for any write up to its positions, so every waiting stream before them counts.
         let is_open = |parked: &Parked| {
             let Position { shard, number } = parked.position;
@@ -144,7 +149,11 @@ impl Progress {
     /// Returns whether every waiting stream has failed in this round, or in a later one.
     pub(crate) fn is_tried(&self, round: u64) -> bool {
         let has_failed = |parked: &Parked| matches!(parked.wait, ParkedUntil::Replay | ParkedUntil::Retry);
-        self.round >= round && self.parked.values().all(|parked| has_failed(parked) && parked.round >= round)
+        self.round >= round
+            && self
+                .parked
+                .values()
+                .all(|parked| has_failed(parked) && parked.round >= round)
     }
 
     /// Records that a stream was handled up to `next`, and whether it failed there.
@@ -155,10 +164,16 @@ impl Progress {
         failed: Option<(&str, ParkedUntil)>,
     ) {
         if let Some((why, wait)) = failed {
-            let parked = Parked { position: next, why: why.into(), round: self.round, wait };
+            let parked = Parked {
+                position: next,
+                why: why.into(),
+                round: self.round,
+                wait,
+            };
             self.parked.insert(stream.into(), parked);
         } else if let Some(parked) = self.parked.get_mut(stream) {
-            (parked.position, parked.wait) = (next, ParkedUntil::CatchUp);
+            parked.position = next;
+            parked.wait = ParkedUntil::CatchUp;
             self.release();
         }
     }
@@ -167,7 +182,12 @@ impl Progress {
     pub(crate) fn catch_up_from(&self, shard: u32) -> Option<u64> {
         let is_next =
             |parked: &&Parked| parked.wait == ParkedUntil::CatchUp && parked.position.shard == shard;
-        self.parked.values().filter(is_next).map(|parked| parked.position.number).min()
+
+        self.parked
+            .values()
+            .filter(is_next)
+            .map(|parked| parked.position.number)
+            .min()
     }
 
     /// Removes the streams that have caught up.
@@ -188,6 +208,7 @@ impl Progress {
     pub(crate) fn admits(&self, pass: Pass, event: &Recorded<'_>) -> bool {
         let Position { shard, number } = event.position();
         let is_seen = number <= self.seen.at(shard);
+
         match pass {
             Pass::Next => !is_seen && (self.parked.is_empty() || !self.parked.contains_key(event.stream())),
             Pass::Again(round) => {
@@ -220,22 +241,36 @@ impl Progress {
         event: &Recorded<'_>,
         why: &EventError,
     ) -> Result<(), TooManyParked> {
-        let (stream, position) = (event.stream(), event.position());
+        let stream = event.stream();
+        let position = event.position();
+
         if self.parked.len() >= MOST_PARKED && !self.parked.contains_key(stream) {
             // The event is offered again when there is room.
-            self.seen.see(Position { number: position.number - 1, ..position });
+            self.seen.see(Position {
+                number: position.number - 1,
+                ..position
+            });
             return Err(TooManyParked);
         }
+
         if let Pass::Again(round) = pass {
             self.round = self.round.max(round);
         }
+
         let why = why.to_string().into();
-        let parked = Parked { position, why, round: self.round, wait: ParkedUntil::Replay };
+        let parked = Parked {
+            position,
+            why,
+            round: self.round,
+            wait: ParkedUntil::Replay,
+        };
+
         self.parked.insert(stream.into(), parked);
         Ok(())
     }
 
-    /// Stores that everything up to `last` was offered. After a round, removes the streams that did not fail again.
+    /// Stores that everything up to `last` was offered. After a round, removes the streams that did not fail
+    /// again.
     pub(crate) fn end(&mut self, pass: Pass, last: Position) {
         match pass {
             Pass::Next => self.seen.see(last),
@@ -262,13 +297,21 @@ impl Progress {
         bytes.extend(self.round.to_le_bytes());
         let text = self.seen.to_string();
         put(&mut bytes, &text);
-        for (stream, Parked { position, why, round, .. }) in &self.parked {
+
+        for (
+            stream,
+            Parked {
+                position, why, round, ..
+            },
+        ) in &self.parked
+        {
             put(&mut bytes, stream);
             put(&mut bytes, why);
             bytes.extend(position.shard.to_le_bytes());
             bytes.extend(position.number.to_le_bytes());
             bytes.extend(round.to_le_bytes());
         }
+
         bytes
     }
 
@@ -277,15 +320,27 @@ impl Progress {
         let mut bytes = bytes.strip_prefix(&[FORMAT])?;
         let round = take(&mut bytes).map(u64::from_le_bytes)?;
         let seen = take_text(&mut bytes)?.parse().ok()?;
+
         let mut parked = BTreeMap::new();
         while !bytes.is_empty() {
-            let (stream, why) = (take_text(&mut bytes)?.into(), take_text(&mut bytes)?.into());
+            let stream = take_text(&mut bytes)?.into();
+            let why = take_text(&mut bytes)?.into();
             let shard = take(&mut bytes).map(u32::from_le_bytes)?;
             let number = take(&mut bytes).map(u64::from_le_bytes)?;
             let round = take(&mut bytes).map(u64::from_le_bytes)?;
             let position = Position { shard, number };
-            parked.insert(stream, Parked { position, why, round, wait: ParkedUntil::Replay });
+
+            parked.insert(
+                stream,
+                Parked {
+                    position,
+                    why,
+                    round,
+                    wait: ParkedUntil::Replay,
+                },
+            );
         }
+
         Some(Self { seen, parked, round })
     }
 }
@@ -299,6 +354,7 @@ pub(crate) fn first<'a>(parked: impl Iterator<Item = &'a Parked>) -> Vec<Positio
             None => first.push(at),
         }
     }
+
     first
 }
 
@@ -329,6 +385,7 @@ mod tests {
     fn read(events: &[(u8, bool, bool)], batch: usize, rounds: usize) -> (Vec<u64>, Progress) {
         let mut progress = Progress::default();
         let mut applied = Vec::new();
+
         let all: Vec<Batch> = (0_u64..)
             .zip(events)
             .collect::<Vec<_>>()
@@ -341,14 +398,17 @@ mod tests {
                 builder.build(true)
             })
             .collect();
+
         let mut offer = |progress: &mut Progress, pass| {
             for batch in &all {
                 for event in batch.iter() {
                     let number = event.position().number;
                     let (_, fails, heals) = events[number as usize - 1];
+
                     if !progress.admits(pass, &event) {
                         continue;
                     }
+
                     if fails && !(heals && pass != Pass::Next) {
                         progress.park(pass, &event, &EventError::new("bad")).unwrap();
                     } else {
@@ -356,13 +416,16 @@ mod tests {
                         progress.applied(pass, &event);
                     }
                 }
+
                 progress.end(pass, batch.last().unwrap().position());
                 *progress = Progress::decode(&progress.encode()).unwrap();
             }
         };
+
         offer(&mut progress, Pass::Next);
         // An event is applied only once, however often it is offered.
         offer(&mut progress, Pass::Next);
+
         for _ in 0..rounds {
             let pass = progress.begin_round();
             offer(&mut progress, pass);

@@ -20,23 +20,24 @@ mod state;
 use attempts::Attempts;
 use state::ReactorState;
 
-/// When a reactor retries the streams that were parked before its start. New events come first, and a process that ends at once repeats no
-/// reaction.
+/// When a reactor retries the streams that were parked before its start. New events come first, and a process
+/// that ends at once repeats no reaction.
 const TRIAL: Duration = Duration::from_secs(1);
 
 /// Reacts to events: publishes them, or sends commands to other aggregates.
 pub trait Reaction: Send + Sync + 'static {
-    /// Reacts to an event. The events of a stream arrive in order. Several streams are handled at the same time.
+    /// Reacts to an event. The events of a stream arrive in order. Several streams are handled at the same
+    /// time.
     ///
-    /// After a crash, some events arrive again. So a message should contain the position of the event, and a command should
-    /// have its id from `ids`. Calls need a time-out of their own. After 5 s without an answer, the other streams continue, but
-    /// this one still waits.
+    /// After a crash, some events arrive again. So a message should contain the position of the event, and a
+    /// command should have its id from `ids`. Calls need a time-out of their own. After 5 s without an
+    /// answer, the other streams continue, but this one still waits.
     ///
     /// # Errors
     ///
-    /// After an error with [`Never`](backends::Retry::Never), the stream of the event is parked. After any other error, the
-    /// event is retried until it succeeds, and later events of its stream wait. Other streams continue.
-    /// [`Error::never`] and [`Error::later`] make such errors.
+    /// After an error with [`Never`](backends::Retry::Never), the stream of the event is parked. After any
+    /// other error, the event is retried until it succeeds, and later events of its stream wait. Other
+    /// streams continue. [`Error::never`] and [`Error::later`] make such errors.
     fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -57,7 +58,8 @@ impl CommandIds<'_> {
 
 /// A [`Reaction`] that follows a store from the first event on, and resumes after a restart.
 ///
-/// It is a [`Follower`], whose documentation says how to wait for it, and what happens to events that fail for good.
+/// It is a [`Follower`], whose documentation says how to wait for it, and what happens to events that fail
+/// for good.
 pub struct Reactor {
     follower: Follower,
 }
@@ -69,8 +71,8 @@ struct StoredProgress {
 }
 
 impl Reactor {
-    /// Starts a reaction that stores its progress in `registers` under `name`. Run each name in only one process at a time.
-    /// Needs a Tokio runtime.
+    /// Starts a reaction that stores its progress in `registers` under `name`. Run each name in only one
+    /// process at a time. Needs a Tokio runtime.
     ///
     /// Cancel safe.
     ///
@@ -90,7 +92,9 @@ impl Reactor {
         let name: Arc<str> = Arc::from(name);
         let attempts = Attempts::new(Arc::clone(&name), reaction, Arc::clone(&feed));
         let round = AtomicU64::new(kept.progress.round());
-        let (feed_again, kept) = (Arc::clone(&feed), Mutex::new(kept));
+        let feed_again = Arc::clone(&feed);
+
+        let kept = Mutex::new(kept);
         let work = ReactorState {
             name: Arc::clone(&name),
             register,
@@ -101,7 +105,10 @@ impl Reactor {
             round,
             in_progress: Mutex::default(),
         };
-        Ok(Self { follower: Follower::start(&name, feed, Arc::new(work), TRIAL) })
+
+        Ok(Self {
+            follower: Follower::start(&name, feed, Arc::new(work), TRIAL),
+        })
     }
 }
 
@@ -110,7 +117,10 @@ impl StoredProgress {
         match registers.load(register).await? {
             None => Ok(Self::default()),
             Some(found) => match Progress::decode(&found.value) {
-                Some(progress) => Ok(Self { progress, revision: found.revision }),
+                Some(progress) => Ok(Self {
+                    progress,
+                    revision: found.revision,
+                }),
                 None => {
                     let text = format!("{register} holds no progress that this release can read");
                     Err(Error::new(ErrorKind::Corrupt, "reactor", "load", text))

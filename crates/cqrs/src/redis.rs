@@ -9,9 +9,9 @@
 //! | `{name:3}:events1:c:account-alice` | a hash: for each command of the stream, by its id in 32 hexadecimal digits, the version and the number of its last event, such as `7:4711` |
 //! | `{name:3}:events1:r:progress` | a register: a hash of its revision `r` and its value `v` |
 //!
-//! An event in a log has the fields `s` (stream), `v` (version), `k` (kind), `kv` (version of the kind) and `p` (payload). The
-//! shard of a stream or a register is the 64-bit XXH3 of its name, modulo the number of shards. All keys of a shard are in the
-//! same slot, so an append is one script.
+//! An event in a log has the fields `s` (stream), `v` (version), `k` (kind), `kv` (version of the kind) and
+//! `p` (payload). The shard of a stream or a register is the 64-bit XXH3 of its name, modulo the number of
+//! shards. All keys of a shard are in the same slot, so an append is one script.
 
 use std::{
     fmt,
@@ -44,7 +44,8 @@ use reply::Append;
 /// The most events that a script reads: the server handles no other request meanwhile.
 const MOST_READ: usize = 1_024;
 
-/// A store on Redis or Valkey, shared by all processes that open the same name there. Clones share what they know of the logs.
+/// A store on Redis or Valkey, shared by all processes that open the same name there. Clones share what they
+/// know of the logs.
 ///
 /// Each append is one round trip. The documentation of this crate says how the server keeps the events.
 ///
@@ -72,21 +73,22 @@ struct Inner {
 }
 
 impl RedisStore {
-    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names are separate.
+    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names
+    /// are separate.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and underscores; the errors
-    /// of the connection.
+    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and
+    /// underscores; the errors of the connection.
     pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         Self::sized(redis, name, Memory::SHARDS).await
     }
 
-    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to [`Token::MOST_SHARDS`]. The
-    /// number never changes: an existing store keeps its own. With one shard, all events have one order. On a cluster, each
-    /// shard is on one node.
+    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to
+    /// [`Token::MOST_SHARDS`]. The number never changes: an existing store keeps its own. With one shard, all
+    /// events have one order. On a cluster, each shard is on one node.
     ///
     /// Cancel safe.
     ///
@@ -96,9 +98,11 @@ impl RedisStore {
     pub async fn sized(redis: impl Into<Arc<Redis>>, name: &str, shards: u32) -> Result<Self> {
         let redis = redis.into();
         let backend = redis.backend();
+
         // The name is part of the hash tag `{..}` of the keys, so it must not contain braces.
         check_store(backend, name, shards)?;
         let head = Keys::head(name);
+
         let mut found = shards_of(&redis, &head).await?;
         if found.is_none() {
             // If several processes create the store, one of them succeeds.
@@ -106,6 +110,7 @@ impl RedisStore {
             begin.map_err(Error::of_read)?;
             found = shards_of(&redis, &head).await?;
         }
+
         let keys = Keys::new(name, found.ok_or_else(|| Error::unlike(backend, "open"))?);
         Ok(Self(Arc::new(Inner {
             name: name.into(),
@@ -121,8 +126,8 @@ impl RedisStore {
         })))
     }
 
-    /// Deletes the store with all its events and registers, for all its users. For tests and experiments: it scans all keys of
-    /// the server, and no process may use the store meanwhile.
+    /// Deletes the store with all its events and registers, for all its users. For tests and experiments: it
+    /// scans all keys of the server, and no process may use the store meanwhile.
     ///
     /// # Errors
     ///
@@ -142,7 +147,10 @@ impl RedisStore {
             let unlinked = inner.redis.connection()?.send("remove", &unlink).await;
             unlinked.into_iter().try_for_each(|unlinked| unlinked.map(drop))?;
         }
-        ask(&inner.redis, "remove", cmd("UNLINK").arg(Keys::head(&inner.name))).await.map(drop)
+
+        ask(&inner.redis, "remove", cmd("UNLINK").arg(Keys::head(&inner.name)))
+            .await
+            .map(drop)
     }
 }
 
@@ -152,7 +160,11 @@ impl Inner {
     }
 
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(self.backend(), op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(self.backend(), op))
+        } else {
+            Ok(())
+        }
     }
 
     fn unlike(&self, op: &'static str) -> Error {
@@ -169,17 +181,34 @@ impl Inner {
     async fn read_log(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
         let log = &self.keys.logs()[shard as usize];
         let Some(room) = self.heads.room(shard, after) else {
-            let reply = self.log.run(&self.redis, &[log], &(after, limit, BatchBuilder::FULL)).await;
+            let reply = self
+                .log
+                .run(&self.redis, &[log], &(after, limit, BatchBuilder::FULL))
+                .await;
             return reply::pair(reply.map_err(Error::of_read)?).ok_or_else(|| self.unlike("read"));
         };
+
         let mut read = Commands::with_capacity(3);
         // The length is read first, so that events which arrive meanwhile do not count as small.
-        read.push(cmd("XLEN").arg(log)).push(cmd("GET").arg(self.keys.large(shard)));
+        read.push(cmd("XLEN").arg(log))
+            .push(cmd("GET").arg(self.keys.large(shard)));
+
         let first = format!("{}-0", after.saturating_add(1));
-        read.push(cmd("XRANGE").arg(log).arg(first).arg("+").arg("COUNT").arg(limit.min(room)));
+        read.push(
+            cmd("XRANGE")
+                .arg(log)
+                .arg(first)
+                .arg("+")
+                .arg("COUNT")
+                .arg(limit.min(room)),
+        );
+
         let replies = self.redis.connection()?.send("read", &read).await;
-        let replies = replies.into_iter().map(|reply| Ok(reply.map_err(Error::of_read)?.into_value()));
+        let replies = replies
+            .into_iter()
+            .map(|reply| Ok(reply.map_err(Error::of_read)?.into_value()));
         let replies: Result<Vec<Value>> = replies.collect();
+
         let [end, large, entries] = replies?.try_into().map_err(|_| self.unlike("read"))?;
         if let (Some(large), Some(end)) = (reply::stored(&large), number(&end)) {
             self.heads.are_small(shard, large, end);
@@ -194,11 +223,14 @@ impl Inner {
         for log in self.keys.logs() {
             lengths.push(cmd("XLEN").arg(log));
         }
+
         let replies = self.redis.connection()?.send("news", &lengths).await;
         for (shard, (reply, before)) in (0..).zip(replies.into_iter().zip(before)) {
             let head = number(&reply.map_err(Error::of_read)?.into_value());
-            self.heads.apply_reply(shard, before, head.ok_or_else(|| self.unlike("news"))?);
+            self.heads
+                .apply_reply(shard, before, head.ok_or_else(|| self.unlike("news"))?);
         }
+
         self.notifier.notify();
         Ok(())
     }
@@ -206,20 +238,26 @@ impl Inner {
 
 impl Feed for RedisStore {
     fn capability(&self) -> Capability {
-        Capability::new(self.0.backend(), self.0.keys.shards()).durable().shared().metadata()
+        Capability::new(self.0.backend(), self.0.keys.shards())
+            .durable()
+            .shared()
+            .metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
         inner.check("read")?;
+
         if shard >= inner.keys.shards() || limit == 0 {
             return Ok(Batch::empty(shard));
         }
+
         let before = inner.heads.at(shard);
         let [end, entries] = inner.read_log(shard, after, limit.min(MOST_READ) as u64).await?;
         let Some((head, batch)) = reply::log(&end, &entries, shard, after) else {
             return Err(inner.unlike("read"));
         };
+
         inner.heads.apply_reply(shard, before, head);
         if after > head {
             return Err(inner.lost(format_args!("the log of shard {shard}"), head, after));
@@ -230,7 +268,12 @@ impl Feed for RedisStore {
     async fn news(&self, seen: &Token) -> Result<()> {
         let inner = &*self.0;
         let look = || inner.check("news").map(|()| inner.heads.has_news(seen));
-        inner.heads.pace.until(&inner.notifier, look, || inner.look()).await
+
+        inner
+            .heads
+            .pace
+            .until(&inner.notifier, look, || inner.look())
+            .await
     }
 
     async fn health(&self) -> Result<()> {
@@ -258,8 +301,27 @@ impl EventStore for RedisStore {
         let stream = stream.as_str();
         let shard = inner.keys.shard(stream);
         let log = &inner.keys.logs()[shard as usize];
-        let keys = [log, &inner.keys.numbers(stream), &inner.keys.commands(stream), &inner.keys.large(shard)];
-        let reply = inner.append.run(&inner.redis, &keys, &Arguments { stream, expected, events }).await?;
+
+        let keys = [
+            log,
+            &inner.keys.numbers(stream),
+            &inner.keys.commands(stream),
+            &inner.keys.large(shard),
+        ];
+
+        let reply = inner
+            .append
+            .run(
+                &inner.redis,
+                &keys,
+                &Arguments {
+                    stream,
+                    expected,
+                    events,
+                },
+            )
+            .await?;
+
         match reply::append(&reply, shard) {
             Some(Append::Done(appended)) => {
                 inner.heads.saw(shard, appended.position.number);
@@ -280,12 +342,20 @@ impl EventStore for RedisStore {
         inner.check("read")?;
         let name = stream.as_str();
         let shard = inner.keys.shard(name);
+
         if limit == 0 {
             return Ok(Batch::empty(shard));
         }
+
         let keys = [&inner.keys.logs()[shard as usize], &inner.keys.numbers(name)];
         let wanted = (after, limit.min(MOST_READ), BatchBuilder::FULL);
-        let reply = inner.read.run(&inner.redis, &keys, &wanted).await.map_err(Error::of_read)?;
+
+        let reply = inner
+            .read
+            .run(&inner.redis, &keys, &wanted)
+            .await
+            .map_err(Error::of_read)?;
+
         let [end, entries] = reply::pair(reply).ok_or_else(|| inner.unlike("read"))?;
         match reply::stream(&end, &entries, shard, after) {
             Some((version, _)) if after > version => {
@@ -302,8 +372,11 @@ impl EventStore for RedisStore {
         let stream = stream.as_str();
         let mut find = cmd("HGET");
         find.arg(inner.keys.commands(stream)).arg(digits(command));
+
         let reply = ask(&inner.redis, "find", &find).await.map_err(Error::of_read)?;
-        found(inner.backend(), "find", &reply, |reply| reply::command(reply, inner.keys.shard(stream)))
+        found(inner.backend(), "find", &reply, |reply| {
+            reply::command(reply, inner.keys.shard(stream))
+        })
     }
 
     fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
@@ -325,8 +398,12 @@ impl Registers for RedisStore {
         let inner = &*self.0;
         inner.check("save")?;
         let arguments = (revision, value);
-        let reply = inner.save.run(&inner.redis, &[inner.keys.register(name)], &arguments).await?;
+        let reply = inner
+            .save
+            .run(&inner.redis, &[inner.keys.register(name)], &arguments)
+            .await?;
         let saved = reply::saved(&reply).ok_or_else(|| inner.unlike("save").with_retry(Retry::Ambiguous))?;
+
         saved.map_err(|found| revision_conflict(inner.backend(), name, found))
     }
 }
@@ -340,14 +417,21 @@ struct Arguments<'a> {
 
 impl ToRedisArgs for Arguments<'_> {
     fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
-        let Self { stream, expected, events } = self;
+        let Self {
+            stream,
+            expected,
+            events,
+        } = self;
+
         out.write_arg(stream.as_bytes());
         out.write_arg_fmt(expected);
         out.write_arg_fmt(events.commands().count());
+
         for (command, count) in events.commands() {
             out.write_arg_fmt(digits(command));
             out.write_arg_fmt(count);
         }
+
         for ((kind, payload), metadata) in events.iter().zip(events.raw_metadata()) {
             out.write_arg(kind.name().as_bytes());
             out.write_arg_fmt(kind.version());
@@ -362,7 +446,9 @@ fn digits(command: CommandId) -> String {
 }
 
 async fn shards_of(redis: &Redis, head: &str) -> Result<Option<u32>> {
-    let reply = ask(redis, "open", cmd("GET").arg(head)).await.map_err(Error::of_read)?;
+    let reply = ask(redis, "open", cmd("GET").arg(head))
+        .await
+        .map_err(Error::of_read)?;
     found(redis.backend(), "open", &reply, reply::shards)
 }
 
@@ -384,4 +470,7 @@ async fn ask(redis: &Redis, op: &'static str, command: &Cmd) -> Result<Value> {
     reply.map_err(|error| redis_error(redis.backend(), op, error))
 }
 
-backends::impl_debug!(RedisStore { redis: 0.redis, name: 0.name });
+backends::impl_debug!(RedisStore {
+    redis: 0.redis,
+    name: 0.name
+});

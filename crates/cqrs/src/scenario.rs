@@ -67,7 +67,10 @@ where
     }
 
     /// Executes a command.
-    #[expect(clippy::needless_pass_by_value, reason = "a scenario reads without a reference sign")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "a scenario reads without a reference sign"
+    )]
     pub fn when(self, command: A::Command) -> Outcome<A> {
         let mut state = self.state;
         let decided = state.handle(&command);
@@ -104,7 +107,10 @@ where
     ///
     /// If the command is not refused, or for another reason.
     #[track_caller]
-    #[expect(clippy::needless_pass_by_value, reason = "a scenario reads without a reference sign")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "a scenario reads without a reference sign"
+    )]
     pub fn then_refused(self, error: A::Error)
     where
         A::Error: PartialEq,
@@ -125,7 +131,11 @@ where
     where
         A: Debug,
     {
-        assert!(is_so(&self.state), "the state is not as expected: {:?}", self.state);
+        assert!(
+            is_so(&self.state),
+            "the state is not as expected: {:?}",
+            self.state
+        );
     }
 }
 
@@ -133,10 +143,15 @@ where
 fn survives<E: crate::Event + Debug + PartialEq>(event: &E) {
     let mut payload = Vec::new();
     let kind = event.kind();
-    let read =
-        event.encode(&mut payload).and_then(|()| read_event::<E>(kind.name(), kind.version(), &payload));
+    let read = event
+        .encode(&mut payload)
+        .and_then(|()| read_event::<E>(kind.name(), kind.version(), &payload));
+
     match read {
-        Ok(read) => assert_eq!(read, *event, "an event comes back from its stored form as another"),
+        Ok(read) => assert_eq!(
+            read, *event,
+            "an event comes back from its stored form as another"
+        ),
         Err(error) => panic!("{event:?} does not come back from its stored form: {error}"),
     }
 }

@@ -1,9 +1,9 @@
 //! Events in ScyllaDB and Cassandra. Feature `scylla`.
 //!
-//! The log of a shard is authoritative. A writer adds a batch of appends (the column `lot` of the tables) to the end of the log
-//! by a transaction: `INSERT .. IF NOT EXISTS` at the next number. If that succeeds, the writer had read everything
-//! before the batch, so the versions and commands that it checked were current. If it fails, another writer was first: the
-//! writer reads the new batches, and decides again.
+//! The log of a shard is authoritative. A writer adds a batch of appends (the column `lot` of the tables) to
+//! the end of the log by a transaction: `INSERT .. IF NOT EXISTS` at the next number. If that succeeds, the
+//! writer had read everything before the batch, so the versions and commands that it checked were current. If
+//! it fails, another writer was first: the writer reads the new batches, and decides again.
 //!
 //! | table | a row is | written by |
 //! |---|---|---|
@@ -15,25 +15,29 @@
 //! | `events1_registers` | a register, its revision and the id of its last write | a transaction each time |
 //! | | with `store` 0, a store: 8 bytes with its number in the other columns `store`, 4 with the number of its shards | a transaction, once |
 //!
-//! `stored_append.rs` describes the format of a batch. A partition has the batches of a log, or the entries of a stream, that begin within
-//! 4,096 events: `segment`, or `part` as a big-endian number, is the number or version less one, divided by 4,096. The shard of
-//! a stream is the 64-bit XXH3 of its name, modulo the number of shards. Only the pieces of batches that did not get into the
-//! log are deleted, so there are hardly any tombstones.
+//! `stored_append.rs` describes the format of a batch. A partition has the batches of a log, or the entries
+//! of a stream, that begin within 4,096 events: `segment`, or `part` as a big-endian number, is the number or
+//! version less one, divided by 4,096. The shard of a stream is the 64-bit XXH3 of its name, modulo the
+//! number of shards. Only the pieces of batches that did not get into the log are deleted, so there are
+//! hardly any tombstones.
 //!
-//! **Crashes.** Writers index every known batch before they append, so only the newest one can be missing from the index. If a
-//! writer dies before its transaction, nothing has changed, except that pieces of a large batch may be left. If it dies after
-//! its transaction, the events count, but may not be in the index. The next process that appends to the shard, or reads one of
-//! its streams, finds the batch behind the end that it knows, and indexes it. The entries follow from the batch alone, so
-//! several processes can write them. The noted ends only say where to begin, and may be outdated.
+//! **Crashes.** Writers index every known batch before they append, so only the newest one can be missing
+//! from the index. If a writer dies before its transaction, nothing has changed, except that pieces of a
+//! large batch may be left. If it dies after its transaction, the events count, but may not be in the index.
+//! The next process that appends to the shard, or reads one of its streams, finds the batch behind the end
+//! that it knows, and indexes it. The entries follow from the batch alone, so several processes can write
+//! them. The noted ends only say where to begin, and may be outdated.
 //!
-//! **Lost answers.** The writer inserts the same batch at the same number again. This succeeds at most once, and a read shows
-//! by the id of the batch whether it is there. A node that still works on an earlier attempt cannot do anything else either.
+//! **Lost answers.** The writer inserts the same batch at the same number again. This succeeds at most once,
+//! and a read shows by the id of the batch whether it is there. A node that still works on an earlier attempt
+//! cannot do anything else either.
 //!
-//! **Clocks.** No partition has both transactions and other writes. A value that is written without a transaction is always the
-//! same, or, for a noted end, has its number as timestamp. So no result depends on a clock.
+//! **Clocks.** No partition has both transactions and other writes. A value that is written without a
+//! transaction is always the same, or, for a noted end, has its number as timestamp. So no result depends on
+//! a clock.
 //!
-//! **Readers.** A read asks a majority of the replicas, and ends at the first gap: a replica may have a batch but not yet the
-//! previous one.
+//! **Readers.** A read asks a majority of the replicas, and ends at the first gap: a replica may have a batch
+//! but not yet the previous one.
 
 use std::sync::{
     Arc,
@@ -71,10 +75,11 @@ const BACKEND: &str = "scylla";
 const ENDS: &str = "ends";
 const NOTHING: &[u8] = &[];
 
-/// A store in ScyllaDB or Cassandra, shared by all processes that open the same name in a keyspace. Clones share what they know
-/// of the logs.
+/// A store in ScyllaDB or Cassandra, shared by all processes that open the same name in a keyspace. Clones
+/// share what they know of the logs.
 ///
-/// Concurrent appends to a shard share one transaction. The documentation of this crate says how to set up the keyspace.
+/// Concurrent appends to a shard share one transaction. The documentation of this crate says how to set up
+/// the keyspace.
 ///
 /// ```no_run
 /// # async fn f() -> cqrs::Result<()> {
@@ -106,13 +111,13 @@ struct Shard {
 }
 
 impl CqlStore {
-    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names are separate.
-    /// Creates the tables in the keyspace of the connection if they do not exist.
+    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names
+    /// are separate. Creates the tables in the keyspace of the connection if they do not exist.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and underscores; the errors
-    /// of the connection.
+    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and
+    /// underscores; the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -121,9 +126,9 @@ impl CqlStore {
         Self::sized(cql, name, Memory::SHARDS).await
     }
 
-    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to [`Token::MOST_SHARDS`]. The
-    /// number never changes: an existing store keeps its own. With one shard, all events have one order. With more, more
-    /// transactions can run at the same time.
+    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to
+    /// [`Token::MOST_SHARDS`]. The number never changes: an existing store keeps its own. With one shard, all
+    /// events have one order. With more, more transactions can run at the same time.
     ///
     /// # Errors
     ///
@@ -136,15 +141,18 @@ impl CqlStore {
         check_store(BACKEND, name, shards)?;
         let (tables, shards) = Tables::open(&cql, name, shards).await?;
         let ends = ShardEnds::new(shards);
+
         for (shard, end) in noted_ends(&tables).await? {
             ends.saw(shard, end);
         }
+
         let shard = |shard| Shard {
             queue: AppendQueue::default(),
             writer: Mutex::new(Writer::new(shard, ends.at(shard))),
             indexed: AtomicU64::new(ends.at(shard)),
             noted: AtomicU64::new(ends.at(shard)),
         };
+
         Ok(Self(Arc::new(Inner {
             cql,
             name: name.into(),
@@ -159,7 +167,11 @@ impl CqlStore {
 
 impl Inner {
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     /// The shard of a stream. It must never change, in any release.
@@ -184,33 +196,44 @@ impl Inner {
         for (shard, number) in noted_ends(&self.tables).await? {
             self.ends.saw(shard, number);
         }
+
         if self.ends.is_thorough() {
             let ends = (0..self.shards.len() as u32).map(async |shard| {
-                self.ends.saw(shard, self.tables.end(shard, self.ends.at(shard)).await?);
+                self.ends
+                    .saw(shard, self.tables.end(shard, self.ends.at(shard)).await?);
                 Ok::<_, Error>(())
             });
             try_join_all(ends).await?;
         }
+
         self.notifier.notify();
         Ok(())
     }
 
-    /// Stores the number up to which the index of a shard is complete. If the write fails, a later one replaces it.
+    /// Stores the number up to which the index of a shard is complete. If the write fails, a later one
+    /// replaces it.
     async fn store_end(&self, number: u32) {
         let shard = &self.shards[number as usize];
         let end = shard.indexed.load(Ordering::Acquire);
         if shard.noted.fetch_max(end, Ordering::AcqRel) < end {
-            let (end, place) = (end.cast_signed(), i64::from(number));
+            let end = end.cast_signed();
+            let place = i64::from(number);
             let values = (self.tables.store, ENDS, NOTHING, place, end, NOTHING, end);
-            let _ = self.tables.cql.write("append", &self.tables.by.renew_entry, values).await;
+
+            let _ = self
+                .tables
+                .cql
+                .write("append", &self.tables.by.renew_entry, values)
+                .await;
         }
     }
 
-    /// Completes the index of a shard for all events that were in the log when this was called. Returns the number up to which
-    /// the index is complete.
+    /// Completes the index of a shard for all events that were in the log when this was called. Returns the
+    /// number up to which the index is complete.
     async fn complete_index(&self, number: u32) -> Result<u64> {
         let shard = &self.shards[number as usize];
         let indexed = || shard.indexed.load(Ordering::Acquire);
+
         let end = self.tables.end(number, indexed()).await?;
         if end > indexed() {
             let mut writer = shard.writer.lock().await;
@@ -219,6 +242,7 @@ impl Inner {
                 self.store_end(number).await;
             }
         }
+
         Ok(shard.indexed.load(Ordering::Acquire))
     }
 
@@ -229,7 +253,8 @@ impl Inner {
         read: impl Fn(u64) -> F,
     ) -> Result<T> {
         let known = self.shards[shard as usize].indexed.load(Ordering::Acquire);
-        // There are rarely new events, so the check and the read run at the same time, and the read is repeated if necessary.
+        // There are rarely new events, so the check and the read run at the same time, and the read is
+        // repeated if necessary.
         let (settled, found) = join(self.complete_index(shard), read(known)).await;
         let end = settled?;
         if end == known { found } else { read(end).await }
@@ -238,28 +263,43 @@ impl Inner {
 
 impl Feed for CqlStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.shards.len() as u32).durable().shared().metadata()
+        Capability::new(BACKEND, self.0.shards.len() as u32)
+            .durable()
+            .shared()
+            .metadata()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
         inner.check("read")?;
+
         if shard as usize >= inner.shards.len() || limit == 0 {
             return Ok(Batch::empty(shard));
         }
-        let batch = inner.tables.read_log(shard, after, limit, inner.ends.at(shard)).await?;
+
+        let batch = inner
+            .tables
+            .read_log(shard, after, limit, inner.ends.at(shard))
+            .await?;
+
         let lost = || {
             let text =
                 format!("the log of shard {shard} ends before {after}, which was seen: events were lost");
             Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
         };
+
         batch.ok_or_else(lost)
     }
 
     async fn news(&self, seen: &Token) -> Result<()> {
         let inner = &*self.0;
         let look = || inner.check("news").map(|()| inner.ends.has_news(seen));
-        inner.ends.pace.until(&inner.notifier, look, || inner.refresh_ends()).await
+
+        inner
+            .ends
+            .pace
+            .until(&inner.notifier, look, || inner.refresh_ends())
+            .await
     }
 
     async fn health(&self) -> Result<()> {
@@ -296,18 +336,25 @@ impl EventStore for CqlStore {
         let inner = &*self.0;
         inner.check("read")?;
         let shard = inner.shard_of(stream);
+
         if limit == 0 {
             return Ok(Batch::empty(shard));
         }
+
         let at = (shard, stream.as_str());
-        inner.query_index(shard, |end| inner.tables.read_stream(at, after, limit, end)).await
+        inner
+            .query_index(shard, |end| inner.tables.read_stream(at, after, limit, end))
+            .await
     }
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let inner = &*self.0;
         inner.check("find")?;
         let shard = inner.shard_of(stream);
-        let found = inner.query_index(shard, |_| inner.tables.command(stream.as_str(), command)).await?;
+        let found = inner
+            .query_index(shard, |_| inner.tables.command(stream.as_str(), command))
+            .await?;
+
         Ok(found.map(|last| last.of_shard(shard)))
     }
 
@@ -319,7 +366,9 @@ impl EventStore for CqlStore {
 impl Registers for CqlStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         self.0.check("load")?;
-        Ok(registers::load(&self.0.tables, name).await?.map(|(register, _)| register))
+        Ok(registers::load(&self.0.tables, name)
+            .await?
+            .map(|(register, _)| register))
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
@@ -330,7 +379,14 @@ impl Registers for CqlStore {
 
 /// The shards, each with the number up to which its index is complete.
 async fn noted_ends(tables: &Tables) -> Result<Vec<(u32, u64)>> {
-    let values = (tables.store, ENDS, NOTHING, 0_i64, Token::MOST_SHARDS.cast_signed());
+    let values = (
+        tables.store,
+        ENDS,
+        NOTHING,
+        0_i64,
+        Token::MOST_SHARDS.cast_signed(),
+    );
+
     let ends = tables.cql.rows("read", &tables.by.entries, values).await?;
     let end = |(shard, number, _): (i64, i64, Vec<u8>)| (shard as u32, number.cast_unsigned());
     Ok(ends.into_iter().map(end).collect())
@@ -347,8 +403,12 @@ async fn run_appends(inner: Arc<Inner>, number: u32, mut worker: AppendWorker) {
                 shard.writer.lock().await.serve(&inner, jobs).await;
             }
         };
+
         join(inner.store_end(number), serve).await;
     }
 }
 
-backends::impl_debug!(CqlStore { cql: 0.cql, name: 0.name });
+backends::impl_debug!(CqlStore {
+    cql: 0.cql,
+    name: 0.name
+});

@@ -51,24 +51,30 @@ impl ShardEnds {
         head.number = head.number.max(number);
     }
 
-    /// Takes a reply of the server. `before` was the known end when the request was sent: if the end has changed since, it is
-    /// newer than the reply.
+    /// Takes a reply of the server. `before` was the known end when the request was sent: if the end has
+    /// changed since, it is newer than the reply.
     pub(crate) fn apply_reply(&self, shard: u32, before: u64, number: u64) {
         let head = &mut self.known.lock()[shard as usize];
         if number > head.number {
             head.number = number;
         } else if number < head.number && head.number == before {
-            *head = ShardEnd { number, has_shrunk: true, small: (0, 0) };
+            *head = ShardEnd {
+                number,
+                has_shrunk: true,
+                small: (0, 0),
+            };
         }
     }
 
-    /// Notes that no event after `large` and up to `number` has more than 8 KiB. 1,024 such events fit into a reply.
+    /// Notes that no event after `large` and up to `number` has more than 8 KiB. 1,024 such events fit into a
+    /// reply.
     #[cfg(feature = "redis")]
     pub(crate) fn are_small(&self, shard: u32, large: u64, number: u64) {
         self.known.lock()[shard as usize].small = (large, number);
     }
 
-    /// How many events after `after` can be read without exceeding the size of a reply; `None` if there may be a large one.
+    /// How many events after `after` can be read without exceeding the size of a reply; `None` if there may
+    /// be a large one.
     #[cfg(feature = "redis")]
     pub(crate) fn room(&self, shard: u32, after: u64) -> Option<u64> {
         let (large, number) = self.known.lock()[shard as usize].small;
@@ -95,6 +101,7 @@ mod tests {
         let seen = |number| Token::from(Position { shard: 1, number });
         heads.apply_reply(1, 0, 5);
         assert!(heads.has_news(&seen(4)) && !heads.has_news(&seen(5)) && !heads.has_news(&seen(6)));
+
         // A reply that was sent before the sixth event.
         heads.saw(1, 6);
         heads.apply_reply(1, 5, 5);

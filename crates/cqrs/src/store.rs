@@ -14,14 +14,15 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// - Each shard has one log. Its events are in the order in which they became visible. So a reader that has read a position has
-    ///   read every event that will ever precede it, however long an append takes.
+    /// - Each shard has one log. Its events are in the order in which they became visible. So a reader that
+    ///   has read a position has read every event that will ever precede it, however long an append takes.
     /// - All events of a stream are in the same shard, in order.
     pub trait Feed: fmt::Debug + Send + Sync {
         /// How this backend differs from the others.
         fn capability(&self) -> Capability;
 
-        /// Reads at most `limit` events of a shard after the number `after`. Returns fewer if they are large. Cancel safe.
+        /// Reads at most `limit` events of a shard after the number `after`. Returns fewer if they are large.
+        /// Cancel safe.
         ///
         /// # Errors
         ///
@@ -42,8 +43,8 @@ backends::contract! {
         /// If the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes this handle and its clones: later calls return `Closed`, and so do calls that wait. Closing it again is not an
-        /// error. Cancel safe.
+        /// Closes this handle and its clones: later calls return `Closed`, and so do calls that wait. Closing
+        /// it again is not an error. Cancel safe.
         ///
         /// # Errors
         ///
@@ -74,11 +75,12 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// An acknowledged event is permanent, and is in the log of its shard at the returned position. Implementors run the cases of
-    /// `cqrs::conformance` (feature `conformance`).
+    /// An acknowledged event is permanent, and is in the log of its shard at the returned position.
+    /// Implementors run the cases of `cqrs::conformance` (feature `conformance`).
     pub trait EventStore: Feed {
-        /// Appends `events` to a stream if the stream is at version `expected`, which is 0 for a stream without events. Either all
-        /// events are appended or none. They are adjacent in the log. Without events, the call changes nothing.
+        /// Appends `events` to a stream if the stream is at version `expected`, which is 0 for a stream
+        /// without events. Either all events are appended or none. They are adjacent in the log. Without
+        /// events, the call changes nothing.
         ///
         /// Commands with an id are checked before the version. Each is stored only once, for ever.
         ///
@@ -96,7 +98,8 @@ backends::contract! {
             events: &NewEvents,
         ) -> impl Future<Output = Result<Appended, AppendError>> + Send;
 
-        /// Reads at most `limit` events of a stream after the version `after`. Returns fewer if they are large. Cancel safe.
+        /// Reads at most `limit` events of a stream after the version `after`. Returns fewer if they are
+        /// large. Cancel safe.
         ///
         /// # Errors
         ///
@@ -104,7 +107,8 @@ backends::contract! {
         fn read(&self, stream: &StreamId, after: u64, limit: usize)
         -> impl Future<Output = Result<Batch>> + Send;
 
-        /// Returns where the events of a command end, or `None` if the stream does not contain the command. Cancel safe.
+        /// Returns where the events of a command end, or `None` if the stream does not contain the command.
+        /// Cancel safe.
         ///
         /// # Errors
         ///
@@ -115,14 +119,16 @@ backends::contract! {
             command: CommandId,
         ) -> impl Future<Output = Result<Option<Appended>>> + Send;
 
-        /// Returns the [`Registers`] of this store, for a store that is chosen at run time. `None` by default, for stores without them.
+        /// Returns the [`Registers`] of this store, for a store that is chosen at run time. `None` by
+        /// default, for stores without them.
         fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
             None
         }
     }
 }
 
-/// The object-safe twin of [`EventStore`]. Every `EventStore` implements it, and an `Arc<dyn DynStore>` is an `EventStore`.
+/// The object-safe twin of [`EventStore`]. Every `EventStore` implements it, and an `Arc<dyn DynStore>` is an
+/// `EventStore`.
 pub trait DynStore: fmt::Debug + Send + Sync + DynFeed {
     EventStore!(declared);
 }
@@ -149,7 +155,8 @@ backends::contract! {
         /// The errors of the connection.
         fn load(&self, name: &str) -> impl Future<Output = Result<Option<Register>>> + Send;
 
-        /// Writes a register that is at `revision`, and returns the new revision. A register that does not exist is at revision 0.
+        /// Writes a register that is at `revision`, and returns the new revision. A register that does not
+        /// exist is at revision 0.
         ///
         /// # Errors
         ///

@@ -18,7 +18,8 @@ static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::
 /// Names of up to this many bytes need no allocation of their own. `account-` with a UUID fits.
 const SHORT: usize = 46;
 
-/// The name of a stream: a category and a key, as in `account-alice`. A stream contains the events of one aggregate.
+/// The name of a stream: a category and a key, as in `account-alice`. A stream contains the events of one
+/// aggregate.
 ///
 /// Clones are cheap, and share the place of the stream in a store.
 #[derive(Clone)]
@@ -55,10 +56,14 @@ impl StreamId {
         } else if category.contains('-') {
             format!("the category {category:?} has a -, which ends it")
         } else if length > Self::MOST_BYTES {
-            format!("the name of a stream has {length} bytes: at most {}", Self::MOST_BYTES)
+            format!(
+                "the name of a stream has {length} bytes: at most {}",
+                Self::MOST_BYTES
+            )
         } else {
             let text = Text::new([category.as_bytes(), b"-", key.as_bytes()], length);
             let hash = hash(category, key);
+
             return Ok(Self(Arc::new(Name {
                 hash,
                 place: AtomicU64::new(0),
@@ -66,6 +71,7 @@ impl StreamId {
                 text,
             })));
         };
+
         Err(Error::new(ErrorKind::Invalid, "stream", "name", why))
     }
 
@@ -110,7 +116,9 @@ impl StreamId {
 
     /// Stores the index of the stream in the store with this tag. Tags begin at 1.
     pub(crate) fn set_place(&self, tag: u32, place: u32) {
-        self.0.place.store(u64::from(tag) << 32 | u64::from(place), Ordering::Relaxed);
+        self.0
+            .place
+            .store(u64::from(tag) << 32 | u64::from(place), Ordering::Relaxed);
     }
 }
 
@@ -134,12 +142,14 @@ impl Text {
         if length > SHORT {
             return Self::Long(parts.concat().into());
         }
+
         let mut bytes = [0; SHORT];
         let mut at = 0;
         for part in parts {
             bytes[at..at + part.len()].copy_from_slice(part);
             at += part.len();
         }
+
         Self::Short(length as u8, bytes)
     }
 }

@@ -13,6 +13,7 @@ pub(crate) fn command(backend: &'static str, outcome: &'static str) {
         let labels = [(BACKEND, backend), (OP, "execute"), (OUTCOME, outcome)];
         backends::telemetry::metrics::counter!("patterns.cqrs.commands", &labels).increment(1);
     }
+
     let _ = (backend, outcome);
 }
 

@@ -22,13 +22,16 @@ pub(crate) struct Throttle {
 
 impl Default for Throttle {
     fn default() -> Self {
-        Self { asked: AtomicU64::new(0), origin: Instant::now() }
+        Self {
+            asked: AtomicU64::new(0),
+            origin: Instant::now(),
+        }
     }
 }
 
 impl Throttle {
-    /// Waits until `look` returns `true`, and calls `ask` at intervals, which fetches news from the server. Fails if either
-    /// does.
+    /// Waits until `look` returns `true`, and calls `ask` at intervals, which fetches news from the server.
+    /// Fails if either does.
     ///
     /// Cancel safe if `ask` is.
     pub(crate) async fn until<A: Future<Output = Result<()>>>(
@@ -44,10 +47,12 @@ impl Throttle {
                 self.failed();
                 return Err(error);
             }
+
             if let Ok(found) = timeout(OTHERS, notifier.until_true(&look)).await {
                 return found;
             }
         }
+
         Ok(())
     }
 
@@ -55,9 +60,13 @@ impl Throttle {
     pub(crate) fn is_due(&self) -> bool {
         let pause = OTHERS.as_micros() as u64;
         let now = self.origin.elapsed().as_micros() as u64 + pause;
+
         let asked = self.asked.load(Ordering::Relaxed);
         now >= asked + pause
-            && self.asked.compare_exchange(asked, now, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+            && self
+                .asked
+                .compare_exchange(asked, now, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
     }
 
     /// Lets the next caller ask at once, because the request has failed.

@@ -25,18 +25,20 @@ use crate::{
 
 /// A read model that is built from events.
 pub trait Projection: Send + Sync + 'static {
-    /// Applies one event. The events of a stream arrive in order. Events of other streams may come between them, in any order.
+    /// Applies one event. The events of a stream arrive in order. Events of other streams may come between
+    /// them, in any order.
     ///
     /// # Errors
     ///
-    /// If the event cannot be read or applied. The model must then be unchanged. The stream is parked, and the others continue.
-    /// The same happens if this panics.
+    /// If the event cannot be read or applied. The model must then be unchanged. The stream is parked, and
+    /// the others continue. The same happens if this panics.
     fn apply(&mut self, event: &Recorded<'_>) -> Result<(), EventError>;
 }
 
 /// A [`Projection`] that follows a store. Readers always see the model together with its progress.
 ///
-/// It is a [`Follower`], whose documentation says how to wait for a write, and what happens to events that cannot be applied.
+/// It is a [`Follower`], whose documentation says how to wait for a write, and what happens to events that
+/// cannot be applied.
 pub struct View<P> {
     live: Arc<Inner<P>>,
     follower: Follower,
@@ -64,14 +66,22 @@ impl<P: Projection> View<P> {
     pub fn follow(store: &(impl Feed + Clone + 'static), projection: P) -> Self {
         let feed: Arc<dyn DynFeed> = Arc::new(store.clone());
         let name = type_name::<P>().rsplit("::").next().unwrap_or("view");
+
         let live = Arc::new(Inner {
             name: name.into(),
             feed: Arc::clone(&feed),
-            model: RwLock::new(Model { projection, progress: Progress::default() }),
+            model: RwLock::new(Model {
+                projection,
+                progress: Progress::default(),
+            }),
             rebuilding: Mutex::new(()),
         });
+
         let target: Arc<dyn EventSink> = Arc::<Inner<P>>::clone(&live);
-        Self { follower: Follower::start(name, feed, target, Duration::ZERO), live }
+        Self {
+            follower: Follower::start(name, feed, target, Duration::ZERO),
+            live,
+        }
     }
 
     /// Reads the current model. Events wait until `read` returns, so keep it short.
@@ -96,11 +106,13 @@ impl<P: Projection> View<P> {
         Ok(self.read(read))
     }
 
-    /// Builds a new model from the first event on, while the old one still serves, and replaces the old one when the new one
-    /// has caught up. Readers never go back to an earlier state. Neither readers nor writers are interrupted. If events arrive as fast
-    /// as a model applies them, readers see new events later meanwhile.
+    /// Builds a new model from the first event on, while the old one still serves, and replaces the old one
+    /// when the new one has caught up. Readers never go back to an earlier state. Neither readers nor writers
+    /// are interrupted. If events arrive as fast as a model applies them, readers see new events later
+    /// meanwhile.
     ///
-    /// Returns the number of events that the new model has seen. Cancel safe: if the future is dropped, the old model stays.
+    /// Returns the number of events that the new model has seen. Cancel safe: if the future is dropped, the
+    /// old model stays.
     ///
     /// # Errors
     ///
@@ -108,19 +120,26 @@ impl<P: Projection> View<P> {
     pub async fn rebuild(&self, projection: P) -> Result<u64> {
         let live = &*self.live;
         let _alone = live.rebuilding.lock().await;
-        let mut next = Model { projection, progress: Progress::default() };
+        let mut next = Model {
+            projection,
+            progress: Progress::default(),
+        };
         let history = History::default();
-        let (mut distance, mut paused) = (u64::MAX, 0);
+        let mut distance = u64::MAX;
+
+        let mut paused = 0;
         loop {
             let behind = next.behind(&live.model.read().progress);
             // If the store has lost events, the new model ends before the old one.
             if behind <= CLOSE || !live.catch_up(&mut next, &history).await? {
                 break;
             }
-            // Where events arrive as fast as they are applied, the new model would never catch up. The old one then pauses for more and
-            // more batches.
+
+            // Where events arrive as fast as they are applied, the new model would never catch up. The old
+            // one then pauses for more and more batches.
             paused = if behind < distance { paused } else { 2 * paused + 1 };
             distance = behind;
+
             if paused > 0 {
                 let _turn = self.follower.turn().await;
                 for _ in 0..paused {
@@ -128,6 +147,7 @@ impl<P: Projection> View<P> {
                 }
             }
         }
+
         let turn = self.follower.turn().await;
         while next.behind(&live.model.read().progress) > 0 && live.catch_up(&mut next, &history).await? {}
         let count = next.progress.seen().total();
@@ -150,6 +170,7 @@ impl<P: Projection> Inner<P> {
             model.take(&self.name, Pass::Next, &batch)?;
             has_moved |= !batch.is_empty();
         }
+
         tokio::task::yield_now().await;
         Ok(has_moved)
     }
@@ -162,15 +183,19 @@ impl<P: Projection> Model<P> {
             if !progress.admits(pass, &event) {
                 continue;
             }
+
             let applied = catch_unwind(AssertUnwindSafe(|| projection.apply(&event)));
             match applied.unwrap_or_else(|_| Err(EventError::new("the projection panicked"))) {
                 Ok(()) => progress.applied(pass, &event),
                 Err(why) => {
                     telemetry::parked(name, &event, 1, &why);
-                    progress.park(pass, &event, &why).map_err(|TooManyParked| full(name))?;
+                    progress
+                        .park(pass, &event, &why)
+                        .map_err(|TooManyParked| full(name))?;
                 }
             }
         }
+
         if let Some(last) = batch.last() {
             progress.end(pass, last.position());
         }
@@ -180,7 +205,11 @@ impl<P: Projection> Model<P> {
     /// The number of events by which this model is behind `other`.
     fn behind(&self, other: &Progress) -> u64 {
         let seen = self.progress.seen();
-        other.seen().positions().map(|at| at.number.saturating_sub(seen.at(at.shard))).sum()
+        other
+            .seen()
+            .positions()
+            .map(|at| at.number.saturating_sub(seen.at(at.shard)))
+            .sum()
     }
 }
 
@@ -214,7 +243,10 @@ impl<P> Deref for View<P> {
 
 impl<P> Clone for View<P> {
     fn clone(&self) -> Self {
-        Self { live: Arc::clone(&self.live), follower: self.follower.clone() }
+        Self {
+            live: Arc::clone(&self.live),
+            follower: self.follower.clone(),
+        }
     }
 }
 

@@ -31,6 +31,7 @@ fn main() -> ExitCode {
         .on_postgres("", || postgres(false))
         .on_postgres("in_transaction::", || postgres(true))
         .main();
+
     #[cfg(feature = "scylla")]
     keyspace::drop_all();
     ended
@@ -41,16 +42,22 @@ fn memory() -> Setup<Case> {
         block_on(async {
             let store = Memory::new();
             let held = store.clone();
+
             let hold = Arc::new(move |stream, events, wait| -> cqrs::BoxFuture<'static, _> {
                 let store = held.clone();
                 let append = move || store.append_held(&stream, 0, &events, wait);
+
                 Box::pin(async move {
-                    tokio::task::spawn_blocking(append).await.unwrap_or_else(|e| panic!("{e}"))
+                    tokio::task::spawn_blocking(append)
+                        .await
+                        .unwrap_or_else(|e| panic!("{e}"))
                 })
             });
+
             let other = Arc::new(store.clone());
             let registers = Arc::new(store.clone());
-            case.run(Fixture::new(Arc::new(store), other, registers, hold)).await;
+            case.run(Fixture::new(Arc::new(store), other, registers, hold))
+                .await;
             Ok(())
         })
     })
@@ -71,10 +78,12 @@ fn disk() -> Setup<Case> {
     Setup::compiled(|case: &Case, _url| {
         block_on(async {
             let scratch = testkit::Scratch::new()?;
-            let (disk, another) = (Disk::open(scratch.path()).await?, Disk::open(scratch.path()).await?);
-            let (store, other) =
-                (DiskStore::open(&disk, "case").await?, DiskStore::open(&another, "case").await?);
+            let disk = Disk::open(scratch.path()).await?;
+            let another = Disk::open(scratch.path()).await?;
+            let store = DiskStore::open(&disk, "case").await?;
+            let other = DiskStore::open(&another, "case").await?;
             let held = (disk.clone(), store.clone());
+
             let hold = Arc::new(
                 move |stream, events, wait: Box<dyn FnOnce() + Send>| -> cqrs::BoxFuture<'static, _> {
                     let (disk, store) = held.clone();
@@ -88,8 +97,10 @@ fn disk() -> Setup<Case> {
                     })
                 },
             );
+
             let registers = Arc::new(store.clone());
-            case.run(Fixture::new(Arc::new(store), Arc::new(other), registers, hold)).await;
+            case.run(Fixture::new(Arc::new(store), Arc::new(other), registers, hold))
+                .await;
             disk.close().await;
             another.close().await;
             Ok(())
@@ -112,9 +123,14 @@ fn redis() -> Setup<Case> {
             let config = backends::Config::parse(url)?;
             let name = testkit::unique("cqrs");
             let open = async || RedisStore::open(backends::Redis::connect(&config).await?, &name).await;
-            let (store, other, ours) = (open().await?, open().await?, open().await?);
-            let (hold, registers) = (holding(&store), Arc::new(store.clone()));
-            case.run(Fixture::new(Arc::new(store), Arc::new(other), registers, hold)).await;
+            let store = open().await?;
+            let other = open().await?;
+            let ours = open().await?;
+            let hold = holding(&store);
+            let registers = Arc::new(store.clone());
+
+            case.run(Fixture::new(Arc::new(store), Arc::new(other), registers, hold))
+                .await;
             ours.remove().await?;
             Ok(())
         })
@@ -133,12 +149,17 @@ fn cql() -> Setup<Case> {
 
     Setup::compiled(|case: &Case, url| {
         block_on(async {
-            let (url, name) = (keyspace::on(url).await?, testkit::unique("cqrs"));
+            let url = keyspace::on(url).await?;
+            let name = testkit::unique("cqrs");
             let cql = keyspace::connect(&url).await?;
             let open = async || CqlStore::open(cql.clone(), &name).await;
-            let (store, other) = (open().await?, open().await?);
-            let (hold, registers) = (holding(&store), Arc::new(store.clone()));
-            case.run(Fixture::new(Arc::new(store), Arc::new(other), registers, hold)).await;
+            let store = open().await?;
+            let other = open().await?;
+            let hold = holding(&store);
+            let registers = Arc::new(store.clone());
+
+            case.run(Fixture::new(Arc::new(store), Arc::new(other), registers, hold))
+                .await;
             Ok(())
         })
     })
@@ -160,8 +181,11 @@ fn postgres(appends_in_transactions: bool) -> Setup<Case> {
             let config = Config::parse(url)?;
             let name = testkit::unique("cqrs");
             let open = async || PostgresStore::open(Postgres::connect(&config).await?, &name).await;
-            let (store, other, ours) = (open().await?, open().await?, open().await?);
+            let store = open().await?;
+            let other = open().await?;
+            let ours = open().await?;
             let held = (Postgres::connect(&config).await?, store.clone());
+
             let hold = Arc::new(
                 move |stream, events, wait: Box<dyn FnOnce() + Send>| -> cqrs::BoxFuture<'static, _> {
                     let (postgres, store) = held.clone();
@@ -173,21 +197,30 @@ fn postgres(appends_in_transactions: bool) -> Setup<Case> {
                             .isolation_level(IsolationLevel::ReadCommitted)
                             .start()
                             .await;
+
                         let tx = begun.map_err(|error| postgres_error("held", error))?;
                         let appended = store.append_in(&tx, &stream, 0, &events).await?;
-                        tokio::task::spawn_blocking(wait).await.unwrap_or_else(|e| panic!("{e}"));
+                        tokio::task::spawn_blocking(wait)
+                            .await
+                            .unwrap_or_else(|e| panic!("{e}"));
                         tx.commit().await.map_err(|error| postgres_error("held", error))?;
                         Ok(appended)
                     })
                 },
             );
+
             let registers = Arc::new(store.clone());
             let store: Arc<dyn cqrs::DynStore> = if appends_in_transactions {
-                Arc::new(in_transaction::InTransaction { postgres: Postgres::connect(&config).await?, store })
+                Arc::new(in_transaction::InTransaction {
+                    postgres: Postgres::connect(&config).await?,
+                    store,
+                })
             } else {
                 Arc::new(store)
             };
-            case.run(Fixture::new(store, Arc::new(other), registers, hold)).await;
+
+            case.run(Fixture::new(store, Arc::new(other), registers, hold))
+                .await;
             ours.remove().await?;
             Ok(())
         })
@@ -201,7 +234,9 @@ fn holding<S: cqrs::EventStore + Clone + 'static>(store: &S) -> Arc<conformance:
     Arc::new(move |stream, events, wait| {
         let store = held.clone();
         Box::pin(async move {
-            tokio::task::spawn_blocking(wait).await.unwrap_or_else(|e| panic!("{e}"));
+            tokio::task::spawn_blocking(wait)
+                .await
+                .unwrap_or_else(|e| panic!("{e}"));
             store.append(&stream, 0, &events).await
         })
     })
@@ -209,5 +244,9 @@ fn holding<S: cqrs::EventStore + Clone + 'static>(store: &S) -> Arc<conformance:
 
 /// Needs several threads, because a delayed append in memory blocks some of them.
 fn block_on(case: impl Future<Output = Result<(), Failed>>) -> Result<(), Failed> {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(8).enable_all().build()?.block_on(case)
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(8)
+        .enable_all()
+        .build()?
+        .block_on(case)
 }

@@ -2,12 +2,12 @@
 
 use crate::bloom::{Sums, reduce};
 
-/// The number of keys in a batch. Their cache lines, at most [`MAX_POSITIONS`](crate::MAX_POSITIONS) for each key, fit
-/// in a first-level cache of 48 KiB for up to 24 positions.
+/// The number of keys in a batch. Their cache lines, at most [`MAX_POSITIONS`](crate::MAX_POSITIONS) for each
+/// key, fit in a first-level cache of 48 KiB for up to 24 positions.
 pub(crate) const BATCH: usize = 32;
 
-/// The table size in bytes from which prefetching pays. Most of a smaller table is in the second-level cache, or the
-/// processor overlaps the look-ups by itself.
+/// The table size in bytes from which prefetching pays. Most of a smaller table is in the second-level cache,
+/// or the processor overlaps the look-ups by itself.
 pub(crate) const FAR: usize = 4 << 20;
 
 /// Prefetches the cache line of `table[index]` without waiting for it.
@@ -18,18 +18,22 @@ pub(crate) fn prefetch<T>(table: &[T], index: usize) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
 
         let at = table.as_ptr().wrapping_add(index).cast();
-        #[expect(unsafe_code, reason = "a plain load stalls, and batches of keys then take 3 times as long")]
+        #[expect(
+            unsafe_code,
+            reason = "a plain load stalls, and batches of keys then take 3 times as long"
+        )]
         // SAFETY: the instruction is a hint. It has no visible effect, and does not fault on any address.
         unsafe {
             _mm_prefetch::<_MM_HINT_T0>(at);
         }
     }
+
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]
     let _ = (table, index);
 }
 
-/// Prefetches the words for all positions of the keys in `batch`, and writes their indices to `places`: `positions`
-/// indices for each key.
+/// Prefetches the words for all positions of the keys in `batch`, and writes their indices to `places`:
+/// `positions` indices for each key.
 #[inline(always)]
 pub(crate) fn ask<T>(words: &[T], batch: &[u64], positions: usize, places: &mut [usize]) {
     for (hash, places) in batch.iter().zip(places.chunks_exact_mut(positions)) {
@@ -46,19 +50,20 @@ pub(crate) fn word<T>(words: &[T], sum: u64) -> &T {
     assert!(!words.is_empty(), "a table has a word at least");
     let index = reduce(sum, words.len() as u64) as usize;
     debug_assert!(index < words.len());
+
     #[expect(
         unsafe_code,
         reason = "a check for each position makes a batch that hits take 1.35 times as long"
     )]
-    // SAFETY: `reduce` returns `sum * len / 2^64`, rounded down. Since `sum < 2^64` and `len > 0`, that is less than
-    // `len`.
+    // SAFETY: `reduce` returns `sum * len / 2^64`, rounded down. Since `sum < 2^64` and `len > 0`, that is
+    // less than `len`.
     unsafe {
         words.get_unchecked(index)
     }
 }
 
-/// Calls a function with the number of positions as a constant, so that the compiler unrolls its loops. The constant is
-/// 0 for numbers that few plans use.
+/// Calls a function with the number of positions as a constant, so that the compiler unrolls its loops. The
+/// constant is 0 for numbers that few plans use.
 macro_rules! unrolled {
     ($positions:expr, $this:ident.$function:ident($($argument:expr),*)) => {
         unrolled!(@ $positions, $this.$function($($argument),*), 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16)
@@ -93,6 +98,7 @@ pub(crate) fn batches_of<const LEN: usize>(
             *place = hash;
             len += 1;
         }
+
         if len == 0 {
             return;
         }
@@ -124,6 +130,7 @@ mod tests {
                 assert_eq!(*word(&words, sum), reduce(sum, len as u64) as usize);
             }
         }
+
         assert!(std::panic::catch_unwind(|| *word::<u8>(&[], 1)).is_err());
     }
 }

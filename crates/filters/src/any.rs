@@ -20,13 +20,13 @@ macro_rules! any {
         }
 
         impl AnyFilter {
-            /// Decodes bytes that [`Filter::encode`] returned for a filter of any kind. Needs no more memory than the
-            /// length of `bytes`.
+            /// Decodes bytes that [`Filter::encode`] returned for a filter of any kind. Needs no more memory
+            /// than the length of `bytes`.
             ///
             /// # Errors
             ///
-            /// `Corrupt` for damaged or other bytes, `Unsupported` for a filter that a newer release stored, and
-            /// `Invalid` for a filter that was built with a hasher whose fingerprint is not `hasher`.
+            /// `Corrupt` for damaged or other bytes, `Unsupported` for a filter that a newer release stored,
+            /// and `Invalid` for a filter that was built with a hasher whose fingerprint is not `hasher`.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
                 // The kind selects the decoder, which checks the whole header.
                 match bytes.get(5) {
@@ -71,8 +71,8 @@ impl AnyFilter {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that the kind cannot have, and `Overloaded` if there is not enough memory.
-    /// Static kinds also return the errors of their own `build`.
+    /// `Invalid` for a [rate](Plan::for_rate) that the kind cannot have, and `Overloaded` if there is not
+    /// enough memory. Static kinds also return the errors of their own `build`.
     pub fn build(kind: Kind, plan: Plan, hashes: &[u64]) -> Result<Self> {
         plan.check_fixed_rate(kind)?;
 
@@ -163,10 +163,20 @@ mod tests {
 
     #[test]
     fn what_a_newer_release_stored_is_told_from_damage() {
-        let header = Header { kind: 200, positions: 1, hasher: 7, planned: 1, len: 1, size: 1, seed: 0 };
+        let header = Header {
+            kind: 200,
+            positions: 1,
+            hasher: 7,
+            planned: 1,
+            len: 1,
+            size: 1,
+            seed: 0,
+        };
+
         let new_kind = header.seal(&[crate::sync::AtomicU64::new(0)]);
         let mut new_format = new_kind.clone();
         new_format[4] += 1;
+
         let mut damaged = new_kind.clone();
         damaged[16] ^= 1;
         let kind = |bytes: &[u8]| AnyFilter::decode(bytes, 7).unwrap_err().kind();

@@ -19,9 +19,9 @@ use rule::{BITS, Block, block, places};
 
 /// A Bloom filter that sets all [`positions`](Plan::positions) bits of a key in one cache line.
 ///
-/// Adding a key or checking for it reads one cache line from memory, where a [`Bloom`](crate::Bloom) filter reads one
-/// for each position. In return the false-positive rate is higher, because keys spread unevenly over the blocks: 0.97 %
-/// instead of 0.82 % at 10 bits per key, and 0.09 % instead of 0.05 % at 16.
+/// Adding a key or checking for it reads one cache line from memory, where a [`Bloom`](crate::Bloom) filter
+/// reads one for each position. In return the false-positive rate is higher, because keys spread unevenly
+/// over the blocks: 0.97 % instead of 0.82 % at 10 bits per key, and 0.09 % instead of 0.05 % at 16.
 #[derive(Debug)]
 pub struct Blocked {
     lines: Lines,
@@ -35,7 +35,8 @@ impl Blocked {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
+    /// enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
             lines: Lines::new(plan.table_bits(Kind::Blocked)?)?,
@@ -65,6 +66,7 @@ impl Blocked {
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::open(bytes, hasher)?;
         let lines = Lines::read(&header, Kind::Blocked, table)?;
+
         Ok(Self {
             lines,
             positions: header.positions()?,
@@ -82,23 +84,29 @@ impl Blocked {
         if POSITIONS == 0 { self.positions } else { POSITIONS }
     }
 
-    /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new keys.
+    /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new
+    /// keys.
     fn set_all<const POSITIONS: u32>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
         let positions = self.constant::<POSITIONS>();
         let lines = &*self.lines;
         let blocks = lines.len() as u64;
+
         let mut new = 0;
         ahead::batches(hashes, |batch| {
             for hash in batch {
                 ahead::prefetch(lines, reduce(*hash, blocks) as usize);
             }
+
             for hash in batch {
                 let Line(words) = &lines[reduce(*hash, blocks) as usize];
                 let mut changed = 0;
-                places(*hash, positions, |word, bit| changed |= set(&words[word], bit.into()));
+                places(*hash, positions, |word, bit| {
+                    changed |= set(&words[word], bit.into());
+                });
                 new += u64::from(changed != 0);
             }
         });
+
         new
     }
 
@@ -114,7 +122,9 @@ impl Blocked {
 
     fn find_all<const POSITIONS: u32>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         for batch in hashes.chunks(BATCH) {
-            batch.iter().for_each(|hash| ahead::prefetch(&self.lines, self.line(*hash)));
+            batch
+                .iter()
+                .for_each(|hash| ahead::prefetch(&self.lines, self.line(*hash)));
             found.extend(batch.iter().map(|hash| self.find::<POSITIONS>(*hash)));
         }
     }
@@ -149,14 +159,18 @@ impl Filter for Blocked {
 
     fn expected_rate(&self) -> f64 {
         rate::mean(self.lines.len(), |line| {
-            let ones: u32 =
-                self.lines[line].0.iter().map(|word| word.load(Ordering::Relaxed).count_ones()).sum();
+            let ones: u32 = self.lines[line]
+                .0
+                .iter()
+                .map(|word| word.load(Ordering::Relaxed).count_ones())
+                .sum();
             (f64::from(ones) / BITS as f64).powf(self.positions.into())
         })
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
-        self.lines.seal(Header::of(self, hasher, self.positions as u16, self.blocks()))
+        self.lines
+            .seal(Header::of(self, hasher, self.positions as u16, self.blocks()))
     }
 }
 
@@ -164,10 +178,12 @@ impl Insert for Blocked {
     fn insert_hash(&self, hash: u64) -> bool {
         let Block { index, bits } = block(hash, self.blocks(), self.positions);
         let Line(words) = &self.lines[index as usize];
+
         let mut is_new = false;
         for (word, bits) in words.iter().zip(bits).filter(|(_, bits)| *bits != 0) {
             is_new |= bits & !word.fetch_or(bits, Ordering::Relaxed) != 0;
         }
+
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
@@ -178,8 +194,11 @@ impl Insert for Blocked {
 impl Merge for Blocked {
     fn merge(&self, other: &Self) -> Result<()> {
         if (self.blocks(), self.positions) != (other.blocks(), other.positions) {
-            return Err(invalid("filters of different size or positions cannot be merged".to_owned()));
+            return Err(invalid(
+                "filters of different size or positions cannot be merged".to_owned(),
+            ));
         }
+
         self.lines.merge(&other.lines);
         // This is an upper bound, because keys in both filters count twice.
         self.len.fetch_add(other.len(), Ordering::Relaxed);

@@ -13,9 +13,9 @@ use crate::{
 
 /// The classical Bloom filter: each key sets [`positions`](Plan::positions) bits anywhere in the table.
 ///
-/// All positions derive from one 64-bit hash, by repeatedly adding a second number that is derived from it (Kirsch and
-/// Mitzenmacher, 2006). The high bits of each sum select the word by a multiplication (Lemire, 2019), and the low bits
-/// select the bit in the word.
+/// All positions derive from one 64-bit hash, by repeatedly adding a second number that is derived from it
+/// (Kirsch and Mitzenmacher, 2006). The high bits of each sum select the word by a multiplication (Lemire,
+/// 2019), and the low bits select the bit in the word.
 #[derive(Debug)]
 pub struct Bloom {
     words: Box<[AtomicU64]>,
@@ -29,7 +29,8 @@ impl Bloom {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
+    /// enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
             words: bytes::zeros(plan.table_bits(Kind::Bloom)?.div_ceil(64))?,
@@ -59,6 +60,7 @@ impl Bloom {
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::open(bytes, hasher)?;
         let words = header.read_words(Kind::Bloom, table)?;
+
         Ok(Self {
             words,
             positions: header.positions()?,
@@ -74,13 +76,19 @@ impl Bloom {
     }
 
     const fn constant<const POSITIONS: usize>(&self) -> usize {
-        if POSITIONS == 0 { self.positions as usize } else { POSITIONS }
+        if POSITIONS == 0 {
+            self.positions as usize
+        } else {
+            POSITIONS
+        }
     }
 
-    /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new keys.
+    /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new
+    /// keys.
     fn set_all<const POSITIONS: usize>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
         let positions = self.constant::<POSITIONS>();
         let words = &*self.words;
+
         let mut new = 0;
         if self.size_bytes() < FAR {
             for hash in hashes {
@@ -90,11 +98,14 @@ impl Bloom {
                 }
                 new += u64::from(changed != 0);
             }
+
             return new;
         }
+
         let mut ahead = [0; BATCH * MAX_POSITIONS as usize];
         ahead::batches(hashes, |batch| {
             ahead::ask(words, batch, positions, &mut ahead);
+
             for (hash, ahead) in batch.iter().zip(ahead.chunks_exact(positions)) {
                 let mut changed = 0;
                 for (place, sum) in ahead.iter().zip(Sums::of(*hash)) {
@@ -103,20 +114,25 @@ impl Bloom {
                 new += u64::from(changed != 0);
             }
         });
+
         new
     }
 
     /// Implements [`contains_hashes`](Filter::contains_hashes).
     fn find_all<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         if self.size_bytes() < FAR {
-            found.extend(hashes.iter().map(|hash| self.find(*hash, self.constant::<POSITIONS>())));
+            found.extend(
+                hashes
+                    .iter()
+                    .map(|hash| self.find(*hash, self.constant::<POSITIONS>())),
+            );
         } else {
             self.find_far::<POSITIONS>(hashes, found);
         }
     }
 
-    /// Checks two positions at a time. A branch for each would be mispredicted for half of the absent keys, and with four
-    /// at a time most of them would read two cache lines too many.
+    /// Checks two positions at a time. A branch for each would be mispredicted for half of the absent keys,
+    /// and with four at a time most of them would read two cache lines too many.
     #[inline(always)]
     fn find(&self, hash: u64, positions: usize) -> bool {
         let mut sums = Sums::of(hash);
@@ -126,32 +142,42 @@ impl Bloom {
                 return false;
             }
         }
+
         positions.is_multiple_of(2) || next() & 1 == 1
     }
 
-    /// Finds keys in a table larger than the caches. It checks the first positions of all keys in a batch, then the other
-    /// positions of the keys that may still be present.
+    /// Finds keys in a table larger than the caches. It checks the first positions of all keys in a batch,
+    /// then the other positions of the keys that may still be present.
     fn find_far<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         /// These rule out three of four absent keys.
         const FIRST: usize = 2;
+
         let positions = self.constant::<POSITIONS>();
-        let (first, others) = (positions.min(FIRST), positions.saturating_sub(FIRST));
+        let first = positions.min(FIRST);
+        let others = positions.saturating_sub(FIRST);
         let ask = |sum| ahead::prefetch(&self.words, reduce(sum, self.words.len() as u64) as usize);
+
         let mut left = [(0, Sums::of(0)); BATCH];
         for batch in hashes.chunks(BATCH) {
-            batch.iter().for_each(|hash| Sums::of(*hash).take(first).for_each(ask));
+            batch
+                .iter()
+                .for_each(|hash| Sums::of(*hash).take(first).for_each(ask));
+
             let mut many = 0;
             for hash in batch {
                 let mut sums = Sums::of(*hash);
                 let may_be = self.has(&mut sums, first);
-                // Always write the entry, and count it only if it is needed. A branch would be mispredicted for one of
-                // four absent keys.
+
+                // Always write the entry, and count it only if it is needed. A branch would be mispredicted
+                // for one of four absent keys.
                 left[many] = (found.len(), sums);
                 many += usize::from(may_be);
                 found.push(may_be);
             }
+
             let left = &left[..many];
             left.iter().for_each(|(_, sums)| sums.take(others).for_each(ask));
+
             for (place, sums) in left {
                 found[*place] = self.has(&mut sums.clone(), others);
             }
@@ -175,7 +201,10 @@ pub(crate) struct Sums {
 impl Sums {
     #[inline(always)]
     pub(crate) const fn of(hash: u64) -> Self {
-        Self { sum: hash, step: hash.rotate_left(32).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1 }
+        Self {
+            sum: hash,
+            step: hash.rotate_left(32).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
+        }
     }
 }
 
@@ -250,6 +279,7 @@ impl Insert for Bloom {
             let bit = 1 << (sum % 64);
             is_new |= ahead::word(&self.words, sum).fetch_or(bit, Ordering::Relaxed) & bit == 0;
         }
+
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
@@ -260,11 +290,15 @@ impl Insert for Bloom {
 impl Merge for Bloom {
     fn merge(&self, other: &Self) -> Result<()> {
         if (self.words.len(), self.positions) != (other.words.len(), other.positions) {
-            return Err(invalid("filters of different size or positions cannot be merged".to_owned()));
+            return Err(invalid(
+                "filters of different size or positions cannot be merged".to_owned(),
+            ));
         }
+
         for (word, other) in self.words.iter().zip(&other.words) {
             word.fetch_or(other.load(Ordering::Relaxed), Ordering::Relaxed);
         }
+
         // This is an upper bound, because keys in both filters count twice.
         self.len.fetch_add(other.len(), Ordering::Relaxed);
         Ok(())

@@ -9,8 +9,8 @@ mod serde;
 
 /// A Bloom filter for strings, bytes and integers: a [`Bloom`] table with the hasher [`Xxh3`].
 ///
-/// Any number of threads may insert and check keys at the same time. With the feature `serde`, the filter implements
-/// `Serialize` and `Deserialize`; the serialized form contains the seed.
+/// Any number of threads may insert and check keys at the same time. With the feature `serde`, the filter
+/// implements `Serialize` and `Deserialize`; the serialized form contains the seed.
 ///
 /// ```
 /// use filters::BloomFilter;
@@ -37,7 +37,8 @@ impl BloomFilter {
         Self::with_seed(items, rate, 0)
     }
 
-    /// Like [`new`](Self::new), with a seed for the hasher. Choose a secret one if keys come from untrusted sources.
+    /// Like [`new`](Self::new), with a seed for the hasher. Choose a secret one if keys come from untrusted
+    /// sources.
     ///
     /// # Errors
     ///
@@ -97,11 +98,17 @@ impl BloomFilter {
     ///
     /// Those of [`AnyFilter::decode`](crate::AnyFilter::decode).
     pub fn decode(bytes: &[u8], seed: u64) -> Result<Self> {
-        Ok(Self::from_table(Bloom::decode(bytes, fingerprint(&Xxh3::seeded(seed)))?, seed))
+        Ok(Self::from_table(
+            Bloom::decode(bytes, fingerprint(&Xxh3::seeded(seed)))?,
+            seed,
+        ))
     }
 
     const fn from_table(table: Bloom, seed: u64) -> Self {
-        Self { keyed: Keyed::new(table, Xxh3::seeded(seed)), seed }
+        Self {
+            keyed: Keyed::new(table, Xxh3::seeded(seed)),
+            seed,
+        }
     }
 
     #[inline]
@@ -119,4 +126,7 @@ impl<K: BloomKey> Extend<K> for BloomFilter {
 }
 
 // The seed may be secret, and the table is large.
-backends::impl_debug!(BloomFilter { len: keyed.filter().len(), planned: keyed.filter().planned() });
+backends::impl_debug!(BloomFilter {
+    len: keyed.filter().len(),
+    planned: keyed.filter().planned()
+});

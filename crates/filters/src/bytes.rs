@@ -45,14 +45,27 @@ pub(crate) struct Header {
 impl Header {
     /// Returns the header of `filter`, without a seed.
     pub(crate) fn of(filter: &impl Filter, hasher: u64, positions: u16, size: u64) -> Self {
-        let (kind, planned, len) = (filter.kind().code(), filter.planned(), filter.len());
-        Self { kind, positions, hasher, planned, len, size, seed: 0 }
+        let kind = filter.kind().code();
+        let planned = filter.planned();
+        let len = filter.len();
+
+        Self {
+            kind,
+            positions,
+            hasher,
+            planned,
+            len,
+            size,
+            seed: 0,
+        }
     }
 
     /// Encodes a filter with this table.
     pub(crate) fn seal(self, table: &[AtomicU64]) -> Vec<u8> {
         self.seal_bytes(table.len() * 8, |out| {
-            table.iter().for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
+            table
+                .iter()
+                .for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
         })
     }
 
@@ -62,9 +75,19 @@ impl Header {
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[VERSION, self.kind]);
         out.extend_from_slice(&self.positions.to_le_bytes());
-        for number in [self.hasher, self.planned, self.len, self.size, self.seed, len as u64, 0] {
+
+        for number in [
+            self.hasher,
+            self.planned,
+            self.len,
+            self.size,
+            self.seed,
+            len as u64,
+            0,
+        ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
+
         write(&mut out);
         let checksum = checksum(&out);
         out[HEADER - 8..HEADER].copy_from_slice(&checksum.to_le_bytes());
@@ -75,24 +98,31 @@ impl Header {
     ///
     /// # Errors
     ///
-    /// `Corrupt` for bytes that [`seal`](Self::seal) did not create, `Unsupported` for a newer format, and `Invalid`
-    /// for a filter that was built with a hasher whose fingerprint is not `hasher`.
+    /// `Corrupt` for bytes that [`seal`](Self::seal) did not create, `Unsupported` for a newer format, and
+    /// `Invalid` for a filter that was built with a hasher whose fingerprint is not `hasher`.
     pub(crate) fn open(bytes: &[u8], hasher: u64) -> Result<(Self, &[u8])> {
         let Some((head, table)) = bytes.split_at_checked(HEADER) else {
-            return Err(corrupt(format!("{} bytes: the header alone has {HEADER}", bytes.len())));
+            return Err(corrupt(format!(
+                "{} bytes: the header alone has {HEADER}",
+                bytes.len()
+            )));
         };
+
         if head[..4] != MAGIC {
             return Err(corrupt("not a filter".to_owned()));
         }
+
         if head[4] != VERSION {
             let message = format!("format {}, where this release knows {VERSION}", head[4]);
             return Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message));
         }
+
         let number = |at: usize| {
             let mut number = [0; 8];
             number.copy_from_slice(&head[at..at + 8]);
             u64::from_le_bytes(number)
         };
+
         if number(48) != table.len() as u64 {
             return Err(corrupt(format!(
                 "a table of {} bytes, where {} were stored",
@@ -100,9 +130,11 @@ impl Header {
                 number(48)
             )));
         }
+
         if number(56) != checksum(bytes) {
             return Err(corrupt("the checksum is wrong".to_owned()));
         }
+
         let header = Self {
             kind: head[5],
             positions: u16::from_le_bytes([head[6], head[7]]),
@@ -112,9 +144,14 @@ impl Header {
             size: number(32),
             seed: number(40),
         };
+
         if header.planned.max(header.len) > MOST_KEYS {
-            return Err(corrupt(format!("an impossible number of keys: {}", header.planned.max(header.len))));
+            return Err(corrupt(format!(
+                "an impossible number of keys: {}",
+                header.planned.max(header.len)
+            )));
         }
+
         if header.hasher != hasher {
             let message = "made with another hasher, or another seed";
             return Err(Error::new(ErrorKind::Invalid, "memory", "decode", message));
@@ -127,9 +164,14 @@ impl Header {
         if self.kind != kind.code() {
             return Err(corrupt(format!("not a {kind} filter")));
         }
+
         if wanted != Some(table.len() as u64) || table.is_empty() {
-            return Err(corrupt(format!("a table of {} bytes does not fit its own header", table.len())));
+            return Err(corrupt(format!(
+                "a table of {} bytes does not fit its own header",
+                table.len()
+            )));
         }
+
         Ok(())
     }
 
@@ -155,7 +197,11 @@ fn checksum(bytes: &[u8]) -> u64 {
 
 /// Returns the words of a table whose length has been checked.
 pub(crate) fn words(table: &[u8]) -> impl ExactSizeIterator<Item = u64> {
-    table.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word))
+    table
+        .as_chunks::<8>()
+        .0
+        .iter()
+        .map(|word| u64::from_le_bytes(*word))
 }
 
 pub(crate) fn corrupt(message: String) -> Error {
@@ -177,20 +223,25 @@ pub(crate) fn zeros<T: Zero>(len: u64) -> Result<Box<[T]>> {
             format!("no memory for a table of {bytes} bytes"),
         )
     };
+
     let len = usize::try_from(len).map_err(|_| refused())?;
-    len.checked_mul(size_of::<T>()).filter(|bytes| isize::try_from(*bytes).is_ok()).ok_or_else(refused)?;
+    len.checked_mul(size_of::<T>())
+        .filter(|bytes| isize::try_from(*bytes).is_ok())
+        .ok_or_else(refused)?;
+
     #[cfg(not(patterns_loom))]
     {
         let table = bytemuck::allocation::try_zeroed_slice_box(len).map_err(|()| refused())?;
         use_huge_pages(&table);
         Ok(table)
     }
+
     #[cfg(patterns_loom)]
     Ok((0..len).map(|_| T::default()).collect())
 }
 
-/// Asks the system to back a large table by pages of 2 MiB. With pages of 4 KiB, almost every look-up would also miss the
-/// cache of page addresses, which takes as long as the look-up itself.
+/// Asks the system to back a large table by pages of 2 MiB. With pages of 4 KiB, almost every look-up would
+/// also miss the cache of page addresses, which takes as long as the look-up itself.
 #[cfg(not(patterns_loom))]
 fn use_huge_pages<T>(table: &[T]) {
     #[cfg(all(target_os = "linux", not(miri)))]
@@ -199,19 +250,24 @@ fn use_huge_pages<T>(table: &[T]) {
 
         const PAGE: usize = 4 << 10;
         const HUGE: usize = 2 << 20;
-        let (first, len) = (table.as_ptr().cast::<u8>(), size_of_val(table));
+
+        let first = table.as_ptr().cast::<u8>();
+        let len = size_of_val(table);
         if len < 2 * HUGE {
             return;
         }
+
         let before = first.align_offset(PAGE);
         let inner = (len - before) / PAGE * PAGE;
         let inner_start = first.wrapping_add(before).cast_mut().cast();
         #[expect(unsafe_code, reason = "advice about memory has no safe interface")]
         // SAFETY: the pages lie within the table, and the advice does not change their content.
         let advised = unsafe { madvise(inner_start, inner, Advice::LinuxHugepage) };
+
         // A system without huge pages refuses, and small ones work as well.
         _ = advised;
     }
+
     #[cfg(not(all(target_os = "linux", not(miri))))]
     let _ = table;
 }

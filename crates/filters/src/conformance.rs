@@ -1,8 +1,8 @@
 //! The conformance suite: the cases that every backend of [`Membership`](crate::Membership) must pass.
 //!
-//! Each case gets a [`Fixture`]: two handles on a new filter. If the filter is shared between processes, each handle
-//! has its own connection. A case panics when the backend breaks the contract. Operations during a rebuild run in the
-//! scan of that rebuild, so no case has to wait for the right moment.
+//! Each case gets a [`Fixture`]: two handles on a new filter. If the filter is shared between processes, each
+//! handle has its own connection. A case panics when the backend breaks the contract. Operations during a
+//! rebuild run in the scan of that rebuild, so no case has to wait for the right moment.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -29,7 +29,10 @@ backends::conformance_case!(Fixture, Capability);
 /// Returns all cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    [checks::cases, rebuilds::cases, shared::cases].into_iter().flat_map(|cases| cases()).collect()
+    [checks::cases, rebuilds::cases, shared::cases]
+        .into_iter()
+        .flat_map(|cases| cases())
+        .collect()
 }
 
 impl Fixture {
@@ -40,16 +43,24 @@ impl Fixture {
 
     /// Returns the fixture with its two handles exchanged.
     fn swapped(&self) -> Self {
-        Self { filter: Arc::clone(&self.other), other: Arc::clone(&self.filter) }
+        Self {
+            filter: Arc::clone(&self.other),
+            other: Arc::clone(&self.filter),
+        }
     }
 
     async fn check(&self, hashes: &[u64]) -> Vec<Answer> {
         let answers = done(self.filter.check(hashes).await);
         assert_eq!(answers.len(), hashes.len());
+
         for (hash, answer) in hashes.iter().zip(&answers) {
             let look = self.filter.look(*hash);
-            assert!(look.is_none_or(|look| look == *answer), "a look says {look:?}, and a check {answer:?}");
+            assert!(
+                look.is_none_or(|look| look == *answer),
+                "a look says {look:?}, and a check {answer:?}"
+            );
         }
+
         answers
     }
 
@@ -69,7 +80,11 @@ impl Fixture {
     /// Checks that nearly all `hashes` are `Absent`.
     async fn denies(&self, hashes: &[u64]) {
         let share = self.share(hashes).await;
-        assert!(share < 0.05, "{share} of {} strangers are taken for keys", hashes.len());
+        assert!(
+            share < 0.05,
+            "{share} of {} strangers are taken for keys",
+            hashes.len()
+        );
     }
 
     async fn announce(&self, hashes: &[u64]) -> Announced {
@@ -111,7 +126,12 @@ impl Steps {
 
     fn failing(self) -> Self {
         self.doing(|| async {
-            Err(Error::new(ErrorKind::Unavailable, "rows", "scan", "the database is gone"))
+            Err(Error::new(
+                ErrorKind::Unavailable,
+                "rows",
+                "scan",
+                "the database is gone",
+            ))
         })
     }
 }
@@ -126,7 +146,9 @@ impl From<Vec<u64>> for Steps {
 impl Scan for Steps {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async {
-            let Some(step) = self.0.pop_front() else { return Ok(false) };
+            let Some(step) = self.0.pop_front() else {
+                return Ok(false);
+            };
             hashes.extend(step().await?);
             Ok(true)
         })
@@ -139,7 +161,9 @@ fn plan(items: u64) -> Plan {
 
 /// Returns hashes of keys that differ from those of every other `kind`.
 fn keys(kind: u64, count: u64) -> Vec<u64> {
-    (0..count).map(|number| xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), kind)).collect()
+    (0..count)
+        .map(|number| xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), kind))
+        .collect()
 }
 
 /// Returns keys that no case announces and no scan returns.

@@ -18,12 +18,12 @@ const COUNTERS: u64 = 64 / WIDTH as u64;
 /// The value at which a counter saturates.
 const MOST: u64 = (1 << WIDTH) - 1;
 
-/// A [`Bloom`](crate::Bloom) filter from which keys can be removed. It has a 4-bit counter in place of each bit, and so
-/// needs four times the memory of its [`Plan`] for the same rate.
+/// A [`Bloom`](crate::Bloom) filter from which keys can be removed. It has a 4-bit counter in place of each
+/// bit, and so needs four times the memory of its [`Plan`] for the same rate.
 ///
-/// A counter saturates at 15. It no longer shows how many keys it stands for, so it is never decreased; this ensures
-/// that no key is lost. At the planned load, one in 10^15 counters saturates. Adding the same key repeatedly also
-/// saturates its counters. [`stuck`](Self::stuck) returns how many there are.
+/// A counter saturates at 15. It no longer shows how many keys it stands for, so it is never decreased; this
+/// ensures that no key is lost. At the planned load, one in 10^15 counters saturates. Adding the same key
+/// repeatedly also saturates its counters. [`stuck`](Self::stuck) returns how many there are.
 #[derive(Debug)]
 pub struct Counting {
     words: Box<[AtomicU64]>,
@@ -37,7 +37,8 @@ impl Counting {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
+    /// enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
             words: bytes::zeros(plan.table_bits(Kind::Counting)?.div_ceil(COUNTERS))?,
@@ -49,11 +50,14 @@ impl Counting {
 
     /// Adds many keys, several times faster than one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
-        let (words, positions) = (&*self.words, self.positions as usize);
+        let words = &*self.words;
+        let positions = self.positions as usize;
         let mut ahead = [0; BATCH * MAX_POSITIONS as usize];
+
         let mut new = 0;
         ahead::batches(hashes, |batch| {
             ahead::ask(words, batch, positions, &mut ahead);
+
             for (hash, ahead) in batch.iter().zip(ahead.chunks_exact(positions)) {
                 let mut least = MOST;
                 for (place, sum) in ahead.iter().zip(Sums::of(*hash)) {
@@ -63,9 +67,11 @@ impl Counting {
                     let one = u64::from(before < MOST) << (sum % COUNTERS * u64::from(WIDTH));
                     words[*place].store(word + one, Ordering::Relaxed);
                 }
+
                 new += u64::from(least == 0);
             }
         });
+
         self.len.fetch_add(new, Ordering::Relaxed);
     }
 
@@ -75,14 +81,17 @@ impl Counting {
         self.words.len() as u64 * COUNTERS
     }
 
-    /// Returns the number of saturated counters. Removing a key does not decrease them, so it may seem to remain. This
-    /// reads the whole table.
+    /// Returns the number of saturated counters. Removing a key does not decrease them, so it may seem to
+    /// remain. This reads the whole table.
     #[must_use]
     pub fn stuck(&self) -> u64 {
         let full = |word: &AtomicU64| {
             let word = word.load(Ordering::Relaxed);
-            (0..COUNTERS).filter(|counter| count(word, *counter) == MOST).count() as u64
+            (0..COUNTERS)
+                .filter(|counter| count(word, *counter) == MOST)
+                .count() as u64
         };
+
         self.words.iter().map(full).sum()
     }
 
@@ -94,6 +103,7 @@ impl Counting {
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::open(bytes, hasher)?;
         let words = header.read_words(Kind::Counting, table)?;
+
         Ok(Self {
             words,
             positions: header.positions()?,
@@ -112,14 +122,18 @@ impl Counting {
         count(self.word(sum).load(Ordering::Relaxed), sum)
     }
 
-    /// Changes the counter for `sum`, unless it is saturated or `change` returns `None`. Returns the previous value.
+    /// Changes the counter for `sum`, unless it is saturated or `change` returns `None`. Returns the previous
+    /// value.
     fn change(&self, sum: u64, change: impl Fn(u64) -> Option<u64>) -> u64 {
         let shift = sum % COUNTERS * u64::from(WIDTH);
-        let changed = self.word(sum).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
-            let before = count(word, sum);
-            let after = change(before).filter(|_| before < MOST)?;
-            Some(word & !(MOST << shift) | after << shift)
-        });
+        let changed = self
+            .word(sum)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
+                let before = count(word, sum);
+                let after = change(before).filter(|_| before < MOST)?;
+                Some(word & !(MOST << shift) | after << shift)
+            });
+
         let (Ok(word) | Err(word)) = changed;
         count(word, sum)
     }
@@ -146,11 +160,13 @@ impl Filter for Counting {
         let mut sums = Sums::of(hash);
         let mut next = || sums.next().map_or(0, |sum| self.count(sum));
         for _ in 0..self.positions / 2 {
-            let (one, two) = (next(), next());
+            let one = next();
+            let two = next();
             if one.min(two) == 0 {
                 return false;
             }
         }
+
         self.positions.is_multiple_of(2) || next() != 0
     }
 
@@ -160,17 +176,26 @@ impl Filter for Counting {
             found.extend(hashes.iter().map(|hash| self.contains_hash(*hash)));
             return;
         }
-        let (words, positions) = (&*self.words, self.positions as usize);
+
+        let words = &*self.words;
+        let positions = self.positions as usize;
+
         let mut ahead = [0; BATCH * MAX_POSITIONS as usize];
         for batch in hashes.chunks(BATCH) {
             ahead::ask(words, batch, positions, &mut ahead);
-            found.extend(batch.iter().zip(ahead.chunks_exact(positions)).map(|(hash, ahead)| {
-                let mut least = MOST;
-                for (place, sum) in ahead.iter().zip(Sums::of(*hash)) {
-                    least = least.min(count(words[*place].load(Ordering::Relaxed), sum));
-                }
-                least != 0
-            }));
+
+            found.extend(
+                batch
+                    .iter()
+                    .zip(ahead.chunks_exact(positions))
+                    .map(|(hash, ahead)| {
+                        let mut least = MOST;
+                        for (place, sum) in ahead.iter().zip(Sums::of(*hash)) {
+                            least = least.min(count(words[*place].load(Ordering::Relaxed), sum));
+                        }
+                        least != 0
+                    }),
+            );
         }
     }
 
@@ -200,13 +225,14 @@ impl Filter for Counting {
 }
 
 impl Insert for Counting {
-    /// Adds the key with this `hash` once more, even if it is present. Returns `false` if it seemed to be present
-    /// before.
+    /// Adds the key with this `hash` once more, even if it is present. Returns `false` if it seemed to be
+    /// present before.
     fn insert_hash(&self, hash: u64) -> bool {
         let mut is_new = false;
         for sum in self.sums(hash) {
             is_new |= self.change(sum, |count| Some(count + 1)) == 0;
         }
+
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
@@ -219,9 +245,11 @@ impl Remove for Counting {
         if !self.contains_hash(hash) {
             return false;
         }
+
         for sum in self.sums(hash) {
             self.change(sum, |count| count.checked_sub(1));
         }
+
         if !self.contains_hash(hash) {
             let less = |len: u64| len.checked_sub(1);
             _ = self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
@@ -233,21 +261,25 @@ impl Remove for Counting {
 impl Merge for Counting {
     fn merge(&self, other: &Self) -> Result<()> {
         if (self.words.len(), self.positions) != (other.words.len(), other.positions) {
-            return Err(invalid("filters of different size or positions cannot be merged".to_owned()));
+            return Err(invalid(
+                "filters of different size or positions cannot be merged".to_owned(),
+            ));
         }
+
         for (word, other) in self.words.iter().zip(&other.words) {
             let other = other.load(Ordering::Relaxed);
             if other != 0 {
                 let both = |word| {
                     let both = |counter| (count(word, counter) + count(other, counter)).min(MOST);
-                    Some(
-                        (0..COUNTERS)
-                            .fold(0, |word, counter| word | both(counter) << (counter * u64::from(WIDTH))),
-                    )
+                    Some((0..COUNTERS).fold(0, |word, counter| {
+                        word | both(counter) << (counter * u64::from(WIDTH))
+                    }))
                 };
+
                 _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, both);
             }
         }
+
         // This is an upper bound, because keys in both filters count twice.
         self.len.fetch_add(other.len(), Ordering::Relaxed);
         Ok(())

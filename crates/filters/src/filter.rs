@@ -4,8 +4,8 @@ use std::{fmt, str::FromStr};
 
 use backends::{Error, ErrorKind, Result, text::is_name};
 
-/// A probabilistic set. If it reports that a key is absent, that is certain. If it reports that a key is present, that
-/// is wrong at a known rate.
+/// A probabilistic set. If it reports that a key is absent, that is certain. If it reports that a key is
+/// present, that is wrong at a known rate.
 ///
 /// Filters work on hashes; see [`KeyHasher`](crate::KeyHasher). [`Keyed`](crate::Keyed) accepts keys.
 pub trait Filter: fmt::Debug + Send + Sync + 'static {
@@ -15,9 +15,9 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// Returns whether the key with this `hash` may be present.
     fn contains_hash(&self, hash: u64) -> bool;
 
-    /// Checks each of `hashes`, and replaces the content of `found` by the results in the same order. If the filter is
-    /// larger than a cache of the processor, this is faster than checking one by one, because it fetches the memory for
-    /// many keys at once.
+    /// Checks each of `hashes`, and replaces the content of `found` by the results in the same order. If the
+    /// filter is larger than a cache of the processor, this is faster than checking one by one, because it
+    /// fetches the memory for many keys at once.
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>);
 
     /// Returns the number of keys. Keys that seemed to be present when they were added are not counted.
@@ -31,8 +31,8 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// Returns the number of keys for which the filter was planned.
     fn planned(&self) -> u64;
 
-    /// Returns whether the filter has more keys than planned. Its false-positive rate is then above the planned one,
-    /// and you should build a larger filter.
+    /// Returns whether the filter has more keys than planned. Its false-positive rate is then above the
+    /// planned one, and you should build a larger filter.
     fn is_overloaded(&self) -> bool {
         self.len() > self.planned()
     }
@@ -40,14 +40,15 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// Returns the size of the table in bytes.
     fn size_bytes(&self) -> usize;
 
-    /// Returns the theoretical false-positive rate for the current content of the table, even if it has more keys than
-    /// planned. For a large table this reads a sample, and takes at most some ten microseconds.
+    /// Returns the theoretical false-positive rate for the current content of the table, even if it has more
+    /// keys than planned. For a large table this reads a sample, and takes at most some ten microseconds.
     fn expected_rate(&self) -> f64;
 
     /// Encodes the filter in a format that this and later releases can read. `hasher` is the
     /// [`fingerprint`](crate::fingerprint) of the hasher; it prevents later use with another one.
     ///
-    /// Other threads may add keys during the call. The result contains at least the keys that were added before it.
+    /// Other threads may add keys during the call. The result contains at least the keys that were added
+    /// before it.
     fn encode(&self, hasher: u64) -> Vec<u8>;
 }
 
@@ -59,18 +60,19 @@ pub trait Insert: Filter {
 
 /// A filter from which keys can be removed.
 pub trait Remove: Insert {
-    /// Removes one insertion of the key with this `hash`. Returns `false`, and changes nothing, if there is none.
+    /// Removes one insertion of the key with this `hash`. Returns `false`, and changes nothing, if there is
+    /// none.
     ///
-    /// A key that was never inserted may seem to be present. Removing it damages other keys, so remove only keys that
-    /// were inserted, and only as often.
+    /// A key that was never inserted may seem to be present. Removing it damages other keys, so remove only
+    /// keys that were inserted, and only as often.
     fn remove_hash(&self, hash: u64) -> bool;
 }
 
 /// A filter that can take over all keys of another one with the same shape.
 pub trait Merge: Filter {
-    /// Adds all keys of `other`. Both filters must have been built with the same hasher. The filter cannot check that,
-    /// and with different hashers the keys of `other` would be lost; [`Keyed::merge`](crate::Keyed::merge) does check
-    /// it.
+    /// Adds all keys of `other`. Both filters must have been built with the same hasher. The filter cannot
+    /// check that, and with different hashers the keys of `other` would be lost;
+    /// [`Keyed::merge`](crate::Keyed::merge) does check it.
     ///
     /// # Errors
     ///
@@ -102,8 +104,15 @@ pub enum Kind {
 
 impl Kind {
     /// The kinds of version 0.1. [`all`](Self::all) returns later ones as well.
-    pub const ALL: [Self; 7] =
-        [Self::Bloom, Self::Blocked, Self::Counting, Self::Fuse8, Self::Fuse16, Self::Ribbon, Self::RFilter];
+    pub const ALL: [Self; 7] = [
+        Self::Bloom,
+        Self::Blocked,
+        Self::Counting,
+        Self::Fuse8,
+        Self::Fuse16,
+        Self::Ribbon,
+        Self::RFilter,
+    ];
 
     /// Returns all kinds.
     #[must_use]
@@ -167,14 +176,23 @@ impl FromStr for Kind {
 
     /// Parses a name in any case, such as `bloom` or `RFilter`.
     fn from_str(name: &str) -> Result<Self> {
-        Self::all().iter().copied().find(|kind| is_name(name, kind.as_str())).ok_or_else(|| {
-            let known = Self::all().iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", ");
-            Error::new(
-                ErrorKind::Invalid,
-                "filters",
-                "parse",
-                format!("unknown kind {name:?}: the kinds are {known}"),
-            )
-        })
+        Self::all()
+            .iter()
+            .copied()
+            .find(|kind| is_name(name, kind.as_str()))
+            .ok_or_else(|| {
+                let known = Self::all()
+                    .iter()
+                    .map(|kind| kind.as_str())
+                    .collect::<Vec<_>>()
+                    .join(", ");
+
+                Error::new(
+                    ErrorKind::Invalid,
+                    "filters",
+                    "parse",
+                    format!("unknown kind {name:?}: the kinds are {known}"),
+                )
+            })
     }
 }

@@ -19,8 +19,8 @@ macro_rules! fuse {
     ($(#[$doc:meta])* $name:ident $fingerprint:ident) => {
         $(#[$doc])*
         ///
-        /// A look-up takes three independent reads. Duplicate hashes count once. The build needs about 25 bytes of
-        /// memory per hash, and 8 more if there are duplicates.
+        /// A look-up takes three independent reads. Duplicate hashes count once. The build needs about 25
+        /// bytes of memory per hash, and 8 more if there are duplicates.
         #[derive(Debug)]
         pub struct $name {
             table: Table<$fingerprint>,
@@ -31,14 +31,14 @@ macro_rules! fuse {
         impl $name {
             const BITS: u16 = $fingerprint::BITS as u16;
 
-            /// Builds a filter of `hashes`, in any order. The plan only determines the planned number of keys; the
-            /// bits per key and the rate are those of this type. [`AnyFilter::build`](crate::AnyFilter::build) refuses a
-            /// plan for a lower rate.
+            /// Builds a filter of `hashes`, in any order. The plan only determines the planned number of
+            /// keys; the bits per key and the rate are those of this type.
+            /// [`AnyFilter::build`](crate::AnyFilter::build) refuses a plan for a lower rate.
             ///
             /// # Errors
             ///
-            /// `Invalid` for more than 2^31 hashes. `Overloaded` if there is not enough memory. `Conflict` if none of a thousand seeds leads to a filter, which
-            /// happens only for maliciously chosen hashes.
+            /// `Invalid` for more than 2^31 hashes. `Overloaded` if there is not enough memory. `Conflict` if
+            /// none of a thousand seeds leads to a filter, which happens only for maliciously chosen hashes.
             pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
                 if hashes.len() > MAX_KEYS {
                     return Err(invalid(format!("{} hashes in one fuse filter", hashes.len())));
@@ -89,7 +89,8 @@ macro_rules! fuse {
             }
 
             fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
-                // No result determines what is read next, so the processor overlaps the reads of several keys.
+                // No result determines what is read next, so the processor overlaps the reads of several
+                // keys.
                 found.clear();
                 found.extend(hashes.iter().map(|hash| self.table.contains(*hash) & (self.len > 0)));
             }
@@ -125,8 +126,8 @@ macro_rules! fuse {
 }
 
 fuse! {
-    /// A static filter (Graf and Lemire, 2022) with 9 bits per key and a false-positive rate of 0.39 %. It is the
-    /// fastest filter to query, and smaller than a [`Bloom`](crate::Bloom) filter with the same rate.
+    /// A static filter (Graf and Lemire, 2022) with 9 bits per key and a false-positive rate of 0.39 %. It is
+    /// the fastest filter to query, and smaller than a [`Bloom`](crate::Bloom) filter with the same rate.
     /// [`Ribbon`](crate::Ribbon) is smaller still, and supports other rates.
     Fuse8 u8
 }
@@ -148,13 +149,23 @@ mod tests {
             let small = Fuse8::build(plan, &hashes).unwrap();
             let large = Fuse16::build(plan, &hashes).unwrap();
             assert_eq!((small.len(), large.len()), (count, count));
-            assert!(hashes.iter().all(|hash| small.contains_hash(*hash) && large.contains_hash(*hash)));
+
+            assert!(
+                hashes
+                    .iter()
+                    .all(|hash| small.contains_hash(*hash) && large.contains_hash(*hash))
+            );
+
             if count == 0 {
                 assert!((0..10_000).all(|hash| !small.contains_hash(hash) && !large.contains_hash(hash)));
             }
+
             let back = Fuse16::decode(&large.encode(1), 1).unwrap();
             assert!(hashes.iter().all(|hash| back.contains_hash(*hash)));
-            assert_eq!(Fuse8::decode(&small.encode(1), 1).unwrap().encode(1), small.encode(1));
+            assert_eq!(
+                Fuse8::decode(&small.encode(1), 1).unwrap().encode(1),
+                small.encode(1)
+            );
         }
     }
 }

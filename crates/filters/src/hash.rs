@@ -2,14 +2,14 @@
 
 use std::hash::{BuildHasher, Hasher as _};
 
-/// Maps keys to hashes. Filters use nothing else of a key, so you can hash once and use the hash for shards and caches
-/// as well.
+/// Maps keys to hashes. Filters use nothing else of a key, so you can hash once and use the hash for shards
+/// and caches as well.
 ///
-/// Filters that are stored or shared need a hasher that returns the same hashes in every process and every release.
-/// [`Xxh3`] does; the hashers of `std` do not.
+/// Filters that are stored or shared need a hasher that returns the same hashes in every process and every
+/// release. [`Xxh3`] does; the hashers of `std` do not.
 pub trait KeyHasher: Clone + Send + Sync + 'static {
-    /// Returns the hash of `key`. All 64 bits matter: a filter derives positions from the high bits, and mixes in the
-    /// low ones.
+    /// Returns the hash of `key`. All 64 bits matter: a filter derives positions from the high bits, and
+    /// mixes in the low ones.
     fn hash(&self, key: &[u8]) -> u64;
 }
 
@@ -21,8 +21,8 @@ pub fn fingerprint(hasher: &impl KeyHasher) -> u64 {
 
 /// The 64-bit XXH3 hash with a seed.
 ///
-/// An attacker who knows the seed can create keys that collide, and so raise the false-positive rate. Choose a secret
-/// seed if keys come from untrusted sources.
+/// An attacker who knows the seed can create keys that collide, and so raise the false-positive rate. Choose
+/// a secret seed if keys come from untrusted sources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Xxh3 {
     seed: u64,

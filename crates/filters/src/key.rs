@@ -1,6 +1,7 @@
 //! Keys of a [`BloomFilter`](crate::BloomFilter).
 
-/// A key whose bytes are the same on every platform and in every release, unlike those of [`Hash`](std::hash::Hash).
+/// A key whose bytes are the same on every platform and in every release, unlike those of
+/// [`Hash`](std::hash::Hash).
 ///
 /// Text and its UTF-8 bytes are the same key, and so are equal integers of different types.
 pub trait BloomKey {

@@ -59,7 +59,10 @@ impl<H: KeyHasher> Keyed<AnyFilter, H> {
     ///
     /// Those of [`AnyFilter::decode`].
     pub fn decode(bytes: &[u8], hasher: H) -> Result<Self> {
-        Ok(Self { filter: AnyFilter::decode(bytes, fingerprint(&hasher))?, hasher })
+        Ok(Self {
+            filter: AnyFilter::decode(bytes, fingerprint(&hasher))?,
+            hasher,
+        })
     }
 }
 
@@ -76,8 +79,8 @@ impl<F: Merge, H: KeyHasher> Keyed<F, H> {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the filters have different hashers or seeds, or differ in size or positions. Nothing is changed
-    /// then.
+    /// `Invalid` if the filters have different hashers or seeds, or differ in size or positions. Nothing is
+    /// changed then.
     pub fn merge(&self, other: &Self) -> Result<()> {
         if fingerprint(&self.hasher) != fingerprint(&other.hasher) {
             let message = "filters of different hashers, or different seeds, cannot be merged";

@@ -1,6 +1,7 @@
-// How a check travels: `Keyed` hashes the key, and a `Filter` looks up the hash in its table. In front of a database,
-// `Membership` also takes writes: `announce` adds the key to the current filter, and during a rebuild to the next one as
-// well. `Local` does this in memory, and `redis::HostedBloom` with scripts on the server.
+// How a check travels: `Keyed` hashes the key, and a `Filter` looks up the hash in its table. In front of a
+// database, `Membership` also takes writes: `announce` adds the key to the current filter, and during a
+// rebuild to the next one as well. `Local` does this in memory, and `redis::HostedBloom` with scripts on the
+// server.
 
 // The examples in the README need this feature.
 #![cfg_attr(any(not(doctest), feature = "redis"), doc = include_str!("../README.md"))]

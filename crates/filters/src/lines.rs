@@ -49,28 +49,38 @@ impl Lines {
     pub(crate) fn of(&self, hash: u64) -> &Line {
         let index = reduce(hash, self.count()) as usize;
         debug_assert!(index < self.0.len());
+
         #[expect(unsafe_code, reason = "a check is a tenth of the instructions of a look-up")]
-        // SAFETY: `reduce` returns `hash * count / 2^64`, rounded down. Since `hash < 2^64` and `count > 0`, that is less
-        // than `count`.
+        // SAFETY: `reduce` returns `hash * count / 2^64`, rounded down. Since `hash < 2^64` and `count > 0`,
+        // that is less than `count`.
         unsafe {
             self.0.get_unchecked(index)
         }
     }
 
-    /// Calls `use_it` with the line of each hash. If the table is larger than a second-level cache, the lines of the next
-    /// hashes are prefetched.
+    /// Calls `use_it` with the line of each hash. If the table is larger than a second-level cache, the lines
+    /// of the next hashes are prefetched.
     #[inline(always)]
     pub(crate) fn each(&self, hashes: &[u64], mut use_it: impl FnMut(&Line, u64)) {
         /// More than a processor fetches at once.
         const NEXT: usize = 32;
+
         const NEAR: usize = 256 << 10;
-        let ahead = if self.size_bytes() < NEAR { 0 } else { hashes.len().saturating_sub(NEXT) };
+
+        let ahead = if self.size_bytes() < NEAR {
+            0
+        } else {
+            hashes.len().saturating_sub(NEXT)
+        };
+
         let ask = |hash: &u64| prefetch(&self.0, reduce(*hash, self.count()) as usize);
         let (now, last) = hashes.split_at(ahead);
         let next = &hashes[hashes.len() - ahead..];
+
         if ahead > 0 {
             hashes[..NEXT].iter().for_each(ask);
         }
+
         for (hash, next) in now.iter().zip(next) {
             ask(next);
             use_it(self.of(*hash), *hash);
@@ -81,7 +91,8 @@ impl Lines {
     /// Encodes a filter with this table.
     pub(crate) fn seal(&self, header: Header) -> Vec<u8> {
         header.seal_bytes(self.size_bytes(), |out| {
-            self.words().for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
+            self.words()
+                .for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
         })
     }
 

@@ -8,15 +8,17 @@ use backends::Result;
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
-    /// A filter that a service checks before it queries a cache or a database. It never denies a row that the database has.
+    /// A filter that a service checks before it queries a cache or a database. It never denies a row that the
+    /// database has.
     ///
     /// # Contract
     ///
-    /// To write a row, first [announce](Self::announce) its key, then write the row, then [settle](Announced::settle) the
-    /// announcement. Once `announce` has returned, `check` answers `Maybe` for the key until the filter is rebuilt. A
-    /// rebuild carries over the keys of all unsettled writes. The answer for an existing row is therefore always `Maybe`:
-    /// before, during and after a rebuild, and after the process was killed. If the filter lacks information, because it
-    /// was not built yet, its bits were lost or its file is damaged, it answers `Maybe` and never `Absent`.
+    /// To write a row, first [announce](Self::announce) its key, then write the row, then
+    /// [settle](Announced::settle) the announcement. Once `announce` has returned, `check` answers `Maybe`
+    /// for the key until the filter is rebuilt. A rebuild carries over the keys of all unsettled writes. The
+    /// answer for an existing row is therefore always `Maybe`: before, during and after a rebuild, and after
+    /// the process was killed. If the filter lacks information, because it was not built yet, its bits were
+    /// lost or its file is damaged, it answers `Maybe` and never `Absent`.
     ///
     /// Deleted rows remain `Maybe` until the next rebuild.
     ///
@@ -25,12 +27,12 @@ backends::contract! {
         /// Returns the properties of this backend.
         fn capability(&self) -> Capability;
 
-        /// Returns the answer for the key of `hash` if that needs no round trip. Otherwise returns `None`; call
-        /// [`check`](Self::check) instead.
+        /// Returns the answer for the key of `hash` if that needs no round trip. Otherwise returns `None`;
+        /// call [`check`](Self::check) instead.
         fn look(&self, hash: u64) -> Option<Answer>;
 
-        /// Returns, for each of `hashes` in order, whether the database may have a row with that key. Over a network, this
-        /// takes one round trip for each server.
+        /// Returns, for each of `hashes` in order, whether the database may have a row with that key. Over a
+        /// network, this takes one round trip for each server.
         ///
         /// # Errors
         ///
@@ -45,12 +47,13 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Overloaded` if there are too many unsettled writes; otherwise the errors of the connection or the disk. Do not
-        /// write the rows after an error, because the filter might deny them.
+        /// `Overloaded` if there are too many unsettled writes; otherwise the errors of the connection or the
+        /// disk. Do not write the rows after an error, because the filter might deny them.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may have added any of the keys. A key without a row is `Maybe`, and costs an unnecessary look-up.
+        /// A dropped call may have added any of the keys. A key without a row is `Maybe`, and costs an
+        /// unnecessary look-up.
         fn announce(&self, hashes: &[u64]) -> impl Future<Output = Result<Announced>> + Send;
 
         /// Returns the current state of the filter.
@@ -64,16 +67,17 @@ backends::contract! {
         /// Cancel-safe.
         fn state(&self) -> impl Future<Output = Result<State>> + Send;
 
-        /// Rebuilds the filter from all keys of the database. The old filter remains in use until `scan` has returned its
-        /// last key; then the new one replaces it. This removes the keys of deleted rows.
+        /// Rebuilds the filter from all keys of the database. The old filter remains in use until `scan` has
+        /// returned its last key; then the new one replaces it. This removes the keys of deleted rows.
         ///
-        /// `scan` must return every row that exists from its first call until its end. It may return or omit rows that are
-        /// written in the meantime. It must therefore read the database during the rebuild, not before.
+        /// `scan` must return every row that exists from its first call until its end. It may return or omit
+        /// rows that are written in the meantime. It must therefore read the database during the rebuild, not
+        /// before.
         ///
         /// # Errors
         ///
-        /// Returns the errors of `scan` and of the connection. `Conflict` if another rebuild is running, and `Overloaded`
-        /// if there are too many unsettled writes to carry over. The old filter remains in use.
+        /// Returns the errors of `scan` and of the connection. `Conflict` if another rebuild is running, and
+        /// `Overloaded` if there are too many unsettled writes to carry over. The old filter remains in use.
         ///
         /// # Cancel safety
         ///
@@ -124,7 +128,8 @@ impl<M: DynMembership + ?Sized> Membership for Arc<M> {
 pub struct Capability {
     /// The name of the backend: `memory`, `redis` or `redis-cluster`.
     pub backend: &'static str,
-    /// All processes use the same filter and see each other's keys. Otherwise, only one process may write rows.
+    /// All processes use the same filter and see each other's keys. Otherwise, only one process may write
+    /// rows.
     pub shared: bool,
     /// The filter survives a restart.
     pub durable: bool,
@@ -134,7 +139,11 @@ impl Capability {
     /// Returns the properties of a backend in the memory of one process.
     #[must_use]
     pub const fn new(backend: &'static str) -> Self {
-        Self { backend, shared: false, durable: false }
+        Self {
+            backend,
+            shared: false,
+            durable: false,
+        }
     }
 
     /// Sets whether all processes use the same filter.
@@ -171,15 +180,15 @@ impl Answer {
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct State {
-    /// The epoch of the filter in use, which increases with each rebuild. 0 if there is no filter, and all answers are
-    /// `Maybe`.
+    /// The epoch of the filter in use, which increases with each rebuild. 0 if there is no filter, and all
+    /// answers are `Maybe`.
     pub epoch: u64,
     /// Whether a rebuild is running.
     pub rebuilding: bool,
     /// The number of keys. Keys that seemed to be present when they were added are not counted.
     pub len: u64,
-    /// The number of keys for which the filter was planned. With more keys its false-positive rate rises, and you
-    /// should rebuild it with a larger plan.
+    /// The number of keys for which the filter was planned. With more keys its false-positive rate rises, and
+    /// you should rebuild it with a larger plan.
     pub planned: u64,
     /// The size of the table in bytes.
     pub size_bytes: u64,
@@ -193,8 +202,22 @@ impl State {
     /// Returns the state without a filter.
     #[must_use]
     pub const fn none() -> Self {
-        let (epoch, rebuilding, len, planned, size_bytes, unsettled) = (0, false, 0, 0, 0, 0);
-        Self { epoch, rebuilding, len, planned, size_bytes, expected_rate: 1.0, unsettled }
+        let epoch = 0;
+        let rebuilding = false;
+        let len = 0;
+        let planned = 0;
+        let size_bytes = 0;
+        let unsettled = 0;
+
+        Self {
+            epoch,
+            rebuilding,
+            len,
+            planned,
+            size_bytes,
+            expected_rate: 1.0,
+            unsettled,
+        }
     }
 
     /// Returns whether the filter has more keys than planned.
@@ -220,18 +243,24 @@ impl Rebuilt {
     /// Creates a result.
     #[must_use]
     pub const fn new(epoch: u64, scanned: u64, carried: u64) -> Self {
-        Self { epoch, scanned, carried }
+        Self {
+            epoch,
+            scanned,
+            carried,
+        }
     }
 }
 
 /// An announced write.
 ///
-/// If this is dropped without a call to [`settle`](Self::settle), the write is in doubt: the database may still apply
-/// it, for example after a time-out. Rebuilds that start within a time set by the backend carry over its keys.
+/// If this is dropped without a call to [`settle`](Self::settle), the write is in doubt: the database may
+/// still apply it, for example after a time-out. Rebuilds that start within a time set by the backend carry
+/// over its keys.
 #[must_use = "a write that is not settled is carried over by rebuilds"]
 pub struct Announced(Option<Box<dyn Unsettled>>);
 
-/// The backend's part of an announced write. If it is dropped without a call to `settled`, the outcome is unknown.
+/// The backend's part of an announced write. If it is dropped without a call to `settled`, the outcome is
+/// unknown.
 pub trait Unsettled: Send {
     /// Called when the database has reported the outcome of the write.
     fn settled(self: Box<Self>);
@@ -260,7 +289,8 @@ backends::impl_debug!(Announced {});
 
 /// Iterates over all keys of a database in batches.
 pub trait Scan: Send {
-    /// Appends the hashes of the next keys to `hashes`. Returns `false` if there are no more keys after these.
+    /// Appends the hashes of the next keys to `hashes`. Returns `false` if there are no more keys after
+    /// these.
     ///
     /// # Errors
     ///

@@ -22,8 +22,8 @@ pub struct Plan {
     rate: Option<f64>,
 }
 
-/// The maximum number of positions per key. It corresponds to 46 bits per key, the limit of 64-bit hashes for more than
-/// a few keys.
+/// The maximum number of positions per key. It corresponds to 46 bits per key, the limit of 64-bit hashes for
+/// more than a few keys.
 pub const MAX_POSITIONS: u32 = 32;
 /// The maximum number of bits per key.
 pub const MAX_BITS: f64 = 64.0;
@@ -32,27 +32,35 @@ impl Plan {
     /// Creates a plan with the false-positive rate `rate` once the filter has `items` keys. It has
     /// `log2(1/rate) / ln 2` bits per key (Bloom, 1970), and the best number of positions for them.
     ///
-    /// A filter takes more bits if its kind needs them for this rate, as blocked kinds and small tables do. It is
-    /// refused if a table above 1 MiB would need more than 128 bits per key, or 1,024 for an [`RFilter`](crate::RFilter).
-    /// For an exact size, use [`for_bits`](Self::for_bits).
+    /// A filter takes more bits if its kind needs them for this rate, as blocked kinds and small tables do.
+    /// It is refused if a table above 1 MiB would need more than 128 bits per key, or 1,024 for an
+    /// [`RFilter`](crate::RFilter). For an exact size, use [`for_bits`](Self::for_bits).
     ///
     /// # Errors
     ///
-    /// `Invalid` for zero items, for a rate outside of 0 to 1, and for a rate that 64-bit hashes cannot achieve. An
-    /// absent key has the same hash as one of `items` keys with a probability of `items / 2^64`.
+    /// `Invalid` for zero items, for a rate outside of 0 to 1, and for a rate that 64-bit hashes cannot
+    /// achieve. An absent key has the same hash as one of `items` keys with a probability of `items / 2^64`.
     pub fn for_rate(items: u64, rate: f64) -> Result<Self> {
         if !(rate > 0.0 && rate < 1.0) {
-            return Err(invalid(format!("a false-positive rate must be between 0 and 1, not {rate}")));
+            return Err(invalid(format!(
+                "a false-positive rate must be between 0 and 1, not {rate}"
+            )));
         }
+
         let floor = items as f64 / 2f64.powi(64);
         if rate < floor * 16.0 {
             return Err(invalid(format!(
                 "a rate of {rate:e} for {items} keys: hashes of 64 bits collide at {floor:e} alone"
             )));
         }
+
         let bits = -rate.log2() / std::f64::consts::LN_2;
         let plan = Self::for_bits(items, bits.max(1.0))?;
-        let plan = Self { rate: Some(rate), ..plan };
+        let plan = Self {
+            rate: Some(rate),
+            ..plan
+        };
+
         plan.with_positions((-rate.log2()).round().clamp(1.0, f64::from(MAX_POSITIONS)) as u32)
     }
 
@@ -63,16 +71,31 @@ impl Plan {
     /// `Invalid` for zero items, and for less than 1 or more than [`MAX_BITS`] bits per key.
     pub fn for_bits(items: u64, bits: f64) -> Result<Self> {
         if items == 0 {
-            return Err(invalid("a filter must be planned for at least one key".to_owned()));
+            return Err(invalid(
+                "a filter must be planned for at least one key".to_owned(),
+            ));
         }
+
         if !(1.0..=MAX_BITS).contains(&bits) {
             return Err(invalid(format!("1 to {MAX_BITS} bits a key, not {bits}")));
         }
+
         if items as f64 * bits > 2f64.powi(48) {
-            return Err(invalid(format!("{items} keys of {bits} bits: more than 2^48 bits")));
+            return Err(invalid(format!(
+                "{items} keys of {bits} bits: more than 2^48 bits"
+            )));
         }
-        let positions = (bits * std::f64::consts::LN_2).round().clamp(1.0, f64::from(MAX_POSITIONS)) as u32;
-        Ok(Self { items, bits, positions, rate: None })
+
+        let positions = (bits * std::f64::consts::LN_2)
+            .round()
+            .clamp(1.0, f64::from(MAX_POSITIONS)) as u32;
+
+        Ok(Self {
+            items,
+            bits,
+            positions,
+            rate: None,
+        })
     }
 
     /// Sets the number of positions.
@@ -82,7 +105,9 @@ impl Plan {
     /// `Invalid` for zero, and for more than [`MAX_POSITIONS`].
     pub fn with_positions(self, positions: u32) -> Result<Self> {
         if !(1..=MAX_POSITIONS).contains(&positions) {
-            return Err(invalid(format!("1 to {MAX_POSITIONS} positions a key, not {positions}")));
+            return Err(invalid(format!(
+                "1 to {MAX_POSITIONS} positions a key, not {positions}"
+            )));
         }
         Ok(Self { positions, ..self })
     }
@@ -130,10 +155,12 @@ mod tests {
         for rate in [0.0, 1.0, -0.5, f64::NAN, 1e-12] {
             assert!(Plan::for_rate(10_000_000, rate).is_err(), "{rate}");
         }
+
         assert!(Plan::for_rate(0, 0.01).is_err() && Plan::for_bits(u64::MAX, 10.0).is_err());
         for bits in [0.5, 65.0, f64::NAN, f64::INFINITY] {
             assert!(Plan::for_bits(100, bits).is_err(), "{bits}");
         }
+
         let plan = Plan::for_bits(100, 10.0).unwrap();
         assert!(plan.with_positions(0).is_err() && plan.with_positions(33).is_err());
     }

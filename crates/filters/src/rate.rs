@@ -1,7 +1,7 @@
 //! False-positive rates, in theory and as observed.
 
-/// Returns the theoretical rate of a Bloom filter of `bits` bits, in which each of `items` keys sets `positions` bits:
-/// `(1 - e^(-kn/m))^k`.
+/// Returns the theoretical rate of a Bloom filter of `bits` bits, in which each of `items` keys sets
+/// `positions` bits: `(1 - e^(-kn/m))^k`.
 ///
 /// The approximation is below the exact value by a fraction in the order of `1/m` (Bose et al., 2008).
 #[must_use]
@@ -10,20 +10,23 @@ pub fn bloom(bits: u64, items: u64, positions: u32) -> f64 {
     (-(-positions * items as f64 / bits as f64).exp_m1()).powf(positions)
 }
 
-/// Returns the theoretical rate of a blocked Bloom filter with `blocks` blocks of 512 bits. Each of `items` keys sets
-/// `positions` bits in one block. The rate is the mean over blocks with `i` keys, where `i` has a Poisson distribution
-/// (Putze et al., 2007).
+/// Returns the theoretical rate of a blocked Bloom filter with `blocks` blocks of 512 bits. Each of `items`
+/// keys sets `positions` bits in one block. The rate is the mean over blocks with `i` keys, where `i` has a
+/// Poisson distribution (Putze et al., 2007).
 ///
-/// The rate of a single block is `E[(X/512)^k]`, where `X` is the number of set bits. It is computed from the mean of
-/// `X` and, to second order, its variance.
+/// The rate of a single block is `E[(X/512)^k]`, where `X` is the number of set bits. It is computed from the
+/// mean of `X` and, to second order, its variance.
 #[must_use]
 pub fn blocked(blocks: u64, items: u64, positions: u32) -> f64 {
     const BITS: f64 = 512.0;
-    let (mean, positions) = (items as f64 / blocks as f64, f64::from(positions));
+
+    let mean = items as f64 / blocks as f64;
+    let positions = f64::from(positions);
     if mean * positions > 64.0 * BITS {
         // Only one bit in e^64 is still unset.
         return 1.0;
     }
+
     over_blocks(mean, |keys| {
         let throws = keys * positions;
         let one = (throws * (-1.0 / BITS).ln_1p()).exp();
@@ -35,9 +38,9 @@ pub fn blocked(blocks: u64, items: u64, positions: u32) -> f64 {
     })
 }
 
-/// Returns the theoretical rate of a [`Split`](crate::Split) filter with `blocks` blocks of 512 bits. Each of `items` keys
-/// sets one of 64 bits in each of eight lanes, so a block with `i` keys has the rate `(1 - (63/64)^i)^8`. The result is
-/// the mean over blocks, as for [`blocked`].
+/// Returns the theoretical rate of a [`Split`](crate::Split) filter with `blocks` blocks of 512 bits. Each of
+/// `items` keys sets one of 64 bits in each of eight lanes, so a block with `i` keys has the rate
+/// `(1 - (63/64)^i)^8`. The result is the mean over blocks, as for [`blocked`].
 #[must_use]
 pub fn split(blocks: u64, items: u64) -> f64 {
     const LANE: f64 = 64.0;
@@ -50,22 +53,24 @@ pub fn split(blocks: u64, items: u64) -> f64 {
 
 /// Returns the mean of `rate` over blocks with a Poisson distribution of keys.
 fn over_blocks(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
-    // Sum over ten standard deviations on both sides. Use logarithms of the probabilities, because `e^-mean` may round
-    // to 0.
+    // Sum over ten standard deviations on both sides. Use logarithms of the probabilities, because `e^-mean`
+    // may round to 0.
     let spread = 10.0 * mean.sqrt() + 10.0;
     let mut keys = (mean - spread).floor().max(1.0);
     let mut log_factorial: f64 = (2..=keys as u64).map(|number| (number as f64).ln()).sum();
+
     let mut sum = 0.0;
     while keys <= mean + spread {
         sum += (keys * mean.ln() - mean - log_factorial).exp() * rate(keys);
         keys += 1.0;
         log_factorial += keys.ln();
     }
+
     sum.min(1.0)
 }
 
-/// Returns the mean of `part` over a table with `len` parts. For a large table, this uses 65,536 evenly distributed
-/// parts.
+/// Returns the mean of `part` over a table with `len` parts. For a large table, this uses 65,536 evenly
+/// distributed parts.
 pub(crate) fn mean(len: usize, part: impl Fn(usize) -> f64) -> f64 {
     const MOST: usize = 1 << 16;
     let looked_at = len.clamp(1, MOST);
@@ -87,7 +92,11 @@ impl Observed {
     /// Returns the observed rate, or 0 without trials.
     #[must_use]
     pub fn rate(self) -> f64 {
-        if self.trials == 0 { 0.0 } else { self.positives as f64 / self.trials as f64 }
+        if self.trials == 0 {
+            0.0
+        } else {
+            self.positives as f64 / self.trials as f64
+        }
     }
 
     /// Returns the 95 % confidence interval of the rate (Wilson, 1927), or 0 to 1 without trials.
@@ -96,7 +105,9 @@ impl Observed {
         if self.trials == 0 {
             return (0.0, 1.0);
         }
-        let (trials, rate) = (self.trials as f64, self.rate());
+
+        let trials = self.trials as f64;
+        let rate = self.rate();
         let z = 1.959_963_984_540_054_f64;
         let scale = 1.0 + z * z / trials;
         let centre = (rate + z * z / (2.0 * trials)) / scale;
@@ -116,20 +127,41 @@ mod tests {
 
     #[test]
     fn blocks_cost_what_their_uneven_load_does() {
-        // The values of a simulation with 100M absent keys (0.9664 % and 0.0884 %), and a filter without keys.
+        // The values of a simulation with 100M absent keys (0.9664 % and 0.0884 %), and a filter without
+        // keys.
         assert!((blocked(19_532, 1_000_000, 7) - 0.009_684).abs() < 1e-6);
         assert!((blocked(93_750, 3_000_000, 11) - 0.000_885_3).abs() < 1e-7);
         assert!(blocked(10, 0, 7).abs() < f64::EPSILON && blocked(1, 10_000_000, 7) > 0.999);
         assert!(blocked(1, u64::MAX, 32) > 0.999 && blocked(1, 1_500, 20) > 0.99);
-        assert!((split(19_532, 1_000_000) - 0.010_49).abs() < 1e-5, "{}", split(19_532, 1_000_000));
+
+        assert!(
+            (split(19_532, 1_000_000) - 0.010_49).abs() < 1e-5,
+            "{}",
+            split(19_532, 1_000_000)
+        );
+
         assert!(split(10, 0).abs() < f64::EPSILON && split(1, 10_000) > 0.999 && split(1, u64::MAX) > 0.999);
     }
 
     #[test]
     fn intervals_are_those_of_wilson() {
-        let (low, high) = Observed { positives: 10, trials: 100 }.interval();
-        assert!((low - 0.0552).abs() < 1e-4 && (high - 0.1744).abs() < 1e-4, "{low} {high}");
-        let (low, high) = Observed { positives: 0, trials: 1_000_000 }.interval();
+        let (low, high) = Observed {
+            positives: 10,
+            trials: 100,
+        }
+        .interval();
+
+        assert!(
+            (low - 0.0552).abs() < 1e-4 && (high - 0.1744).abs() < 1e-4,
+            "{low} {high}"
+        );
+
+        let (low, high) = Observed {
+            positives: 0,
+            trials: 1_000_000,
+        }
+        .interval();
+
         assert!(low < 1e-12 && high > 0.0 && high < 4e-6, "{low} {high}");
         assert_eq!(Observed::default().interval(), (0.0, 1.0));
     }

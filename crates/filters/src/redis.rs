@@ -1,7 +1,8 @@
 //! A filter on Redis or Valkey that all processes share. Feature `redis`.
 //!
-//! The filter is a blocked Bloom filter, divided into segments. Each segment lies in one slot of a cluster. Checking a
-//! key takes one `GETRANGE` of 64 bytes. Adding keys takes one script for each segment, from `src/redis/lua`.
+//! The filter is a blocked Bloom filter, divided into segments. Each segment lies in one slot of a cluster.
+//! Checking a key takes one `GETRANGE` of 64 bytes. Adding keys takes one script for each segment, from
+//! `src/redis/lua`.
 //!
 //! | | |
 //! |---|---|
@@ -15,25 +16,25 @@
 //!
 //! # Data loss on servers
 //!
-//! A server that restarts empty, or has lost or evicted keys, answers `Maybe`. A server that returns with only older
-//! data is more dangerous: it denies the keys that were announced since.
+//! A server that restarts empty, or has lost or evicted keys, answers `Maybe`. A server that returns with
+//! only older data is more dangerous: it denies the keys that were announced since.
 //!
-//! - A promoted replica may lack the last writes of its master. With [`Ack::Replicas`], an announcement succeeds only
-//!   once replicas have it. Such a loss then requires that another replica is promoted.
+//! - A promoted replica may lack the last writes of its master. With [`Ack::Replicas`], an announcement
+//!   succeeds only once replicas have it. Such a loss then requires that another replica is promoted.
 //! - A server that restarts from its append-only file has lost a second or two under `appendfsync everysec`.
 //!   [`Ack::Fsync`] waits for the disk.
-//! - A server that restarts only from a snapshot has lost everything since. Disable snapshots (`save ""`), or enable
-//!   the append-only file.
+//! - A server that restarts only from a snapshot has lost everything since. Disable snapshots (`save ""`), or
+//!   enable the append-only file.
 //!
-//! An announcement that is not acknowledged returns an error, and its row must not be written. Rebuilds need no
-//! acknowledgement: a server that loses a finished rebuild uses the previous tables again, and one that loses a part of
-//! a running rebuild does not put its tables into use.
+//! An announcement that is not acknowledged returns an error, and its row must not be written. Rebuilds need
+//! no acknowledgement: a server that loses a finished rebuild uses the previous tables again, and one that
+//! loses a part of a running rebuild does not put its tables into use.
 //!
-//! Choose the policy `noeviction`. Other policies, such as `allkeys-lru` and `volatile-lru`, may evict the keys of
-//! writes in doubt, which are the only ones that expire. A rebuild that starts afterwards may then deny rows whose
-//! writes were running. Policies such as `allkeys-lru` may also evict a table, whose keys are then `Maybe`. If they
-//! evict only a head, processes that know the table continue to use it, until an announcement by such a process deletes
-//! it.
+//! Choose the policy `noeviction`. Other policies, such as `allkeys-lru` and `volatile-lru`, may evict the
+//! keys of writes in doubt, which are the only ones that expire. A rebuild that starts afterwards may then
+//! deny rows whose writes were running. Policies such as `allkeys-lru` may also evict a table, whose keys are
+//! then `Maybe`. If they evict only a head, processes that know the table continue to use it, until an
+//! announcement by such a process deletes it.
 
 use std::{
     fmt,
@@ -116,8 +117,14 @@ const ROUNDS: usize = 4;
 
 /// The purpose of a command in a check.
 enum Purpose {
-    Block { place: usize, bits: [u64; rule::WORDS], of: Arc<CachedHead> },
-    Head { segment: u16 },
+    Block {
+        place: usize,
+        bits: [u64; rule::WORDS],
+        of: Arc<CachedHead>,
+    },
+    Head {
+        segment: u16,
+    },
 }
 
 impl HostedBloom {
@@ -130,8 +137,8 @@ impl HostedBloom {
         Self::builder().build(redis)
     }
 
-    /// Returns a builder. By default the keys begin with `{filter:0}:`, there are 64 segments, and hashes come from
-    /// [`Xxh3`](crate::Xxh3) without a seed.
+    /// Returns a builder. By default the keys begin with `{filter:0}:`, there are 64 segments, and hashes
+    /// come from [`Xxh3`](crate::Xxh3) without a seed.
     #[must_use]
     pub fn builder() -> HostedBuilder {
         HostedBuilder::new()
@@ -156,8 +163,8 @@ impl HostedBloom {
         self.redis.health().await
     }
 
-    /// Deletes the filter from the servers. All answers of processes that use it are then `Maybe`. Later rebuilds do
-    /// not carry over keys that were announced before this call.
+    /// Deletes the filter from the servers. All answers of processes that use it are then `Maybe`. Later
+    /// rebuilds do not carry over keys that were announced before this call.
     ///
     /// # Errors
     ///
@@ -170,27 +177,39 @@ impl HostedBloom {
         self.read_heads("remove").await?;
         let cached = self.cached.load_full();
         let mut batch = Batch::with_capacity(self.names.len());
+
         let mut command = Cmd::new();
         for (segment, names) in (0..).zip(&self.names) {
             command.clear();
-            command.arg("UNLINK").arg(&names.head).arg(&names.recent).arg(&names.scratch).arg(&names.filled);
+
+            command
+                .arg("UNLINK")
+                .arg(&names.head)
+                .arg(&names.recent)
+                .arg(&names.scratch)
+                .arg(&names.filled);
+
             if segment == 0 {
                 command.arg(names.lock());
             }
+
             if let Some(cached) = &cached[segment] {
                 let tables = [&cached.serving, &cached.building].into_iter().flatten();
                 for (_, name) in tables {
                     command.arg(name);
                 }
             }
+
             batch.push(&command);
         }
+
         let replies = self.redis.connection()?.send("remove", &batch).await;
         self.cached.store(Arc::new(vec![None; self.names.len()]));
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
-    /// Returns the segment of a key. It depends on all bits of the hash, because the block depends on the high bits.
+    /// Returns the segment of a key. It depends on all bits of the hash, because the block depends on the
+    /// high bits.
     fn segment(&self, hash: u64) -> u16 {
         let mixed = (hash ^ hash >> 33).wrapping_mul(0xFF51_AFD7_ED55_8CCD);
         let mixed = (mixed ^ mixed >> 33).wrapping_mul(0xC4CE_B9FE_1A85_EC53);
@@ -200,12 +219,14 @@ impl HostedBloom {
     /// Stores the head of a segment as read from a server. Empty bytes mean that there is none.
     fn learn(&self, segment: u16, bytes: &[u8]) -> Result<()> {
         add(&self.counters.heads, 1);
+
         let cached = if bytes.is_empty() {
             None
         } else {
             let head = Head::decode(bytes, self.settings, self.redis.backend())?;
             Some(Arc::new(CachedHead::new(head, &self.names[usize::from(segment)])))
         };
+
         self.remember(segment, cached.as_ref());
         Ok(())
     }
@@ -219,9 +240,11 @@ impl HostedBloom {
                 (Some(old), Some(new)) => old.bytes == new.bytes,
                 _ => false,
             };
+
             if is_same {
                 return Arc::clone(all);
             }
+
             let mut all = Vec::clone(all);
             all[at] = cached.cloned();
             Arc::new(all)
@@ -232,32 +255,55 @@ impl HostedBloom {
     async fn ask(&self, hashes: &[u64], pending: &[usize], answers: &mut [Answer]) -> Result<Vec<usize>> {
         let connection = self.redis.connection()?;
         let cached = self.cached.load_full();
-        let (mut batch, mut asks) = (Batch::with_capacity(pending.len()), Vec::with_capacity(pending.len()));
-        let (mut command, mut waiting, mut heads) = (Cmd::new(), Vec::new(), Vec::new());
+        let mut batch = Batch::with_capacity(pending.len());
+        let mut asks = Vec::with_capacity(pending.len());
+        let mut command = Cmd::new();
+        let mut waiting = Vec::new();
+
+        let mut heads = Vec::new();
         for &place in pending {
             let segment = self.segment(hashes[place]);
-            let of = cached[usize::from(segment)].as_ref().filter(|cached| !cached.is_lost.load(Relaxed));
+            let of = cached[usize::from(segment)]
+                .as_ref()
+                .filter(|cached| !cached.is_lost.load(Relaxed));
+
             let Some((of, (table, name))) = of.and_then(|cached| Some((cached, cached.serving.as_ref()?)))
             else {
                 waiting.push((place, segment));
                 heads.push(segment);
                 continue;
             };
+
             let block = table.block(hashes[place]);
             let first = block.index * BLOCK;
             command.clear();
-            command.arg("GETRANGE").arg(name).arg(first).arg(first + BLOCK - 1);
+
+            command
+                .arg("GETRANGE")
+                .arg(name)
+                .arg(first)
+                .arg(first + BLOCK - 1);
+
             batch.push(&command);
-            asks.push(Purpose::Block { place, bits: block.bits, of: Arc::clone(of) });
+
+            asks.push(Purpose::Block {
+                place,
+                bits: block.bits,
+                of: Arc::clone(of),
+            });
         }
+
         heads.sort_unstable();
         heads.dedup();
         let get = KeyedCommand::new(["GET"]);
+
         for segment in heads {
             batch.push_keyed(&get, self.names[usize::from(segment)].head.as_bytes());
             asks.push(Purpose::Head { segment });
         }
-        let (mut next, mut counts) = (Vec::new(), [0; 2]);
+
+        let mut next = Vec::new();
+        let mut counts = [0; 2];
         for (ask, reply) in asks.into_iter().zip(connection.send("check", &batch).await) {
             match (ask, reply?.into_value()) {
                 (Purpose::Block { place, bits, of }, Value::BulkString(bytes)) => {
@@ -278,12 +324,15 @@ impl HostedBloom {
                 _ => return Err(self.unlike("check")),
             }
         }
+
         add(&self.counters.absent, counts[0]);
         let cached = self.cached.load();
+
         let serves = |segment: u16| {
             let cached = cached[usize::from(segment)].as_ref();
             cached.is_some_and(|cached| cached.serving.is_some() && !cached.is_lost.load(Relaxed))
         };
+
         let (again, unknown): (Vec<_>, Vec<_>) =
             waiting.into_iter().partition(|(_, segment)| serves(*segment));
         add(&self.counters.unknown, unknown.len());
@@ -304,9 +353,17 @@ impl HostedBloom {
 
 /// Returns whether all `bits` are set in a block, or `None` if the block is incomplete.
 fn holds(block: &[u8], bits: &[u64; rule::WORDS]) -> Option<bool> {
-    let (words, []) = block.as_chunks::<8>() else { return None };
+    let (words, []) = block.as_chunks::<8>() else {
+        return None;
+    };
+
     let words: &[[u8; 8]; rule::WORDS] = words.try_into().ok()?;
-    Some(words.iter().zip(bits).all(|(word, bits)| u64::from_le_bytes(*word) & bits == *bits))
+    Some(
+        words
+            .iter()
+            .zip(bits)
+            .all(|(word, bits)| u64::from_le_bytes(*word) & bits == *bits),
+    )
 }
 
 impl Membership for HostedBloom {
@@ -322,12 +379,14 @@ impl Membership for HostedBloom {
         let mut answers = vec![Answer::Maybe; hashes.len()];
         let mut pending: Vec<_> = (0..hashes.len()).collect();
         add(&self.counters.checked, hashes.len());
+
         for _ in 0..ROUNDS {
             pending = self.ask(hashes, &pending, &mut answers).await?;
             if pending.is_empty() {
                 return Ok(answers);
             }
         }
+
         // Rebuilds replace the tables as fast as they are read. The remaining answers stay `Maybe`.
         add(&self.counters.unknown, pending.len());
         Ok(answers)
@@ -348,8 +407,8 @@ impl Membership for HostedBloom {
     ///
     /// # Cancel safety
     ///
-    /// As in the contract. The tables of a dropped call are deleted in the background. If the runtime has ended, the
-    /// next rebuild deletes them.
+    /// As in the contract. The tables of a dropped call are deleted in the background. If the runtime has
+    /// ended, the next rebuild deletes them.
     async fn rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
         self.build(plan, scan).await
     }

@@ -11,11 +11,12 @@ use crate::{
     sync::{AtomicU64, Ordering},
 };
 
-/// A filter with one bit per key, in a matrix of words. The numbers of rows and columns are prime, and the hash modulo
-/// each of them gives the row and the column.
+/// A filter with one bit per key, in a matrix of words. The numbers of rows and columns are prime, and the
+/// hash modulo each of them gives the row and the column.
 ///
-/// It is included for comparison. With one bit per key, its false-positive rate is `1 - e^(-n/m)`: 9.5 % at 10 bits per
-/// key, where a [`Bloom`](crate::Bloom) filter has 0.82 %. It ignores the positions of its [`Plan`].
+/// It is included for comparison. With one bit per key, its false-positive rate is `1 - e^(-n/m)`: 9.5 % at
+/// 10 bits per key, where a [`Bloom`](crate::Bloom) filter has 0.82 %. It ignores the positions of its
+/// [`Plan`].
 #[derive(Debug)]
 pub struct RFilter {
     words: Box<[AtomicU64]>,
@@ -73,7 +74,8 @@ impl RFilter {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
+    /// enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         let dimensions = Dimensions::of(plan.table_bits(Kind::RFilter)?.div_ceil(64));
         Ok(Self {
@@ -86,18 +88,22 @@ impl RFilter {
 
     /// Adds many keys, faster than one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
-        let (words, dimensions) = (&*self.words, self.dimensions);
+        let words = &*self.words;
+        let dimensions = self.dimensions;
         let mut places = [0; BATCH];
+
         let mut new = 0;
         ahead::batches(hashes, |batch| {
             for (place, hash) in places.iter_mut().zip(batch) {
                 *place = dimensions.place(*hash);
                 ahead::prefetch(words, *place);
             }
+
             for (place, hash) in places.iter().zip(batch) {
                 new += u64::from(set(&words[*place], *hash >> 58) != 0);
             }
         });
+
         self.len.fetch_add(new, Ordering::Relaxed);
     }
 
@@ -118,11 +124,18 @@ impl RFilter {
         let dimensions = Dimensions::exactly(header.size).ok_or_else(|| {
             bytes::corrupt(format!("{} words are not a product of two primes", header.size))
         })?;
-        Ok(Self { words, dimensions, planned: header.planned, len: AtomicU64::new(header.len) })
+
+        Ok(Self {
+            words,
+            dimensions,
+            planned: header.planned,
+            len: AtomicU64::new(header.len),
+        })
     }
 }
 
-/// Returns the bit of a key in its word. It depends on the high bits of the hash; the remainders depend on all bits.
+/// Returns the bit of a key in its word. It depends on the high bits of the hash; the remainders depend on
+/// all bits.
 #[inline]
 const fn bit(hash: u64) -> u64 {
     1 << (hash >> 58)
@@ -146,6 +159,7 @@ impl Filter for RFilter {
                 *place = self.dimensions.place(*hash);
                 ahead::prefetch(&self.words, *place);
             }
+
             let is_set =
                 |(place, hash): (&usize, &u64)| self.words[*place].load(Ordering::Relaxed) & bit(*hash) != 0;
             found.extend(places.iter().zip(batch).map(is_set));
@@ -190,11 +204,13 @@ impl Merge for RFilter {
         if self.dimensions != other.dimensions {
             return Err(invalid("filters of different size cannot be merged".to_owned()));
         }
+
         let mut new = 0;
         for (word, other) in self.words.iter().zip(&other.words) {
             let other = other.load(Ordering::Relaxed);
             new += u64::from((other & !word.fetch_or(other, Ordering::Relaxed)).count_ones());
         }
+
         self.len.fetch_add(new, Ordering::Relaxed);
         Ok(())
     }
@@ -210,15 +226,23 @@ mod tests {
             let Dimensions { rows, columns } = Dimensions::of(words);
             (rows, columns)
         };
+
         assert_eq!(
             (dimensions(1), dimensions(6), dimensions(7), dimensions(100)),
             ((2, 3), (2, 3), (3, 5), (11, 13))
         );
+
         for words in [1, 2, 10, 1_000, 1_562_500, 1 << 30] {
             let (rows, columns) = dimensions(words);
             assert!(is_prime(rows) && is_prime(columns) && rows < columns);
-            assert!((rows * columns) as f64 <= words as f64 * 1.3 + 6.0, "{words}: {rows} x {columns}");
-            assert_eq!(Dimensions::exactly(rows * columns), Some(Dimensions { rows, columns }));
+            assert!(
+                (rows * columns) as f64 <= words as f64 * 1.3 + 6.0,
+                "{words}: {rows} x {columns}"
+            );
+            assert_eq!(
+                Dimensions::exactly(rows * columns),
+                Some(Dimensions { rows, columns })
+            );
             assert_eq!(Dimensions::exactly(rows * columns + 1), None);
         }
     }

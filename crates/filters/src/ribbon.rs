@@ -19,8 +19,8 @@ use layer::{Layer, LayerAnswer};
 
 /// The maximum number of bits in a result. It gives a false-positive rate of 1 in 65,536.
 const MAX_BITS: u32 = 16;
-/// The maximum number of layers. Each has about a hundredth of the keys of the previous one, so even billions of keys
-/// need only five.
+/// The maximum number of layers. Each has about a hundredth of the keys of the previous one, so even billions
+/// of keys need only five.
 const MAX_LAYERS: usize = 8;
 /// The number of seeds to try. The first one works, except for maliciously chosen keys.
 const SEEDS: u64 = 4;
@@ -28,34 +28,38 @@ const SEEDS: u64 = 4;
 const BATCH: usize = 32;
 /// The table size in bytes from which prefetching pays. Most of a smaller table is in the second-level cache.
 const FAR: usize = 512 << 10;
-/// The number of slots per key in the first layer. With fewer, more keys are bumped and the build takes longer.
+/// The number of slots per key in the first layer. With fewer, more keys are bumped and the build takes
+/// longer.
 const SLOTS: f64 = 1.02;
 
-/// A static filter (Dillinger and Walzer, 2021) whose size is close to the lower limit for any filter, `log2(1 / rate)`
-/// bits per key. It has 7.4 bits at 0.78 %, where [`Bloom`](crate::Bloom) has 10 at 0.82 %.
+/// A static filter (Dillinger and Walzer, 2021) whose size is close to the lower limit for any filter,
+/// `log2(1 / rate)` bits per key. It has 7.4 bits at 0.78 %, where [`Bloom`](crate::Bloom) has 10 at 0.82 %.
 ///
-/// Each key gives a linear equation over bits. It selects some of 32 consecutive slots, whose sum must be a number of
-/// `bits` bits; the hash determines the slots and the number. The table is the solution of all equations. For an absent
-/// key, the equation holds with a probability of `2^-bits`, whatever the table contains.
+/// Each key gives a linear equation over bits. It selects some of 32 consecutive slots, whose sum must be a
+/// number of `bits` bits; the hash determines the slots and the number. The table is the solution of all
+/// equations. For an absent key, the equation holds with a probability of `2^-bits`, whatever the table
+/// contains.
 ///
-/// An equation that contradicts the others is moved ("bumped") to a second table, together with its neighbours. Those
-/// that contradict each other there are moved to a third one, and so on, as in Bumped Ribbon (Dillinger,
-/// Hübschle-Schneider, Sanders and Walzer, 2022). A byte for each 64 slots records which equations were moved. The
-/// build therefore succeeds with the first seed at any size.
+/// An equation that contradicts the others is moved ("bumped") to a second table, together with its
+/// neighbours. Those that contradict each other there are moved to a third one, and so on, as in Bumped
+/// Ribbon (Dillinger, Hübschle-Schneider, Sanders and Walzer, 2022). A byte for each 64 slots records which
+/// equations were moved. The build therefore succeeds with the first seed at any size.
 ///
 /// # When to use it
 ///
-/// Use it for a known set of keys that is so large that memory matters, with any false-positive rate: each additional
-/// bit halves the rate. [`Fuse8`](crate::Fuse8) answers faster, but needs 9 bits at 0.39 %, where this filter needs
-/// 8.4. A `Bloom` filter accepts new keys.
+/// Use it for a known set of keys that is so large that memory matters, with any false-positive rate: each
+/// additional bit halves the rate. [`Fuse8`](crate::Fuse8) answers faster, but needs 9 bits at 0.39 %, where
+/// this filter needs 8.4. A `Bloom` filter accepts new keys.
 ///
-/// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100 instructions. If the
-/// table is much larger than the caches, check many keys at once; one by one, a processor overlaps only four checks.
+/// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100
+/// instructions. If the table is much larger than the caches, check many keys at once; one by one, a
+/// processor overlaps only four checks.
 ///
 /// # Size
 ///
-/// The filter needs `1.035 * bits + 0.13` bits per key for about 100,000 keys or more, and more for fewer keys.
-/// Duplicate hashes count once. The build needs 8 bytes per hash and about 0.5 MiB in addition to the filter itself.
+/// The filter needs `1.035 * bits + 0.13` bits per key for about 100,000 keys or more, and more for fewer
+/// keys. Duplicate hashes count once. The build needs 8 bytes per hash and about 0.5 MiB in addition to the
+/// filter itself.
 #[derive(Debug)]
 pub struct Ribbon {
     layers: Vec<Layer>,
@@ -66,14 +70,14 @@ pub struct Ribbon {
 }
 
 impl Ribbon {
-    /// Builds a filter of `hashes`, in any order. For a plan created for a rate, the actual rate is the next power of
-    /// one half that is not above it. For any other plan, it is the best rate that its bits allow.
+    /// Builds a filter of `hashes`, in any order. For a plan created for a rate, the actual rate is the next
+    /// power of one half that is not above it. For any other plan, it is the best rate that its bits allow.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a plan with less than 1.17 bits per key or a rate below `2^-16`, and for 2^32 hashes or more.
-    /// `Overloaded` if there is not enough memory. `Conflict` if no seed leads to a solution, which happens only for
-    /// maliciously chosen hashes.
+    /// `Invalid` for a plan with less than 1.17 bits per key or a rate below `2^-16`, and for 2^32 hashes or
+    /// more. `Overloaded` if there is not enough memory. `Conflict` if no seed leads to a solution, which
+    /// happens only for maliciously chosen hashes.
     pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
         Self::with_bits(plan.items(), result_bits(plan)?, hashes)
     }
@@ -82,11 +86,19 @@ impl Ribbon {
         if u32::try_from(hashes.len()).is_err() {
             return Err(invalid(format!("{} hashes in one Ribbon filter", hashes.len())));
         }
+
         for seed in 0..SEEDS {
             if let Some((layers, len)) = Self::layers(hashes, bits, seed)? {
-                return Ok(Self { layers, bits, seed, planned: planned.max(len), len });
+                return Ok(Self {
+                    layers,
+                    bits,
+                    seed,
+                    planned: planned.max(len),
+                    len,
+                });
             }
         }
+
         let message = format!("no solution for {} hashes with {SEEDS} seeds", hashes.len());
         Err(Error::new(ErrorKind::Conflict, "memory", "build", message))
     }
@@ -97,20 +109,26 @@ impl Ribbon {
         if hashes.is_empty() {
             return Ok(Some((layers, 0)));
         }
+
         let mix = |hash| equation::mix(hash, seed);
         let mut first = Layer::build(hashes, mix, groups(hashes.len()), bits)?;
+
         let different = hashes.len() - first.redundant;
         if different < hashes.len() / 100 * 95 {
             // Many hashes were duplicates, so the layer is far too large.
             first = Layer::build(hashes, mix, groups(different), bits)?;
         }
-        let (mut built, mut redundant) = (first, 0);
+
+        let mut built = first;
+        let mut redundant = 0;
         loop {
             redundant += built.redundant;
             layers.push(built.layer);
+
             if built.bumped.is_empty() {
                 return Ok(Some((layers, (hashes.len() - redundant) as u64)));
             }
+
             if layers.len() == MAX_LAYERS {
                 return Ok(None);
             }
@@ -127,29 +145,45 @@ impl Ribbon {
         let (header, table) = Header::open(bytes, hasher)?;
         let bits = u32::from(header.positions);
         let groups: Vec<u64> = bytes::words(table).take(MAX_LAYERS).collect();
+
         let used = groups.iter().take_while(|groups| **groups > 0).count();
-        let wanted = groups[..used].iter().try_fold(8 * MAX_LAYERS as u64, |sum: u64, groups| {
-            sum.checked_add(Layer::stored_bytes(*groups, bits)?)
-        });
+        let wanted = groups[..used]
+            .iter()
+            .try_fold(8 * MAX_LAYERS as u64, |sum: u64, groups| {
+                sum.checked_add(Layer::stored_bytes(*groups, bits)?)
+            });
+
         header.expect(Kind::Ribbon, table, wanted)?;
         let damaged = || bytes::corrupt("a ribbon that contradicts itself".to_owned());
+
         let is_sound = (1..=MAX_BITS).contains(&bits)
             && groups[used..].iter().all(|groups| *groups == 0)
             && (used == 0) == (header.len == 0)
             && header.len <= header.planned
             && header.size == groups.iter().sum::<u64>();
+
         if !is_sound {
             return Err(damaged());
         }
+
         let mut rest = &table[8 * MAX_LAYERS..];
         let mut layers = Vec::with_capacity(used);
         for groups in &groups[..used] {
             let len = Layer::stored_bytes(*groups, bits).and_then(|len| usize::try_from(len).ok());
-            let (layer, behind) = len.and_then(|len| rest.split_at_checked(len)).ok_or_else(damaged)?;
+            let (layer, behind) = len
+                .and_then(|len| rest.split_at_checked(len))
+                .ok_or_else(damaged)?;
             layers.push(Layer::read(layer, *groups).ok_or_else(damaged)?);
             rest = behind;
         }
-        Ok(Self { layers, bits, seed: header.seed, planned: header.planned, len: header.len })
+
+        Ok(Self {
+            layers,
+            bits,
+            seed: header.seed,
+            planned: header.planned,
+            len: header.len,
+        })
     }
 
     /// Returns the number of bits in a result. The false-positive rate is `2^-bits`.
@@ -166,11 +200,12 @@ impl Ribbon {
             // SAFETY: the processor has AVX2, which is all that the function requires.
             return unsafe { self.contains_wide::<BITS>(hash) };
         }
+
         self.contains_narrow::<BITS>(hash)
     }
 
-    /// There is one function for each number of bits, because functions for many bits save registers that the others do
-    /// not need.
+    /// There is one function for each number of bits, because functions for many bits save registers that the
+    /// others do not need.
     #[inline(never)]
     fn contains_narrow<const BITS: usize>(&self, hash: u64) -> bool {
         self.contains_mixed::<BITS>(equation::mix(hash, self.seed), parity::holds::<BITS>)
@@ -208,6 +243,7 @@ impl Ribbon {
                 LayerAnswer::Bumped => {}
             }
         }
+
         false
     }
 
@@ -218,6 +254,7 @@ impl Ribbon {
             // SAFETY: the processor has AVX2, which is all that the function requires.
             return unsafe { self.contains_all_wide::<BITS>(hashes, found) };
         }
+
         self.contains_lots::<BITS>(hashes, found, parity::holds::<BITS>);
     }
 
@@ -244,9 +281,14 @@ impl Ribbon {
                 *mixed = equation::mix(*hash, self.seed);
                 touched ^= far.map_or(0, |layer| layer.touch::<BITS>(*mixed));
             }
+
             std::hint::black_box(touched);
-            found
-                .extend(mixed[..hashes.len()].iter().map(|mixed| self.contains_mixed::<BITS>(*mixed, holds)));
+
+            found.extend(
+                mixed[..hashes.len()]
+                    .iter()
+                    .map(|mixed| self.contains_mixed::<BITS>(*mixed, holds)),
+            );
         }
     }
 }
@@ -264,10 +306,13 @@ fn result_bits(plan: Plan) -> Result<u32> {
         Some(rate) => (-rate.log2() - 1e-9).ceil(),
         None => ((plan.bits() - 0.13) / 1.035).floor().min(f64::from(MAX_BITS)),
     };
+
     if (1.0..=f64::from(MAX_BITS)).contains(&bits) {
         Ok(bits as u32)
     } else {
-        Err(invalid(format!("a Ribbon filter has results of 1 to {MAX_BITS} bits, not {bits}")))
+        Err(invalid(format!(
+            "a Ribbon filter has results of 1 to {MAX_BITS} bits, not {bits}"
+        )))
     }
 }
 
@@ -299,12 +344,20 @@ impl Filter for Ribbon {
     }
 
     fn expected_rate(&self) -> f64 {
-        if self.layers.is_empty() { 0.0 } else { 0.5f64.powi(self.bits as i32) }
+        if self.layers.is_empty() {
+            0.0
+        } else {
+            0.5f64.powi(self.bits as i32)
+        }
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
         let groups = || (0..MAX_LAYERS).map(|layer| self.layers.get(layer).map_or(0, Layer::groups));
-        let header = Header { seed: self.seed, ..Header::of(self, hasher, self.bits as u16, groups().sum()) };
+        let header = Header {
+            seed: self.seed,
+            ..Header::of(self, hasher, self.bits as u16, groups().sum())
+        };
+
         header.seal_bytes(8 * MAX_LAYERS + self.size_bytes(), |out| {
             groups().for_each(|groups| out.extend_from_slice(&groups.to_le_bytes()));
             self.layers.iter().for_each(|layer| layer.write(out));

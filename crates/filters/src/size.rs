@@ -4,17 +4,20 @@ use backends::Result;
 
 use crate::{Kind, Plan, lines::BITS, plan::invalid, rate};
 
-/// A plan keeps its size if the rate is at most this many times the planned one. Whole numbers of positions alone cost
-/// a little.
+/// A plan keeps its size if the rate is at most this many times the planned one. Whole numbers of positions
+/// alone cost a little.
 const TOLERANCE: f64 = 1.01;
 /// The size up to which a table may have any number of bits per key: 1 MiB.
 const SMALL: u64 = 8 << 20;
 
 impl Plan {
-    /// Returns the number of bits in the table of a `kind` that accepts new keys. For a plan with a rate, these are as
-    /// many as the kind needs for it.
+    /// Returns the number of bits in the table of a `kind` that accepts new keys. For a plan with a rate,
+    /// these are as many as the kind needs for it.
     pub(crate) fn table_bits(&self, kind: Kind) -> Result<u64> {
-        let Some(wanted) = self.rate() else { return Ok(self.total_bits()) };
+        let Some(wanted) = self.rate() else {
+            return Ok(self.total_bits());
+        };
+
         if self.rate_with(kind, self.total_bits()) <= wanted * TOLERANCE {
             return Ok(self.total_bits());
         }
@@ -22,6 +25,7 @@ impl Plan {
         // One position for each key needs about `1 / rate` bits.
         let max_per_key = if kind == Kind::RFilter { 1_024 } else { 128 };
         let mut enough = (self.items() * max_per_key).max(SMALL);
+
         let lowest = self.rate_with(kind, enough);
         if lowest > wanted {
             return Err(invalid(format!(
@@ -40,6 +44,7 @@ impl Plan {
                 too_few = middle;
             }
         }
+
         Ok(enough)
     }
 
@@ -74,13 +79,14 @@ impl Plan {
     }
 }
 
-/// Returns what double hashing adds to the rate of a Bloom filter. All positions of a key follow from a start and a
-/// step, so an absent key shares most of them with one of `items` keys at a rate in the order of `items / bits^2`
-/// (Dillinger and Manolios, 2004). This matters for small tables with low rates.
+/// Returns what double hashing adds to the rate of a Bloom filter. All positions of a key follow from a start
+/// and a step, so an absent key shares most of them with one of `items` keys at a rate in the order of
+/// `items / bits^2` (Dillinger and Manolios, 2004). This matters for small tables with low rates.
 fn overlap(bits: u64, items: u64) -> f64 {
     let bits = bits as f64;
     let words = (bits / 64.0).max(1.0);
 
-    // In simulations, the factor is 4 for a single word, and below 0.3 for larger tables with rates below 10^-5.
+    // In simulations, the factor is 4 for a single word, and below 0.3 for larger tables with rates below
+    // 10^-5.
     (0.5 + 4.0 / (words * words)) * items as f64 / (bits * bits)
 }

@@ -12,9 +12,16 @@ use crate::{
 };
 
 mod portable;
-#[cfg_attr(all(target_arch = "x86_64", not(any(miri, patterns_loom))), path = "split/x86.rs")]
 #[cfg_attr(
-    all(target_arch = "aarch64", target_endian = "little", not(any(miri, patterns_loom))),
+    all(target_arch = "x86_64", not(any(miri, patterns_loom))),
+    path = "split/x86.rs"
+)]
+#[cfg_attr(
+    all(
+        target_arch = "aarch64",
+        target_endian = "little",
+        not(any(miri, patterns_loom))
+    ),
     path = "split/arm.rs"
 )]
 mod vectors;
@@ -22,15 +29,17 @@ mod vectors;
 use portable::{LANES, places};
 use vectors::Vectors;
 
-/// A Bloom filter that sets eight bits of a key in one cache line, each in an eighth of the line of its own. Vector
-/// instructions set or check all eight at once.
+/// A Bloom filter that sets eight bits of a key in one cache line, each in an eighth of the line of its own.
+/// Vector instructions set or check all eight at once.
 ///
-/// It is the fastest filter that accepts new keys. The false-positive rate is 1.05 % at 10 bits per key, and 0.09 % at
-/// 16. The number of bits that a key sets is fixed, so the [`positions`](Plan::positions) of the plan have no effect, and
-/// with more than 20 bits per key a [`Blocked`](crate::Blocked) or [`Bloom`](crate::Bloom) filter has a far lower rate.
+/// It is the fastest filter that accepts new keys. The false-positive rate is 1.05 % at 10 bits per key, and
+/// 0.09 % at
+/// 16. The number of bits that a key sets is fixed, so the [`positions`](Plan::positions) of the plan have no
+///     effect, and with more than 20 bits per key a [`Blocked`](crate::Blocked) or [`Bloom`](crate::Bloom)
+///     filter has a far lower rate.
 ///
-/// The instructions are chosen at run time: AVX2 on x86-64, NEON on ARM, and portable code on other processors. All of
-/// them give the same table.
+/// The instructions are chosen at run time: AVX2 on x86-64, NEON on ARM, and portable code on other
+/// processors. All of them give the same table.
 #[derive(Debug)]
 pub struct Split {
     lines: Lines,
@@ -45,9 +54,14 @@ impl Split {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not enough memory.
+    /// `Invalid` for a [rate](Plan::for_rate) that this kind cannot have, and `Overloaded` if there is not
+    /// enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
-        Ok(Self::with(Lines::new(plan.table_bits(Kind::Split)?)?, plan.items(), 0))
+        Ok(Self::with(
+            Lines::new(plan.table_bits(Kind::Split)?)?,
+            plan.items(),
+            0,
+        ))
     }
 
     /// Adds many keys, several times faster than one by one.
@@ -85,7 +99,12 @@ impl Split {
     }
 
     fn with(lines: Lines, planned: u64, len: u64) -> Self {
-        Self { lines, vectors: Vectors::detect(), planned, len: AtomicU64::new(len) }
+        Self {
+            lines,
+            vectors: Vectors::detect(),
+            planned,
+            len: AtomicU64::new(len),
+        }
     }
 
     #[inline(always)]
@@ -130,18 +149,24 @@ impl Filter for Split {
 
     fn expected_rate(&self) -> f64 {
         rate::mean(self.lines.len(), |line| {
-            let words = self.lines[line].0.each_ref().map(|word| word.load(Ordering::Relaxed));
+            let words = self.lines[line]
+                .0
+                .each_ref()
+                .map(|word| word.load(Ordering::Relaxed));
+
             let lane = |lane: usize| {
                 let half = |word: usize| (words[word] >> (lane % 2 * 32)) as u32;
                 let ones = half(lane / 2).count_ones() + half(lane / 2 + WORDS / 2).count_ones();
                 f64::from(ones) * LANES as f64 / BITS as f64
             };
+
             (0..LANES).map(lane).product()
         })
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
-        self.lines.seal(Header::of(self, hasher, LANES as u16, self.blocks()))
+        self.lines
+            .seal(Header::of(self, hasher, LANES as u16, self.blocks()))
     }
 }
 
@@ -152,12 +177,15 @@ impl Insert for Split {
         if self.has(line, hash) {
             return false;
         }
+
         let mut bits = [0; WORDS];
         places(hash, |word, bit| bits[word] |= bit);
+
         let mut is_new = false;
         for (word, bits) in line.0.iter().zip(bits).filter(|(_, bits)| *bits != 0) {
             is_new |= bits & !word.fetch_or(bits, Ordering::Relaxed) != 0;
         }
+
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
@@ -170,6 +198,7 @@ impl Merge for Split {
         if self.blocks() != other.blocks() {
             return Err(invalid("filters of different size cannot be merged".to_owned()));
         }
+
         self.lines.merge(&other.lines);
         // This is an upper bound, because keys in both filters count twice.
         self.len.fetch_add(other.len(), Ordering::Relaxed);
@@ -204,15 +233,23 @@ mod tests {
         for size in [1, 97, 5_000] {
             let filter = || Split::with(Lines::new(size * BITS).unwrap(), 1, 0);
             for len in [0, 1, 33, 1_000, hashes.len() / 2] {
-                let (mut ours, mut theirs) = (filter(), filter());
+                let mut ours = filter();
+                let mut theirs = filter();
                 let added = &hashes[hashes.len() - len..];
                 ours.extend(added.iter().copied());
+
                 let new = portable::set_all(&mut theirs.lines, added);
-                assert!((ours.len(), bits(&ours)) == (new, bits(&theirs)), "{len} keys in {size} lines");
-                let (mut found, mut expected) = (Vec::new(), vec![false; hashes.len()]);
+                assert!(
+                    (ours.len(), bits(&ours)) == (new, bits(&theirs)),
+                    "{len} keys in {size} lines"
+                );
+
+                let mut found = Vec::new();
+                let mut expected = vec![false; hashes.len()];
                 ours.contains_hashes(&hashes, &mut found);
                 portable::has_all(&ours.lines, &hashes, &mut expected);
                 assert!(found == expected, "{len} keys in {size} lines");
+
                 for (hash, found) in hashes.iter().zip(found) {
                     assert_eq!(ours.contains_hash(*hash), found, "{hash:x}");
                 }
@@ -228,6 +265,7 @@ mod tests {
             filter.extend([hash, hash]);
             let set: u32 = bits(&filter).iter().map(|word| word.count_ones()).sum();
             assert!(filter.contains_hash(hash) && (filter.len(), set) == (1, 8));
+
             places(hash, |word, bit| {
                 let line = &filter.lines[0];
                 line.0[word].fetch_xor(bit, Ordering::Relaxed);

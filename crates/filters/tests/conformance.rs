@@ -39,17 +39,23 @@ fn redis() -> Setup<Case> {
     Setup::compiled(|case: &Case, url| {
         let config = backends::Config::parse(url)?.request_timeout(Duration::from_secs(30));
         let builder = HostedBloom::builder().prefix(testkit::unique("filter"));
+
         block_on(async {
             let connect = || async { builder.clone().build(backends::Redis::connect(&config).await?) };
-            let (filter, other) = (connect().await?, connect().await?);
+            let filter = connect().await?;
+            let other = connect().await?;
             case.run(Fixture::new(Arc::new(filter), Arc::new(other))).await;
             connect().await?.remove().await
         })??;
+
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&Capability::new("redis").shared(true)))
 }
 
 fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {
-    Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(case))
+    Ok(tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?
+        .block_on(case))
 }

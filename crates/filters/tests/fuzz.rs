@@ -1,4 +1,5 @@
-//! Decodes arbitrary bytes. The result must be an error or a usable filter, without a panic and with little memory.
+//! Decodes arbitrary bytes. The result must be an error or a usable filter, without a panic and with little
+//! memory.
 //!
 //! `INPUTS` sets the number of inputs. For a long run, use
 //! `INPUTS=1000000 cargo test --release -p filters --test fuzz`.
@@ -34,7 +35,10 @@ fn held(more: usize, less: usize) {
     MOST.set(MOST.get().max(now));
 }
 
-#[expect(unsafe_code, reason = "an allocator that hands everything to that of the system")]
+#[expect(
+    unsafe_code,
+    reason = "an allocator that hands everything to that of the system"
+)]
 // SAFETY: every call is forwarded to `System` with the same arguments.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -105,23 +109,31 @@ fn seal(bytes: &mut [u8]) {
 fn forged(chance: &mut Chance) -> Vec<u8> {
     let mut bytes = vec![0; HEADER];
     bytes[..6].copy_from_slice(b"PFLT\x01\x06");
+
     let (positions, size) = if chance.below(2) == 0 {
         let bits = chance.below(19);
         let groups: Vec<usize> = (0..chance.below(4)).map(|_| chance.below(4)).collect();
         (0..8).for_each(|layer| bytes.extend((groups.get(layer).copied().unwrap_or(0) as u64).to_le_bytes()));
-        let len: usize = groups.iter().map(|groups| (2 * groups + 1) * bits * 4 + groups).sum();
+
+        let len: usize = groups
+            .iter()
+            .map(|groups| (2 * groups + 1) * bits * 4 + groups)
+            .sum();
         bytes.resize(bytes.len() + len, chance.next() as u8);
         (bits, groups.iter().sum())
     } else {
         let wide = chance.below(2);
         bytes[5] = 4 + wide as u8;
-        let (length, count) = (chance.below(17), chance.below(65));
+        let length = chance.below(17);
+        let count = chance.below(65);
         bytes.extend((length as u32).to_le_bytes());
         bytes.extend((count as u32).to_le_bytes());
+
         let size = count + 2 * length;
         bytes.resize(bytes.len() + size * (1 + wide), chance.next() as u8);
         (8 * (1 + wide), size)
     };
+
     bytes[6] = positions as u8;
     bytes[16] = 100;
     bytes[24] = 50;
@@ -135,6 +147,7 @@ fn input(chance: &mut Chance, valid: &[Vec<u8>]) -> Vec<u8> {
         seal(&mut bytes);
         return bytes;
     }
+
     let mut bytes = valid[chance.below(valid.len())].clone();
     for _ in 0..chance.below(4) {
         match chance.below(7) {
@@ -161,15 +174,21 @@ fn input(chance: &mut Chance, valid: &[Vec<u8>]) -> Vec<u8> {
             _ => bytes.resize(bytes.len() + chance.below(100), chance.next() as u8),
         }
     }
+
     if chance.below(50) == 0 {
-        bytes[HEADER..].iter_mut().for_each(|byte| *byte = chance.next() as u8);
+        bytes[HEADER..]
+            .iter_mut()
+            .for_each(|byte| *byte = chance.next() as u8);
     }
+
     seal(&mut bytes);
+
     match chance.below(50) {
         0 => bytes.truncate(chance.below(bytes.len() + 1)),
         1 => bytes[48..56].copy_from_slice(&chance.number().to_le_bytes()),
         _ => {}
     }
+
     bytes
 }
 
@@ -178,12 +197,23 @@ fn use_all(filter: &AnyFilter, chance: &mut Chance) {
     let hashes: Vec<u64> = (0..40).map(|_| chance.number()).collect();
     let mut found = Vec::new();
     filter.contains_hashes(&hashes, &mut found);
+
     for (hash, found) in hashes.iter().zip(&found) {
         assert_eq!(filter.contains_hash(*hash), *found);
     }
-    let (_, _, _) = (filter.expected_rate(), filter.is_overloaded(), filter.size_bytes());
+
+    let (_, _, _) = (
+        filter.expected_rate(),
+        filter.is_overloaded(),
+        filter.size_bytes(),
+    );
+
     let stored = filter.encode(7);
-    assert_eq!(AnyFilter::decode(&stored, 7).expect("just stored").encode(7), stored);
+    assert_eq!(
+        AnyFilter::decode(&stored, 7).expect("just stored").encode(7),
+        stored
+    );
+
     if let Some(insert) = filter.as_insert() {
         for hash in &hashes {
             insert.insert_hash(*hash);
@@ -206,7 +236,9 @@ fn unknown_bytes_do_no_harm() {
             }
         }
     }
-    let (mut decoded, mut most) = (0, 0.0f64);
+
+    let mut decoded = 0;
+    let mut most = 0.0f64;
     for seed in 0..inputs {
         let mut chance = Chance(seed << 20);
         let mut bytes = input(&mut chance, &valid);
@@ -216,18 +248,29 @@ fn unknown_bytes_do_no_harm() {
                 seal(&mut bytes);
             }
         }
+
         let before = HELD.get();
         MOST.set(before);
         let filter = AnyFilter::decode(&bytes, 7);
         let taken = MOST.get() - before;
+
         // An error has a message, and a filter has a few fields of its own.
-        assert!(taken <= 2 * bytes.len() + 2_048, "seed {seed}: {taken} bytes for {}", bytes.len());
+        assert!(
+            taken <= 2 * bytes.len() + 2_048,
+            "seed {seed}: {taken} bytes for {}",
+            bytes.len()
+        );
+
         most = most.max(taken as f64 / bytes.len().max(1_024) as f64);
         if let Ok(filter) = filter {
             decoded += 1;
             use_all(&filter, &mut chance);
         }
     }
+
     println!("{inputs} inputs: {decoded} decoded; at most {most:.2} bytes of memory for one of the input");
-    assert!(decoded > inputs / 20 && decoded < inputs / 10 * 9, "{decoded} of {inputs} say little");
+    assert!(
+        decoded > inputs / 20 && decoded < inputs / 10 * 9,
+        "{decoded} of {inputs} say little"
+    );
 }

@@ -12,8 +12,8 @@ const SLOTS: usize = 16_384;
 
 /// A Redis Cluster that belongs to this process.
 ///
-/// Nodes are numbered: first the masters, then one replica of each in the same order, then the next replica of each.
-/// The slots are distributed evenly, in order. Every call blocks until the servers respond.
+/// Nodes are numbered: first the masters, then one replica of each in the same order, then the next replica
+/// of each. The slots are distributed evenly, in order. Every call blocks until the servers respond.
 #[derive(Debug)]
 pub struct RedisCluster {
     nodes: Vec<RedisServer>,
@@ -65,10 +65,19 @@ impl RedisClusterBuilder {
                 .arg("1");
             self.arguments.iter().fold(node, RedisBuilder::arg).start()
         };
+
         let nodes = (0..count).map(node).collect::<io::Result<Vec<_>>>()?;
-        let ids =
-            nodes.iter().map(|node| Ok(node.ask(&["CLUSTER", "MYID"])?.text())).collect::<io::Result<_>>()?;
-        let cluster = RedisCluster { nodes, ids, masters: self.masters };
+        let ids = nodes
+            .iter()
+            .map(|node| Ok(node.ask(&["CLUSTER", "MYID"])?.text()))
+            .collect::<io::Result<_>>()?;
+
+        let cluster = RedisCluster {
+            nodes,
+            ids,
+            masters: self.masters,
+        };
+
         cluster.join()?;
         cluster.set_node_timeout(SERVING)?;
         Ok(cluster)
@@ -78,14 +87,21 @@ impl RedisClusterBuilder {
 impl RedisCluster {
     /// Configures a cluster of `program`, as returned by [`RedisServer::find`], with three masters.
     pub fn builder(program: impl Into<PathBuf>) -> RedisClusterBuilder {
-        RedisClusterBuilder { program: program.into(), arguments: Vec::new(), masters: 3, replicas: 0 }
+        RedisClusterBuilder {
+            program: program.into(),
+            arguments: Vec::new(),
+            masters: 3,
+            replicas: 0,
+        }
     }
 
     /// A `redis-cluster://` URL with all nodes that started as masters.
     #[must_use]
     pub fn url(&self) -> String {
-        let addresses: Vec<_> =
-            self.nodes[..self.masters].iter().map(|node| node.addr().to_string()).collect();
+        let addresses: Vec<_> = self.nodes[..self.masters]
+            .iter()
+            .map(|node| node.addr().to_string())
+            .collect();
         format!("redis-cluster://{}", addresses.join(","))
     }
 
@@ -127,8 +143,10 @@ impl RedisCluster {
     /// Returns an error if a running node does not answer.
     pub fn set_node_timeout(&self, timeout: Duration) -> io::Result<()> {
         let timeout = timeout.as_millis().to_string();
-        self.running()
-            .try_for_each(|node| node.ask(&["CONFIG", "SET", "cluster-node-timeout", &timeout]).map(drop))
+        self.running().try_for_each(|node| {
+            node.ask(&["CONFIG", "SET", "cluster-node-timeout", &timeout])
+                .map(drop)
+        })
     }
 
     /// The hash slot of a key.
@@ -137,8 +155,12 @@ impl RedisCluster {
     ///
     /// Returns an error if no node answers.
     pub fn slot(&self, key: &str) -> io::Result<u16> {
-        let reply =
-            self.running().next().ok_or(io::ErrorKind::NotConnected)?.ask(&["CLUSTER", "KEYSLOT", key])?;
+        let reply = self
+            .running()
+            .next()
+            .ok_or(io::ErrorKind::NotConnected)?
+            .ask(&["CLUSTER", "KEYSLOT", key])?;
+
         let slot = reply.integer().and_then(|slot| u16::try_from(slot).ok());
         slot.ok_or_else(|| io::Error::other(format!("no slot: {reply:?}")))
     }
@@ -146,7 +168,9 @@ impl RedisCluster {
     /// The master that owned `slot` at the start.
     #[must_use]
     pub fn first_master(&self, slot: u16) -> usize {
-        (0..self.masters).rfind(|n| self.first_slot(*n) <= usize::from(slot)).unwrap_or(0)
+        (0..self.masters)
+            .rfind(|n| self.first_slot(*n) <= usize::from(slot))
+            .unwrap_or(0)
     }
 
     /// Moves a slot between masters as an operator does: a few keys at a time, while the slot is in use.
@@ -155,27 +179,46 @@ impl RedisCluster {
     ///
     /// Returns an error if a node refuses or does not answer.
     pub fn move_slot(&self, slot: u16, from: usize, to: usize) -> io::Result<()> {
-        let (source, target, number) = (&self.nodes[from], &self.nodes[to], slot.to_string());
+        let source = &self.nodes[from];
+        let target = &self.nodes[to];
+        let number = slot.to_string();
         target.ask(&["CLUSTER", "SETSLOT", &number, "IMPORTING", &self.ids[from]])?;
         source.ask(&["CLUSTER", "SETSLOT", &number, "MIGRATING", &self.ids[to]])?;
-        let (host, port) = (target.addr().ip().to_string(), target.addr().port().to_string());
+
+        let host = target.addr().ip().to_string();
+        let port = target.addr().port().to_string();
+
         loop {
             let keys = source.ask(&["CLUSTER", "GETKEYSINSLOT", &number, "3"])?;
             if keys.items().is_empty() {
                 break;
             }
-            let mut migrate: Vec<&[u8]> =
-                vec![b"MIGRATE", host.as_bytes(), port.as_bytes(), b"", b"0", b"2000", b"KEYS"];
+
+            let mut migrate: Vec<&[u8]> = vec![
+                b"MIGRATE",
+                host.as_bytes(),
+                port.as_bytes(),
+                b"",
+                b"0",
+                b"2000",
+                b"KEYS",
+            ];
+
             migrate.extend(keys.items().iter().map(|key| match key {
                 Reply::Bytes(key) => &key[..],
                 Reply::Nothing | Reply::Integer(_) | Reply::List(_) => b"",
             }));
             source.ask(&migrate)?;
         }
-        let others = (0..self.masters).filter(|n| ![from, to].contains(n)).map(|n| &self.nodes[n]);
+
+        let others = (0..self.masters)
+            .filter(|n| ![from, to].contains(n))
+            .map(|n| &self.nodes[n]);
+
         for node in [target, source].into_iter().chain(others) {
             node.ask(&["CLUSTER", "SETSLOT", &number, "NODE", &self.ids[to]])?;
         }
+
         // The next move increments the epoch, so all masters must know the current one.
         poll(DEADLINE, || self.agree())
     }
@@ -184,11 +227,23 @@ impl RedisCluster {
     fn agree(&self) -> io::Result<()> {
         let epoch = |node: &RedisServer| {
             let info = node.ask(&["CLUSTER", "INFO"])?.text();
-            Ok(info.lines().find(|line| line.starts_with("cluster_current_epoch:")).map(str::to_owned))
+            Ok(info
+                .lines()
+                .find(|line| line.starts_with("cluster_current_epoch:"))
+                .map(str::to_owned))
         };
-        let epochs = self.nodes[..self.masters].iter().map(epoch).collect::<io::Result<Vec<_>>>()?;
+
+        let epochs = self.nodes[..self.masters]
+            .iter()
+            .map(epoch)
+            .collect::<io::Result<Vec<_>>>()?;
+
         let is_one = epochs.iter().all(|epoch| *epoch == epochs[0]);
-        if is_one { Ok(()) } else { Err(io::Error::other(format!("different epochs: {epochs:?}"))) }
+        if is_one {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("different epochs: {epochs:?}")))
+        }
     }
 
     /// How many errors with this code, such as `MOVED`, the running nodes have replied.
@@ -200,9 +255,12 @@ impl RedisCluster {
         let start = format!("errorstat_{code}:count=");
         let of_node = |node: &RedisServer| {
             let info = node.ask(&["INFO", "errorstats"])?.text();
-            let count = info.lines().find_map(|line| line.strip_prefix(&start)?.parse::<u64>().ok());
+            let count = info
+                .lines()
+                .find_map(|line| line.strip_prefix(&start)?.parse::<u64>().ok());
             Ok(count.unwrap_or(0))
         };
+
         self.running().map(of_node).sum()
     }
 
@@ -216,43 +274,61 @@ impl RedisCluster {
 
     fn join(&self) -> io::Result<()> {
         for (n, node) in self.nodes.iter().enumerate() {
-            // Set distinct epochs, as `redis-cli` does. Otherwise, the nodes would resolve the conflict while slots
-            // move.
+            // Set distinct epochs, as `redis-cli` does. Otherwise, the nodes would resolve the conflict while
+            // slots move.
             node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(n + 1).to_string()])?;
         }
+
         for (n, node) in self.nodes.iter().enumerate() {
             // Introduce all pairs of nodes, since gossip is slow.
             for other in &self.nodes[..n] {
-                let (addr, bus) = (other.addr(), other.bus_port().unwrap_or_default().to_string());
-                node.ask(&["CLUSTER", "MEET", &addr.ip().to_string(), &addr.port().to_string(), &bus])?;
+                let addr = other.addr();
+                let bus = other.bus_port().unwrap_or_default().to_string();
+
+                node.ask(&[
+                    "CLUSTER",
+                    "MEET",
+                    &addr.ip().to_string(),
+                    &addr.port().to_string(),
+                    &bus,
+                ])?;
             }
         }
+
         for n in 0..self.masters {
-            let (first, last) = (self.first_slot(n), self.first_slot(n + 1) - 1);
+            let first = self.first_slot(n);
+            let last = self.first_slot(n + 1) - 1;
             self.nodes[n].ask(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
         }
+
         for n in self.masters..self.nodes.len() {
             // A node must know its master first.
             let follow = ["CLUSTER", "REPLICATE", &self.ids[n % self.masters]];
             poll(DEADLINE, || self.nodes[n].ask(&follow))?;
         }
+
         let all = || (0..self.nodes.len()).try_for_each(|n| self.ready(n));
         poll(DEADLINE, all)
     }
 
     fn ready(&self, n: usize) -> io::Result<()> {
         let node = &self.nodes[n];
-        let (info, slots) = (node.ask(&["CLUSTER", "INFO"])?.text(), node.ask(&["CLUSTER", "SLOTS"])?);
+        let info = node.ask(&["CLUSTER", "INFO"])?.text();
+        let slots = node.ask(&["CLUSTER", "SLOTS"])?;
         let role = node.role()?;
+
         // Each range lists its bounds, its master and the replicas.
         let width = 2 + self.nodes.len() / self.masters;
         let is_complete = slots.items().len() == self.masters
             && slots.items().iter().all(|range| range.items().len() == width);
+
         let is_linked = role.is_master == (n < self.masters) && role.is_linked;
         if info.contains("cluster_state:ok") && is_complete && is_linked {
             Ok(())
         } else {
-            Err(io::Error::other(format!("node {n} is not ready: {info} {role:?} {slots:?}")))
+            Err(io::Error::other(format!(
+                "node {n} is not ready: {info} {role:?} {slots:?}"
+            )))
         }
     }
 }

@@ -16,7 +16,8 @@ use rustix::{
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 10_000;
 
-/// A port between 20000 and 29999 that is reserved until this value is dropped, even while nothing listens on it.
+/// A port between 20000 and 29999 that is reserved until this value is dropped, even while nothing listens on
+/// it.
 #[derive(Debug)]
 pub struct Port {
     number: u16,
@@ -32,6 +33,7 @@ impl Port {
     /// Returns an error if all ports are taken, or if the folder for the locks cannot be written.
     pub fn lock() -> io::Result<Self> {
         static NEXT: AtomicU16 = AtomicU16::new(0);
+
         // Processes start at different ports, so they seldom conflict.
         let start = process::id().wrapping_mul(97) % u32::from(COUNT);
         for _ in 0..COUNT {
@@ -41,16 +43,24 @@ impl Port {
                 return Ok(port);
             }
         }
-        Err(io::Error::new(io::ErrorKind::AddrInUse, "all ports from 20000 to 29999 are taken"))
+
+        Err(io::Error::new(
+            io::ErrorKind::AddrInUse,
+            "all ports from 20000 to 29999 are taken",
+        ))
     }
 
     /// Returns `None` if another process has the port, or if a program listens on it.
     fn try_lock(number: u16) -> io::Result<Option<Self>> {
         let folder = env::temp_dir().join(format!("launcher-ports-{}", getuid().as_raw()));
         fs::create_dir_all(&folder)?;
-        let lock = File::options().create(true).append(true).open(folder.join(number.to_string()))?;
+        let lock = File::options()
+            .create(true)
+            .append(true)
+            .open(folder.join(number.to_string()))?;
         let is_ours = flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
         let is_free = is_ours && TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok();
+
         Ok(is_free.then_some(Self { number, _lock: lock }))
     }
 

@@ -7,8 +7,8 @@ use std::{
 /// The oldest version of Redis and Valkey that supports all commands of this workspace.
 const OLDEST: (u32, u32) = (7, 2);
 
-/// The program `redis-server` or `valkey-server` of version 7.2 or later: in `PATH`, or where `scripts/backends`
-/// downloads it.
+/// The program `redis-server` or `valkey-server` of version 7.2 or later: in `PATH`, or where
+/// `scripts/backends` downloads it.
 #[must_use]
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
@@ -30,7 +30,9 @@ pub fn is_recent(program: &Path) -> Option<bool> {
 #[must_use]
 pub fn backends_home() -> PathBuf {
     let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.backends");
-    env::var_os("BACKENDS_HOME").unwrap_or_else(|| default.into()).into()
+    env::var_os("BACKENDS_HOME")
+        .unwrap_or_else(|| default.into())
+        .into()
 }
 
 /// The major and minor version.

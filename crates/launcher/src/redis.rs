@@ -9,8 +9,8 @@ use std::{
 
 use crate::{Port, Reply, Server, reply::ask};
 
-/// A Redis or Valkey server that belongs to this process. It has an append-only file, so a kill and a restart lose no more
-/// than its fsync policy allows.
+/// A Redis or Valkey server that belongs to this process. It has an append-only file, so a kill and a restart
+/// lose no more than its fsync policy allows.
 #[derive(Debug)]
 pub struct RedisServer {
     server: Server,
@@ -32,24 +32,31 @@ pub struct Role {
     pub is_master: bool,
     /// Whether the server is a master, or is connected to its master.
     pub is_linked: bool,
-    /// The offset in the replication stream that the server has written or received, in bytes; 0 if it was reset.
+    /// The offset in the replication stream that the server has written or received, in bytes; 0 if it was
+    /// reset.
     pub offset: u64,
 }
 
 impl RedisServer {
-    /// The program for `valkey`, or else for `redis`: what `VALKEY_SERVER_BIN` or `REDIS_SERVER_BIN` names, or else what
-    /// [`find`](crate::find) finds.
+    /// The program for `valkey`, or else for `redis`: what `VALKEY_SERVER_BIN` or `REDIS_SERVER_BIN` names,
+    /// or else what [`find`](crate::find) finds.
     ///
     /// # Errors
     ///
     /// Returns the reason and the remedy in one line if there is none.
     pub fn find(backend: impl fmt::Display) -> Result<String, String> {
-        let name = if backend.to_string() == "valkey" { "valkey" } else { "redis" };
+        let name = if backend.to_string() == "valkey" {
+            "valkey"
+        } else {
+            "redis"
+        };
+
         let program = format!("{name}-server");
         let variable = format!("{}_SERVER_BIN", name.to_uppercase());
         if let Some(explicit) = env::var_os(&variable) {
             return Ok(explicit.to_string_lossy().into_owned());
         }
+
         crate::find(&program)
             .map(|found| found.to_string_lossy().into_owned())
             .ok_or_else(|| format!("no {program} >= 7.2: set {variable}, or scripts/backends up {name}"))
@@ -57,7 +64,11 @@ impl RedisServer {
 
     /// Configures a server of `program`, as returned by [`find`](Self::find).
     pub fn builder(program: impl Into<PathBuf>) -> RedisBuilder {
-        RedisBuilder { program: program.into(), arguments: Vec::new(), is_node: false }
+        RedisBuilder {
+            program: program.into(),
+            arguments: Vec::new(),
+            is_node: false,
+        }
     }
 
     /// The port of the cluster bus; `None` without [`RedisBuilder::cluster_node`].
@@ -86,7 +97,12 @@ impl RedisServer {
         let is_master = items.first().is_some_and(|name| name.text() == "master");
         let offset = items.get(if is_master { 1 } else { 4 }).and_then(Reply::integer);
         let is_linked = is_master || items.get(3).is_some_and(|state| state.text() == "connected");
-        Ok(Role { is_master, is_linked, offset: offset.and_then(|it| u64::try_from(it).ok()).unwrap_or(0) })
+
+        Ok(Role {
+            is_master,
+            is_linked,
+            offset: offset.and_then(|it| u64::try_from(it).ok()).unwrap_or(0),
+        })
     }
 
     /// The number of replicas that receive every write at once; 0 for a replica.
@@ -95,12 +111,16 @@ impl RedisServer {
     ///
     /// Returns an error if the server is unreachable.
     pub fn online_replicas(&self) -> io::Result<usize> {
-        Ok(self.ask(&["ROLE"])?.items().get(2).map_or(0, |replicas| replicas.items().len()))
+        Ok(self
+            .ask(&["ROLE"])?
+            .items()
+            .get(2)
+            .map_or(0, |replicas| replicas.items().len()))
     }
 
-    /// Disconnects all replicas and refuses their reconnection. The replicas keep earlier writes and miss later ones,
-    /// while clients notice nothing. Freezing a replica would not be enough, since its socket continues to receive
-    /// data.
+    /// Disconnects all replicas and refuses their reconnection. The replicas keep earlier writes and miss
+    /// later ones, while clients notice nothing. Freezing a replica would not be enough, since its socket
+    /// continues to receive data.
     ///
     /// # Errors
     ///
@@ -132,13 +152,16 @@ impl RedisBuilder {
         self.arg("--replicaof").arg(link)
     }
 
-    /// Makes the server a node of a cluster that it has yet to join. The cluster bus gets a reserved port, since the
-    /// default one, 10,000 above the server's, may be in use.
+    /// Makes the server a node of a cluster that it has yet to join. The cluster bus gets a reserved port,
+    /// since the default one, 10,000 above the server's, may be in use.
     #[must_use]
     pub fn cluster_node(mut self, node_timeout: Duration) -> Self {
         self.is_node = true;
         let timeout = node_timeout.as_millis().to_string();
-        self.arg("--cluster-enabled").arg("yes").arg("--cluster-node-timeout").arg(timeout)
+        self.arg("--cluster-enabled")
+            .arg("yes")
+            .arg("--cluster-node-timeout")
+            .arg(timeout)
     }
 
     /// Starts the server and waits until it answers.
@@ -148,16 +171,26 @@ impl RedisBuilder {
     /// The errors of [`Server::start`].
     pub fn start(self) -> io::Result<RedisServer> {
         let bus = self.is_node.then(Port::lock).transpose()?;
-        let bus_port = bus.as_ref().map(|port| ["--cluster-port".to_owned(), port.number().to_string()]);
+        let bus_port = bus
+            .as_ref()
+            .map(|port| ["--cluster-port".to_owned(), port.number().to_string()]);
+
         let arguments = |port: u16, data: &Path| {
             let data = data.to_string_lossy();
-            // Serve a replica at once, without the pause in which further replicas could join the same transfer.
+            // Serve a replica at once, without the pause in which further replicas could join the same
+            // transfer.
             let own =
                 format!("--bind 127.0.0.1 --port {port} --appendonly yes --repl-diskless-sync-delay 0 --dir");
             let own = own.split(' ').chain([&*data, "--save", ""]).map(str::to_owned);
-            own.chain(self.arguments).chain(bus_port.into_iter().flatten()).collect()
+            own.chain(self.arguments)
+                .chain(bus_port.into_iter().flatten())
+                .collect()
         };
-        Ok(RedisServer { server: Server::start(self.program, arguments, ping)?, bus })
+
+        Ok(RedisServer {
+            server: Server::start(self.program, arguments, ping)?,
+            bus,
+        })
     }
 }
 
@@ -181,8 +214,10 @@ fn ping(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect_timeout(&addr, deadline)?;
     stream.set_read_timeout(Some(deadline))?;
     stream.write_all(b"PING\r\n")?;
+
     let mut answer = [0; 7];
     stream.read_exact(&mut answer)?;
+
     if &answer == b"+PONG\r\n" {
         Ok(())
     } else {

@@ -52,9 +52,17 @@ impl Reply {
     fn read(stream: &mut impl BufRead) -> io::Result<Self> {
         let mut line = String::new();
         stream.read_line(&mut line)?;
-        let Some(line) = line.strip_suffix("\r\n") else { return Err(io::ErrorKind::UnexpectedEof.into()) };
+
+        let Some(line) = line.strip_suffix("\r\n") else {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        };
+
         let (kind, rest) = line.split_at_checked(1).unwrap_or_default();
-        let number = || rest.parse::<i64>().map_err(|_| io::Error::other(format!("no number: {line}")));
+        let number = || {
+            rest.parse::<i64>()
+                .map_err(|_| io::Error::other(format!("no number: {line}")))
+        };
+
         match kind {
             "+" => Ok(Self::Bytes(rest.as_bytes().to_vec())),
             "-" => Err(io::Error::other(rest)),
@@ -67,9 +75,10 @@ impl Reply {
                     bytes.truncate(length);
                     Ok(Self::Bytes(bytes))
                 }
-                (Ok(length), _) => {
-                    (0..length).map(|_| Self::read(stream)).collect::<io::Result<_>>().map(Self::List)
-                }
+                (Ok(length), _) => (0..length)
+                    .map(|_| Self::read(stream))
+                    .collect::<io::Result<_>>()
+                    .map(Self::List),
             },
             _ => Err(io::Error::other(format!("no reply: {line}"))),
         }
@@ -80,6 +89,7 @@ impl Reply {
 pub(crate) fn ask(addr: SocketAddr, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
     let mut stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
+
     let mut command = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         let word = word.as_ref();
@@ -87,6 +97,7 @@ pub(crate) fn ask(addr: SocketAddr, words: &[impl AsRef<[u8]>]) -> io::Result<Re
         command.extend_from_slice(word);
         command.extend_from_slice(b"\r\n");
     }
+
     stream.write_all(&command)?;
     Reply::read(&mut BufReader::new(stream))
 }
@@ -102,9 +113,14 @@ mod tests {
         assert_eq!(read(b"+OK\r\n").unwrap(), bytes("OK"));
         assert_eq!(read(b"$4\r\na\r\nb\r\n").unwrap().text(), "a\r\nb");
         assert_eq!(read(b":-7\r\n").unwrap().integer(), Some(-7));
+
         let list = read(b"*3\r\n$-1\r\n*1\r\n:1\r\n+x\r\n").unwrap();
-        assert_eq!(list.items(), [Reply::Nothing, Reply::List(vec![Reply::Integer(1)]), bytes("x")]);
+        assert_eq!(
+            list.items(),
+            [Reply::Nothing, Reply::List(vec![Reply::Integer(1)]), bytes("x")]
+        );
         assert_eq!(read(b"-NOPERM no\r\n").unwrap_err().to_string(), "NOPERM no");
+
         for broken in [&b""[..], b"+OK", b"$9\r\nshort\r\n", b"?\r\n", b":x\r\n", b"\r\n"] {
             assert!(read(broken).is_err(), "{broken:?}");
         }

@@ -19,6 +19,7 @@ impl Scratch {
     /// Returns an error if the folder cannot be created.
     pub fn new() -> io::Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
+
         loop {
             let n = COUNT.fetch_add(1, Ordering::Relaxed);
             let path = env::temp_dir().join(format!("launcher-{}-{n}", process::id()));

@@ -16,11 +16,11 @@ use crate::{Port, Scratch, poll};
 /// How long a server may take to answer after its start, and to end after a signal.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Runs the server, prints its pid, and ends as soon as the server ends. When the pipe to this process closes,
-/// however the process ends, even by SIGKILL, the supervisor ends the server and removes its folder.
+/// Runs the server, prints its pid, and ends as soon as the server ends. When the pipe to this process
+/// closes, however the process ends, even by SIGKILL, the supervisor ends the server and removes its folder.
 ///
-/// A parent-death signal would not work: it fires when the thread that spawned the server ends. The kernel sends SIGHUP
-/// to a process group with a stopped member when this process dies.
+/// A parent-death signal would not work: it fires when the thread that spawned the server ends. The kernel
+/// sends SIGHUP to a process group with a stopped member when this process dies.
 const SUPERVISOR: &str = r#"
 exec 2>>"$1"
 folder=$2
@@ -36,8 +36,8 @@ wait $server
 kill -9 0
 "#;
 
-/// A real server that belongs to this process. It listens on loopback, on a port that no other process uses, and has its
-/// own data folder and process group. It ends with this process, or when this value is dropped.
+/// A real server that belongs to this process. It listens on loopback, on a port that no other process uses,
+/// and has its own data folder and process group. It ends with this process, or when this value is dropped.
 pub struct Server {
     program: PathBuf,
     arguments: Vec<String>,
@@ -58,22 +58,33 @@ struct Running {
 }
 
 impl Server {
-    /// Starts `program` and waits until `ready` succeeds. `arguments` receives a free port and an empty data folder.
+    /// Starts `program` and waits until `ready` succeeds. `arguments` receives a free port and an empty data
+    /// folder.
     ///
     /// # Errors
     ///
-    /// Returns an error if the server does not start, or does not answer within 60 s; the text contains the end of its
-    /// log.
+    /// Returns an error if the server does not start, or does not answer within 60 s; the text contains the
+    /// end of its log.
     pub fn start(
         program: impl Into<PathBuf>,
         arguments: impl FnOnce(u16, &Path) -> Vec<String>,
         ready: fn(SocketAddr) -> io::Result<()>,
     ) -> io::Result<Self> {
-        let (port, scratch) = (Port::lock()?, Scratch::new()?);
+        let port = Port::lock()?;
+        let scratch = Scratch::new()?;
         let data = scratch.path().join("data");
         fs::create_dir(&data)?;
+
         let arguments = arguments(port.number(), &data);
-        let mut server = Self { program: program.into(), arguments, ready, port, scratch, running: None };
+        let mut server = Self {
+            program: program.into(),
+            arguments,
+            ready,
+            port,
+            scratch,
+            running: None,
+        };
+
         server.launch()?;
         Ok(server)
     }
@@ -87,7 +98,9 @@ impl Server {
     /// The pid; `None` while the server is down.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
-        self.running.as_ref().map(|running| running.server.as_raw_nonzero().get().unsigned_abs())
+        self.running
+            .as_ref()
+            .map(|running| running.server.as_raw_nonzero().get().unsigned_abs())
     }
 
     /// The path of the server's log. It is removed with the server, unless the thread panics.
@@ -114,7 +127,8 @@ impl Server {
         self.end(Signal::TERM)
     }
 
-    /// Stops the server by SIGSTOP: its connections stay open, and it answers nothing until [`thaw`](Self::thaw).
+    /// Stops the server by SIGSTOP: its connections stay open, and it answers nothing until
+    /// [`thaw`](Self::thaw).
     ///
     /// # Errors
     ///
@@ -132,12 +146,13 @@ impl Server {
         self.signal(Signal::CONT)
     }
 
-    /// Starts the server again on the same port and data, and waits until it answers. Kills it first if it still runs.
+    /// Starts the server again on the same port and data, and waits until it answers. Kills it first if it
+    /// still runs.
     ///
     /// # Errors
     ///
-    /// Returns an error if the server does not start, or does not answer within 60 s; the text contains the end of its
-    /// log.
+    /// Returns an error if the server does not start, or does not answer within 60 s; the text contains the
+    /// end of its log.
     pub fn restart(&mut self) -> io::Result<()> {
         if self.running.is_some() {
             self.kill()?;
@@ -154,19 +169,29 @@ impl Server {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
+
         let (Some(lifeline), Some(stdout)) = (supervisor.stdin.take(), supervisor.stdout.take()) else {
             unreachable!("both are piped");
         };
+
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
         let server = line.trim().parse().ok().and_then(Pid::from_raw);
         let server = server.ok_or_else(|| self.failed("no pid from its supervisor"))?;
-        self.running = Some(Running { supervisor, _lifeline: lifeline, server });
-        let (addr, ready) = (self.addr(), self.ready);
+
+        self.running = Some(Running {
+            supervisor,
+            _lifeline: lifeline,
+            server,
+        });
+
+        let addr = self.addr();
+        let ready = self.ready;
         let answered = poll(DEADLINE, || match self.ended() {
             Ok(true) => Ok(Err("it ended".to_owned())),
             _ => ready(addr).map(Ok),
         });
+
         match answered {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(self.failed(&error)),
@@ -176,7 +201,9 @@ impl Server {
 
     /// Whether the process has ended.
     fn ended(&mut self) -> io::Result<bool> {
-        self.running.as_mut().map_or(Ok(true), |running| Ok(running.supervisor.try_wait()?.is_some()))
+        self.running
+            .as_mut()
+            .map_or(Ok(true), |running| Ok(running.supervisor.try_wait()?.is_some()))
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
@@ -192,6 +219,7 @@ impl Server {
             _ => Err(()),
         })
         .map_err(|()| self.failed(&format!("still there {DEADLINE:?} after {signal:?}")))?;
+
         self.running = None;
         Ok(())
     }
@@ -201,7 +229,10 @@ impl Server {
         let last: Vec<_> = log.lines().rev().take(5).collect();
         let end = last.into_iter().rev().collect::<Vec<_>>().join("\n  ");
         let program = self.program.display();
-        io::Error::other(format!("{program} at {}: {what}; the end of its log:\n  {end}", self.addr()))
+        io::Error::other(format!(
+            "{program} at {}: {what}; the end of its log:\n  {end}",
+            self.addr()
+        ))
     }
 }
 
@@ -212,7 +243,11 @@ impl Drop for Server {
         if thread::panicking() {
             let kept = std::env::temp_dir().join(format!("launcher-{}.log", self.port.number()));
             if fs::copy(self.log(), &kept).is_ok() {
-                let note = format!("the log of {} is kept in {}\n", self.program.display(), kept.display());
+                let note = format!(
+                    "the log of {} is kept in {}\n",
+                    self.program.display(),
+                    kept.display()
+                );
                 let _ = io::stderr().write_all(note.as_bytes());
             }
         }

@@ -13,7 +13,8 @@ use loom::{
 /// The kinds of filters that support concurrent inserts.
 const KINDS: [Kind; 4] = [Kind::Bloom, Kind::Blocked, Kind::Counting, Kind::RFilter];
 
-/// The smallest filter, with two positions for each key. If the kind allows it, the filter is a single word, so that all inserts conflict.
+/// The smallest filter, with two positions for each key. If the kind allows it, the filter is a single word,
+/// so that all inserts conflict.
 fn plan() -> Plan {
     Plan::for_bits(1, 1.0).unwrap().with_positions(2).unwrap()
 }
@@ -61,7 +62,10 @@ fn a_key_inserted_twice_at_once_is_new_at_least_once() {
             let other = spawn(&filter, |filter| insert(filter, hash(0)));
             let ours = insert(&filter, hash(0));
             assert!(other.join().unwrap() || ours, "{kind}");
-            assert!(filter.contains_hash(hash(0)) && !insert(&filter, hash(0)), "{kind}");
+            assert!(
+                filter.contains_hash(hash(0)) && !insert(&filter, hash(0)),
+                "{kind}"
+            );
         });
     }
 }
@@ -75,6 +79,7 @@ fn a_key_is_visible_after_its_insert_returned() {
                 insert(filter, hash(0));
                 is_inserted.store(true, Ordering::Release);
             });
+
             insert(&shared.0, hash(1));
             if shared.1.load(Ordering::Acquire) {
                 assert!(shared.0.contains_hash(hash(0)), "{kind}");
@@ -100,12 +105,19 @@ fn an_encoded_filter_has_all_earlier_keys() {
 
 fn merges<F: Merge + Insert>(make: fn(Plan) -> filters::Result<F>) {
     loom::model(move || {
-        let (filter, source) = (Arc::new(make(plan()).unwrap()), make(plan()).unwrap());
+        let filter = Arc::new(make(plan()).unwrap());
+        let source = make(plan()).unwrap();
         source.insert_hash(hash(0));
+
         let other = spawn(&filter, |filter| filter.insert_hash(hash(1)));
         filter.merge(&source).unwrap();
         other.join().unwrap();
-        assert!([0, 1].iter().all(|key| filter.contains_hash(hash(*key))), "{}", filter.kind());
+
+        assert!(
+            [0, 1].iter().all(|key| filter.contains_hash(hash(*key))),
+            "{}",
+            filter.kind()
+        );
     });
 }
 

@@ -1,5 +1,6 @@
-//! Runs every interleaving of threads that share a limiter, whose state is one atomic word, or a keyed store, which is a table of such words:
-//! `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p models --test rate_limiter`.
+//! Runs every interleaving of threads that share a limiter, whose state is one atomic word, or a keyed store,
+//! which is a table of such words: `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p models --test
+//! rate_limiter`.
 #![cfg(patterns_loom)]
 
 use std::sync::{
@@ -15,10 +16,18 @@ use rate_limiter::{Algorithm, Ask, Decision, Direct, Limit, Memory};
 fn allowed<C: Clock>(limiter: Direct<C>, cost: u32) -> usize {
     let limiter = Arc::new(limiter);
     let ask = |limiter: Arc<Direct<C>>| move || limiter.try_acquire(cost).unwrap();
-    let others = [thread::spawn(ask(Arc::clone(&limiter))), thread::spawn(ask(Arc::clone(&limiter)))];
+    let others = [
+        thread::spawn(ask(Arc::clone(&limiter))),
+        thread::spawn(ask(Arc::clone(&limiter))),
+    ];
     let own = ask(limiter)();
+
     let others = others.map(|other| other.join().unwrap());
-    others.into_iter().chain([own]).filter(Decision::is_allowed).count()
+    others
+        .into_iter()
+        .chain([own])
+        .filter(Decision::is_allowed)
+        .count()
 }
 
 fn token_bucket(quota: &str) -> Limit {
@@ -28,10 +37,17 @@ fn token_bucket(quota: &str) -> Limit {
 #[test]
 fn concurrent_requests_take_all_tokens_and_no_more() {
     loom::model(|| {
-        assert_eq!(allowed(Direct::with_clock(token_bucket("2/h"), ManualClock::new()), 1), 2);
+        assert_eq!(
+            allowed(Direct::with_clock(token_bucket("2/h"), ManualClock::new()), 1),
+            2
+        );
     });
+
     loom::model(|| {
-        assert_eq!(allowed(Direct::with_clock(token_bucket("5/h"), ManualClock::new()), 2), 2);
+        assert_eq!(
+            allowed(Direct::with_clock(token_bucket("5/h"), ManualClock::new()), 2),
+            2
+        );
     });
 }
 
@@ -53,7 +69,10 @@ impl Clock for Ticking {
 
 /// A clock that advances by 1 ms with each reading.
 fn ticking() -> Ticking {
-    Ticking { ticks: AtomicU64::new(0), tick: 1_000_000 }
+    Ticking {
+        ticks: AtomicU64::new(0),
+        tick: 1_000_000,
+    }
 }
 
 #[test]
@@ -63,6 +82,7 @@ fn threads_that_overtake_each_other_are_admitted_neither_too_often_nor_too_rarel
         let count = allowed(Direct::with_clock(token_bucket("1000/s burst 1"), ticking()), 1);
         assert!((1..=3).contains(&count), "{count}");
     });
+
     loom::model(|| {
         // Half a token is added between two readings, so at most 1 + 2 / 2 requests are allowed.
         let count = allowed(Direct::with_clock(token_bucket("500/s burst 1"), ticking()), 1);
@@ -72,7 +92,10 @@ fn threads_that_overtake_each_other_are_admitted_neither_too_often_nor_too_rarel
 
 /// A clock that advances by 6 ms with each reading: three times as long as the limits below take to refill.
 fn leaping() -> Ticking {
-    Ticking { ticks: AtomicU64::new(0), tick: 6_000_000 }
+    Ticking {
+        ticks: AtomicU64::new(0),
+        tick: 6_000_000,
+    }
 }
 
 /// A limit whose state is an atomic word, and one whose state is protected by a lock.
@@ -87,6 +110,7 @@ fn word_and_lock() -> [fn() -> Limit; 2] {
 fn no_request_is_denied_because_another_overtook_it() {
     for limit in word_and_lock() {
         loom::model(move || assert_eq!(allowed(Direct::with_clock(limit(), leaping()), 2), 3));
+
         model(move || {
             let store = Arc::new(Memory::builder().clock(leaping()).max_keys(1).build().unwrap());
             let take = move |store: &Memory<u64, Limit, Ticking>| {
@@ -112,7 +136,8 @@ fn a_state_from_the_future_is_corrected_once() {
 
 type Keyed = Memory<u64, Limit, ManualClock>;
 
-/// Runs every interleaving with up to three preemptions. That is more than any deliberately added bug needed to be found.
+/// Runs every interleaving with up to three preemptions. That is more than any deliberately added bug needed
+/// to be found.
 fn model(test: impl Fn() + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(3);
@@ -121,7 +146,16 @@ fn model(test: impl Fn() + Sync + Send + 'static) {
 
 fn keyed(max_keys: usize) -> (Arc<Keyed>, ManualClock) {
     let clock = ManualClock::new();
-    (Arc::new(Memory::builder().clock(clock.clone()).max_keys(max_keys).build().unwrap()), clock)
+    (
+        Arc::new(
+            Memory::builder()
+                .clock(clock.clone())
+                .max_keys(max_keys)
+                .build()
+                .unwrap(),
+        ),
+        clock,
+    )
 }
 
 fn takes(store: &Keyed, key: u64, limit: &Limit) -> bool {
@@ -146,6 +180,7 @@ fn the_last_token_of_a_known_key_is_taken_once() {
     model(|| {
         let (store, _clock) = keyed(1);
         assert!(takes(&store, 1, &token_bucket("2/h")));
+
         let (a, b) = join(
             &store,
             |store| takes(store, 1, &token_bucket("2/h")),
@@ -178,12 +213,16 @@ fn two_keys_never_get_the_same_slot() {
             let (store, clock) = keyed(1);
             let limit = token_bucket("1/h");
             assert!(takes(&store, 1, &limit));
+
             // The quota of key 1 is full again, so its entry may be kept or replaced.
             clock.advance(std::time::Duration::from_secs(3_600));
             let take = |key| move |store: &Keyed| takes(store, key, &token_bucket("1/h"));
             let (a, b) = join(&store, take(1), take(other));
             assert!(a != b, "there is one place: {a} {b}");
-            assert!(!takes(&store, 1, &limit) && !takes(&store, other, &limit), "both quotas are used up");
+            assert!(
+                !takes(&store, 1, &limit) && !takes(&store, other, &limit),
+                "both quotas are used up"
+            );
         });
     }
 }
@@ -195,17 +234,27 @@ fn a_key_never_takes_tokens_of_the_next_key_in_its_slot() {
             let (store, clock) = keyed(1);
             assert!(takes(&store, 1, &token_bucket("1/h")));
             clock.advance(std::time::Duration::from_secs(3_600));
+
             let (a, ()) = join(
                 &store,
                 |store| takes(store, 1, &token_bucket("1/h")),
                 move |store| {
                     // After the refund, the slot has exactly the state that key 1 left (the ABA problem).
                     if takes(store, other, &token_bucket("1/h")) {
-                        store.try_refund(&other, &token_bucket("1/h"), 1, 3_600_000_000).unwrap();
+                        store
+                            .try_refund(&other, &token_bucket("1/h"), 1, 3_600_000_000)
+                            .unwrap();
                     }
                 },
             );
-            let peek = |key| store.try_ask(&key, &token_bucket("1/h"), Ask::Peek(1)).unwrap().decision;
+
+            let peek = |key| {
+                store
+                    .try_ask(&key, &token_bucket("1/h"), Ask::Peek(1))
+                    .unwrap()
+                    .decision
+            };
+
             assert!(peek(other).is_allowed(), "it was given back");
             assert!(a != peek(1).is_allowed(), "it was taken from another key");
         });
@@ -217,15 +266,23 @@ fn a_key_keeps_its_state_while_the_table_grows() {
     model(|| {
         let (store, _clock) = keyed(10);
         let limit = token_bucket("2/h");
+
         // The table grows with the next key.
         for key in 1..=5 {
             assert!(takes(&store, key, &limit));
         }
+
         let (a, b) = join(
             &store,
-            |store| [takes(store, 1, &token_bucket("2/h")), takes(store, 1, &token_bucket("2/h"))],
+            |store| {
+                [
+                    takes(store, 1, &token_bucket("2/h")),
+                    takes(store, 1, &token_bucket("2/h")),
+                ]
+            },
             |store| [takes(store, 6, &token_bucket("2/h")), true],
         );
+
         assert_eq!((a, b), ([true, false], [true, true]));
         assert!(!takes(&store, 1, &limit) && takes(&store, 5, &limit));
     });
@@ -236,14 +293,18 @@ fn a_state_that_outgrows_its_word_is_not_lost() {
     model(|| {
         let (store, _clock) = keyed(2);
         assert!(takes(&store, 1, &token_bucket("10000/s burst 4")));
+
         // With 10,007 tokens per second, the fraction of a token does not fit in the word.
         let (a, b) = join(
             &store,
             |store| takes(store, 1, &token_bucket("10000/s burst 4")),
             |store| takes(store, 1, &token_bucket("10007/s burst 4")),
         );
+
         assert!(a && b);
-        let more = (0..4).filter(|_| takes(&store, 1, &token_bucket("10000/s burst 4"))).count();
+        let more = (0..4)
+            .filter(|_| takes(&store, 1, &token_bucket("10000/s burst 4")))
+            .count();
         assert!(more <= 1, "three were taken, and {more} more");
     });
 }
@@ -254,6 +315,7 @@ fn a_refunded_token_is_taken_once() {
         let (store, _clock) = keyed(1);
         let limit = token_bucket("1/h");
         assert!(takes(&store, 1, &limit));
+
         let (a, ()) = {
             let other = thread::spawn({
                 let store = Arc::clone(&store);
@@ -261,6 +323,7 @@ fn a_refunded_token_is_taken_once() {
             });
             (takes(&store, 1, &limit), other.join().unwrap())
         };
+
         assert!(a != takes(&store, 1, &limit), "it is given to one");
     });
 }

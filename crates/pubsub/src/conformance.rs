@@ -1,7 +1,8 @@
 //! The conformance suite: the cases that every backend of this crate must pass.
 //!
-//! Each case gets a [`Fixture`]: two handles on a bus that nothing else uses. A case panics when the bus breaks the
-//! [contract](crate::Bus). The test setup must not lose messages in transit, and each event must arrive within 30 s.
+//! Each case gets a [`Fixture`]: two handles on a bus that nothing else uses. A case panics when the bus
+//! breaks the [contract](crate::Bus). The test setup must not lose messages in transit, and each event must
+//! arrive within 30 s.
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,6 +42,7 @@ pub fn cases() -> Vec<Case> {
         requests::cases,
         lifecycle::cases,
     ];
+
     all.into_iter().flat_map(|cases| cases()).collect()
 }
 
@@ -51,7 +53,8 @@ impl Fixture {
     }
 
     async fn subscribe(&self, pattern: &str) -> Subscription {
-        self.subscribe_with(pattern, Options::new().capacity(100_000)).await
+        self.subscribe_with(pattern, Options::new().capacity(100_000))
+            .await
     }
 
     async fn subscribe_with(&self, pattern: &str, options: Options) -> Subscription {
@@ -66,7 +69,9 @@ impl Fixture {
     /// Publishes the numbers from 0 in batches, as payloads.
     async fn publish_numbers(&self, topic: &str, count: usize) {
         for start in (0..count).step_by(100) {
-            let batch = (start..count.min(start + 100)).map(|n| message(topic, &n.to_string())).collect();
+            let batch = (start..count.min(start + 100))
+                .map(|n| message(topic, &n.to_string()))
+                .collect();
             self.bus.publish_batch(batch).await.into_iter().for_each(done);
         }
     }

@@ -7,7 +7,8 @@ use crate::Message;
 pub enum Event {
     /// A message whose topic matches the pattern.
     Message(Message),
-    /// Exactly this many matching messages are missing here, because the subscriber read more slowly than they arrived.
+    /// Exactly this many matching messages are missing here, because the subscriber read more slowly than
+    /// they arrived.
     Lagged(u64),
     /// An unknown number of messages may be missing here. Later messages arrive again.
     Gap(Cause),
@@ -16,8 +17,8 @@ pub enum Event {
 }
 
 /// Why messages may be missing.
-// `repr(u64)` makes this as wide as the other payloads of `Event`. Events are then copied by whole words, which is
-// twice as fast.
+// `repr(u64)` makes this as wide as the other payloads of `Event`. Events are then copied by whole words,
+// which is twice as fast.
 #[repr(u64)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

@@ -10,8 +10,8 @@
 //! | 4 + n each | the key, the id and the [headers](crate::Headers), if present |
 //! | rest | the payload |
 //!
-//! Numbers are big-endian. A decoder refuses unknown versions. To introduce a new version, first deploy a release that
-//! reads it everywhere, then one that writes it.
+//! Numbers are big-endian. A decoder refuses unknown versions. To introduce a new version, first deploy a
+//! release that reads it everywhere, then one that writes it.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -28,11 +28,15 @@ const FIXED: usize = 1 + 1 + 8 + 8 + 2;
 /// Returns the length of the frame of a message.
 #[must_use]
 pub fn len(message: &Message) -> usize {
-    let parts = optional(message).into_iter().flatten().map(|(_, part)| 4 + part.len());
+    let parts = optional(message)
+        .into_iter()
+        .flatten()
+        .map(|(_, part)| 4 + part.len());
     FIXED + message.topic().as_str().len() + parts.sum::<usize>() + message.payload().len()
 }
 
-/// Appends the frame of a message. Each part must be shorter than 4 GiB, which the size limit of the backend ensures.
+/// Appends the frame of a message. Each part must be shorter than 4 GiB, which the size limit of the backend
+/// ensures.
 pub fn encode(message: &Message, out: &mut impl BufMut) {
     let parts = optional(message);
     let origin = message.origin();
@@ -43,6 +47,7 @@ pub fn encode(message: &Message, out: &mut impl BufMut) {
     out.put_u64(origin.sequence);
     out.put_u16(topic.len() as u16);
     out.put_slice(topic.as_bytes());
+
     for (_, part) in parts.into_iter().flatten() {
         out.put_u32(part.len() as u32);
         out.put_slice(part);
@@ -56,11 +61,17 @@ pub fn decode(mut frame: Bytes) -> Option<Message> {
     if frame.len() < FIXED || frame.get_u8() != VERSION {
         return None;
     }
+
     let flags = frame.get_u8();
-    let origin = Origin { publisher: frame.get_u64(), sequence: frame.get_u64() };
+    let origin = Origin {
+        publisher: frame.get_u64(),
+        sequence: frame.get_u64(),
+    };
     let len = usize::from(frame.get_u16());
     let topic = Topic::parse(std::str::from_utf8(frame.get(..len)?).ok()?).ok()?;
+
     frame.advance(len);
+
     let mut part = |flag| {
         if flags & flag == 0 {
             return Some(None);
@@ -69,9 +80,18 @@ pub fn decode(mut frame: Bytes) -> Option<Message> {
         frame.advance(4);
         (len <= frame.len()).then(|| Some(frame.split_to(len)))
     };
-    let (key, id) = (part(KEY)?, part(ID)?);
+
+    let key = part(KEY)?;
+    let id = part(ID)?;
     let headers = part(HEADERS)?.map_or(Some(Headers::default()), Headers::decode)?;
-    Some(Received::new(topic, frame, origin).key(key).id(id).headers(headers).build())
+
+    Some(
+        Received::new(topic, frame, origin)
+            .key(key)
+            .id(id)
+            .headers(headers)
+            .build(),
+    )
 }
 
 fn optional(message: &Message) -> [Option<(u8, &[u8])>; 3] {
@@ -89,8 +109,15 @@ mod tests {
 
     fn full() -> Message {
         let topic = "orders.created".parse().unwrap();
-        let message = Message::new(&topic, "payload").with_key("key").with_id("id").with_header("a", "1");
-        message.stamped(|| Origin { publisher: 1, sequence: 2 })
+        let message = Message::new(&topic, "payload")
+            .with_key("key")
+            .with_id("id")
+            .with_header("a", "1");
+
+        message.stamped(|| Origin {
+            publisher: 1,
+            sequence: 2,
+        })
     }
 
     /// Other releases read this format, so existing bytes must not change.
@@ -99,12 +126,17 @@ mod tests {
         let mut frame = Vec::new();
         encode(&full(), &mut frame);
         assert_eq!(frame.len(), len(&full()));
+
         let golden = b"\x01\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\x0eorders.created\
             \0\0\0\x03key\0\0\0\x02id\0\0\0\x08\0\x01\0\0\0\x01a1payload";
         assert_eq!(frame, golden);
+
         let read = decode(frame.into()).unwrap();
         assert_eq!((read.topic(), read.payload()), (full().topic(), full().payload()));
-        assert_eq!((read.key(), read.id(), read.origin()), (full().key(), full().id(), full().origin()));
+        assert_eq!(
+            (read.key(), read.id(), read.origin()),
+            (full().key(), full().id(), full().origin())
+        );
         assert_eq!(read.headers(), full().headers());
     }
 
@@ -113,10 +145,12 @@ mod tests {
         let mut frame = Vec::new();
         encode(&full(), &mut frame);
         let payload = full().payload().len();
+
         for len in 0..frame.len() {
             let is_whole = frame.len() - len <= payload;
             assert_eq!(decode(frame[..len].to_vec().into()).is_some(), is_whole, "{len}");
         }
+
         for at in 0..frame.len() {
             for value in [0, 1, 0x20, 0x7f, 0xff] {
                 let mut damaged = frame.clone();
@@ -124,6 +158,7 @@ mod tests {
                 let _ = decode(damaged.into());
             }
         }
+
         frame[0] = 2;
         assert!(decode(frame.into()).is_none());
     }

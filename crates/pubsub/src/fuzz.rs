@@ -1,6 +1,9 @@
 //! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
 
-#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+#![allow(
+    clippy::missing_panics_doc,
+    reason = "each function panics if its property is broken"
+)]
 
 use bytes::Bytes;
 
@@ -8,7 +11,10 @@ use crate::frame;
 
 /// A frame is refused, or gives a message that is passed on unchanged.
 pub fn frame(bytes: &[u8]) {
-    let Some(message) = frame::decode(Bytes::copy_from_slice(bytes)) else { return };
+    let Some(message) = frame::decode(Bytes::copy_from_slice(bytes)) else {
+        return;
+    };
+
     assert!(bytes.ends_with(message.payload()));
 
     let mut encoded = Vec::new();
@@ -16,8 +22,14 @@ pub fn frame(bytes: &[u8]) {
     assert_eq!(encoded.len(), frame::len(&message));
 
     let again = frame::decode(encoded.into()).expect("an encoded frame is valid");
-    assert_eq!((again.topic(), again.payload()), (message.topic(), message.payload()));
-    assert_eq!((again.key(), again.id(), again.origin()), (message.key(), message.id(), message.origin()));
+    assert_eq!(
+        (again.topic(), again.payload()),
+        (message.topic(), message.payload())
+    );
+    assert_eq!(
+        (again.key(), again.id(), again.origin()),
+        (message.key(), message.id(), message.origin())
+    );
     assert!(again.headers().iter().eq(message.headers().iter()));
 }
 

@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// The headers of a message: names with values, in order. A name may occur more than once.
 ///
-/// They are stored in the format in which they are sent. Each header is the length of the name in 2 bytes, the length
-/// of the value in 4 bytes, the name and the value. Numbers are big-endian.
+/// They are stored in the format in which they are sent. Each header is the length of the name in 2 bytes,
+/// the length of the value in 4 bytes, the name and the value. Numbers are big-endian.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers(Bytes);
 
@@ -15,7 +15,8 @@ impl Headers {
     /// Returns the value of the first header with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        self.iter().find_map(|(found, value)| (found == name.as_bytes()).then_some(value))
+        self.iter()
+            .find_map(|(found, value)| (found == name.as_bytes()).then_some(value))
     }
 
     /// Iterates over all headers, as names and values.
@@ -72,7 +73,10 @@ impl Headers {
 /// Appends one header.
 pub(crate) fn write(bytes: &mut BytesMut, name: &[u8], value: &[u8]) {
     let lengths = (u16::try_from(name.len()), u32::try_from(value.len()));
-    let (Ok(name_len), Ok(value_len)) = lengths else { panic!("a header is too long") };
+    let (Ok(name_len), Ok(value_len)) = lengths else {
+        panic!("a header is too long")
+    };
+
     bytes.put_u16(name_len);
     bytes.put_u32(value_len);
     bytes.extend_from_slice(name);
@@ -93,7 +97,9 @@ fn split(bytes: &[u8]) -> Option<Split<'_>> {
 impl fmt::Debug for Headers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |bytes| String::from_utf8_lossy(bytes);
-        f.debug_map().entries(self.iter().map(|(name, value)| (text(name), text(value)))).finish()
+        f.debug_map()
+            .entries(self.iter().map(|(name, value)| (text(name), text(value))))
+            .finish()
     }
 }
 
@@ -107,9 +113,11 @@ mod tests {
         headers.push("a", b"1");
         headers.push("a", b"2");
         headers.push("", b"");
+
         let whole = headers.encoded().to_vec();
         assert_eq!(Headers::decode(whole.clone().into()), Some(headers.clone()));
         assert_eq!((headers.get("a"), headers.iter().count()), (Some(&b"1"[..]), 3));
+
         for len in 1..whole.len() {
             let cut = Headers::decode(whole[..len].to_vec().into());
             assert!(cut.is_none_or(|cut| cut.iter().count() < 3), "{len}");

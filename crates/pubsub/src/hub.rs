@@ -1,8 +1,8 @@
 //! For implementors of a backend: delivers messages to the subscriptions of this process.
 //!
-//! A backend asks its server for a superset of what the subscriptions want, and passes everything it receives to a
-//! [`Hub`]. The hub matches each message against all patterns, and applies the overflow policy of each subscription
-//! that has no room. Wildcards and overflow therefore behave the same on every backend.
+//! A backend asks its server for a superset of what the subscriptions want, and passes everything it receives
+//! to a [`Hub`]. The hub matches each message against all patterns, and applies the overflow policy of each
+//! subscription that has no room. Wildcards and overflow therefore behave the same on every backend.
 
 use std::{
     collections::HashMap,
@@ -35,7 +35,8 @@ const TAKE: usize = 32;
 /// Subscriptions with less capacity than this are woken at once, not at the end of a [`Lot`].
 const SMALL: usize = 1024;
 
-/// Routes messages to subscriptions. Dropping the hub ends them, after they have received the queued messages.
+/// Routes messages to subscriptions. Dropping the hub ends them, after they have received the queued
+/// messages.
 #[derive(Debug)]
 pub struct Hub(Arc<Inner>);
 
@@ -101,14 +102,15 @@ pub(crate) enum Read {
 
 /// A batch of up to 256 messages that are delivered one after the other.
 ///
-/// Dropping the batch wakes each waiting subscriber once. Subscribers with a capacity below 1,024 are woken for each
-/// message instead, because the rest of the batch might exceed their capacity.
+/// Dropping the batch wakes each waiting subscriber once. Subscribers with a capacity below 1,024 are woken
+/// for each message instead, because the rest of the batch might exceed their capacity.
 #[derive(Debug, Default)]
 pub struct Lot {
     wakers: Vec<Waker>,
 }
 
-/// A subscription under [`Overflow::Block`] has no room. No subscription got the message, which is returned here.
+/// A subscription under [`Overflow::Block`] has no room. No subscription got the message, which is returned
+/// here.
 #[derive(Clone, Debug)]
 pub struct Full(pub Message);
 
@@ -128,7 +130,8 @@ impl Hub {
         }))
     }
 
-    /// Subscribes to all messages delivered from now on. The subscription owns `link`, and drops it when it ends.
+    /// Subscribes to all messages delivered from now on. The subscription owns `link`, and drops it when it
+    /// ends.
     ///
     /// # Errors
     ///
@@ -148,13 +151,20 @@ impl Hub {
         if channels.is_closed {
             return Err(Closed);
         }
+
         let number = hub.last.fetch_add(1, Ordering::Relaxed);
         let key = match (&options.group, options.overflow.unwrap_or_default()) {
             (Some(group), _) => ChannelKey::Group(pattern.clone(), Arc::clone(group)),
             (None, Overflow::DropOldest) => ChannelKey::Ring(pattern.clone(), options.capacity),
             (None, _) => ChannelKey::Own(pattern.clone(), number),
         };
-        let known = channels.open.get(&key).filter(|channel| !channel.is_over()).cloned();
+
+        let known = channels
+            .open
+            .get(&key)
+            .filter(|channel| !channel.is_over())
+            .cloned();
+
         let channel = known.clone().unwrap_or_else(|| {
             let kind = match key {
                 ChannelKey::Ring(..) => Kind::Ring(Ring::new(options.capacity)),
@@ -162,18 +172,32 @@ impl Hub {
                     Kind::Queue(Queue::new(options.capacity, options.overflow.unwrap_or_default()))
                 }
             };
-            Arc::new(Channel { number, is_small: options.capacity < SMALL, kind })
+
+            Arc::new(Channel {
+                number,
+                is_small: options.capacity < SMALL,
+                kind,
+            })
         });
+
         let place = match &channel.kind {
             Kind::Ring(ring) => ring.enter(),
             Kind::Queue(queue) => queue.enter(),
         };
+
         if known.is_none() {
             channels.open.insert(key.clone(), Arc::clone(&channel));
             hub.routes.insert(pattern, Arc::clone(&channel));
         }
+
         drop(channels);
-        Ok(ChannelReader { hub: Arc::clone(hub), key, channel, index: place })
+
+        Ok(ChannelReader {
+            hub: Arc::clone(hub),
+            key,
+            channel,
+            index: place,
+        })
     }
 
     /// Delivers a message without waiting, as part of a batch.
@@ -189,11 +213,15 @@ impl Hub {
         } else {
             // The last channel gets the message itself, which saves a clone.
             if let Some((last, others)) = found.channels.split_last() {
-                others.iter().for_each(|channel| channel.push(message.clone(), &mut batch.wakers));
+                others
+                    .iter()
+                    .for_each(|channel| channel.push(message.clone(), &mut batch.wakers));
                 last.push(message, &mut batch.wakers);
             }
+
             Ok(())
         };
+
         found.keep();
         result
     }
@@ -206,21 +234,31 @@ impl Hub {
     ///
     /// [`Closed`] when the hub is closed during the wait.
     pub async fn deliver(&self, message: Message, batch: &mut Lot) -> Result<(), Closed> {
-        let Err(Full(message)) = self.try_deliver(message, batch) else { return Ok(()) };
+        let Err(Full(message)) = self.try_deliver(message, batch) else {
+            return Ok(());
+        };
+
         batch.wake();
         let mut channels = Vec::new();
-        self.0.routes.for_each(message.topic(), |channel| channels.push(Arc::clone(channel)));
+        self.0
+            .routes
+            .for_each(message.topic(), |channel| channels.push(Arc::clone(channel)));
+
         // All publishers reserve room in the same order, so they cannot deadlock.
         channels.sort_unstable_by_key(|channel| channel.number);
         let mut rooms = Vec::new();
         for queue in channels.iter().filter_map(|channel| channel.blocking()) {
             rooms.push(queue.reserve().await);
         }
+
         if self.0.channels.lock().is_closed {
             return Err(Closed);
         }
+
         rooms.into_iter().for_each(queue::ReservedRoom::fill);
-        channels.iter().for_each(|channel| channel.push(message.clone(), &mut batch.wakers));
+        channels
+            .iter()
+            .for_each(|channel| channel.push(message.clone(), &mut batch.wakers));
         Ok(())
     }
 
@@ -235,6 +273,7 @@ impl Hub {
             if !concerns(key.pattern()) {
                 continue;
             }
+
             match &channel.kind {
                 Kind::Ring(ring) => ring.gap(cause),
                 Kind::Queue(queue) => queue.gap(cause),
@@ -246,6 +285,7 @@ impl Hub {
     pub fn close(&self) {
         let mut channels = self.0.channels.lock();
         channels.is_closed = true;
+
         for channel in channels.open.values() {
             match &channel.kind {
                 Kind::Ring(ring) => ring.close(),
@@ -290,12 +330,14 @@ impl Channel {
             Kind::Ring(ring) => ring.push(message, wakers),
             Kind::Queue(queue) => queue.push(message, wakers),
         }
+
         if self.is_small && !wakers.is_empty() {
             wake_all(mem::take(wakers));
         }
     }
 
-    /// Frees what the channel holds after the last reader has left. Threads may remember the channel for longer.
+    /// Frees what the channel holds after the last reader has left. Threads may remember the channel for
+    /// longer.
     fn clear(&self) {
         match &self.kind {
             Kind::Ring(ring) => ring.clear(),
@@ -360,11 +402,13 @@ impl Drop for ChannelReader {
             Kind::Ring(ring) => ring.leave(self.index),
             Kind::Queue(queue) => queue.leave(self.index),
         };
+
         if left == 0 {
             // A new channel may have replaced this one.
             if channels.open.get(&self.key) == Some(&self.channel) {
                 channels.open.remove(&self.key);
             }
+
             self.hub.routes.remove(self.key.pattern(), &self.channel);
             drop(channels);
             self.channel.clear();

@@ -42,7 +42,11 @@ impl Message {
     /// `Corrupt` if the payload is not the JSON of a `T`. The subscription is not affected.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         serde_json::from_slice(self.payload()).map_err(|error| {
-            let text = format!("a message of {} is no {}: {error}", self.topic(), type_name::<T>());
+            let text = format!(
+                "a message of {} is no {}: {error}",
+                self.topic(),
+                type_name::<T>()
+            );
             Error::new(ErrorKind::Corrupt, "json", "decode", text)
         })
     }

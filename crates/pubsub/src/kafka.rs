@@ -67,14 +67,15 @@ const BACKEND: &str = KafkaBus::CAPABILITY.backend;
 
 /// The first pause before a new subscription looks for its Kafka topic again.
 const SOON: Duration = Duration::from_millis(20);
-/// A pattern that begins with a wildcard lists all Kafka topics at every discovery. Patterns with a later wildcard do
-/// so this many times less often.
+/// A pattern that begins with a wildcard lists all Kafka topics at every discovery. Patterns with a later
+/// wildcard do so this many times less often.
 const SELDOM: u32 = 10;
 
 /// A bus on Apache Kafka.
 ///
-/// Each clone is another publisher on the same connection. When the last clone is dropped, subscribers receive their
-/// queued messages and then [`Closed`](crate::Event::Closed). Members of a group receive `Closed` at once.
+/// Each clone is another publisher on the same connection. When the last clone is dropped, subscribers
+/// receive their queued messages and then [`Closed`](crate::Event::Closed). Members of a group receive
+/// `Closed` at once.
 ///
 /// ```no_run
 /// # async fn f() -> pubsub::Result<()> {
@@ -115,8 +116,13 @@ struct Inner {
 
 impl KafkaBus {
     /// The capabilities of every Kafka bus.
-    pub const CAPABILITY: Capability =
-        Capability::new("kafka").shared().groups().replay().acks().back_pressure().max_bytes(1_000_000);
+    pub const CAPABILITY: Capability = Capability::new("kafka")
+        .shared()
+        .groups()
+        .replay()
+        .acks()
+        .back_pressure()
+        .max_bytes(1_000_000);
 
     /// Creates a bus on these brokers with the default settings of [`builder`](Self::builder).
     ///
@@ -143,30 +149,45 @@ impl KafkaBus {
     }
 
     fn open(&self, op: &'static str) -> Result<()> {
-        if self.shared.is_closed.load(Ordering::Acquire) { Err(closed(op)) } else { Ok(()) }
+        if self.shared.is_closed.load(Ordering::Acquire) {
+            Err(closed(op))
+        } else {
+            Ok(())
+        }
     }
 
     async fn send(&self, message: Message) -> Result<()> {
         self.open("publish")?;
         check(&message)?;
         let message = self.publisher.stamp(message);
+
         let token = message.topic().first_token();
         let target = match self.shared.topics.known(token) {
             Some(target) => target,
             None => self.shared.targets(slice::from_ref(&message)).await.remove(0)?,
         };
+
         let sent = self.shared.producer.send(&target, &message).await;
         self.shared.note(&sent, token);
         sent
     }
 
     async fn send_all(&self, messages: Vec<Message>) -> Vec<Result<()>> {
-        let mut results: Vec<_> =
-            messages.iter().map(|message| self.open("publish").and_then(|()| check(message))).collect();
-        let valid = messages.into_iter().zip(&results).filter(|(_, result)| result.is_ok());
+        let mut results: Vec<_> = messages
+            .iter()
+            .map(|message| self.open("publish").and_then(|()| check(message)))
+            .collect();
+        let valid = messages
+            .into_iter()
+            .zip(&results)
+            .filter(|(_, result)| result.is_ok());
+
         let valid: Vec<_> = valid.map(|(message, _)| self.publisher.stamp(message)).collect();
         let found = self.shared.targets(&valid).await;
-        let (mut places, mut sendable, mut targets) = (Vec::new(), Vec::new(), Vec::new());
+        let mut places = Vec::new();
+        let mut sendable = Vec::new();
+        let mut targets = Vec::new();
+
         let valid_places = results.iter_mut().filter(|result| result.is_ok());
         for ((place, message), target) in valid_places.zip(valid).zip(found) {
             match target {
@@ -178,11 +199,13 @@ impl KafkaBus {
                 Err(error) => *place = Err(error),
             }
         }
+
         let sent = self.shared.producer.send_all(&sendable, &targets).await;
         for ((place, sent), message) in places.into_iter().zip(sent).zip(&sendable) {
             self.shared.note(&sent, message.topic().first_token());
             *place = sent;
         }
+
         results
     }
 
@@ -192,6 +215,7 @@ impl KafkaBus {
         let topics = self.shared.topics.find(pattern).await?;
         let subscription = self.shared.readers.subscribe(pattern, &options, topics).await?;
         self.shared.new_subscription.notify_one();
+
         // A subscription that started while the bus was closing would never end, so check again.
         self.open("subscribe").map(|()| subscription)
     }
@@ -199,14 +223,19 @@ impl KafkaBus {
 
 impl Clone for KafkaBus {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), publisher: Publisher::default() }
+        Self {
+            shared: Arc::clone(&self.shared),
+            publisher: Publisher::default(),
+        }
     }
 }
 
 impl Inner {
     /// Returns the target of each message, or the error for that message.
     async fn targets(&self, messages: &[Message]) -> Vec<Result<Arc<PublishTarget>>> {
-        let (mut targets, mut missing) = (Vec::with_capacity(messages.len()), Vec::new());
+        let mut targets = Vec::with_capacity(messages.len());
+        let mut missing = Vec::new();
+
         let mut last = "";
         for token in messages.iter().map(|message| message.topic().first_token()) {
             let same = targets.last().filter(|_| token == last).cloned();
@@ -214,20 +243,24 @@ impl Inner {
             if target.is_none() {
                 missing.push(token);
             }
+
             targets.push(target);
             last = token;
         }
+
         let mut made = HashMap::new();
         if !missing.is_empty() {
             missing.sort_unstable();
             missing.dedup();
             let (results, topics) = self.topics.make(&missing).await;
+
             if !self.readers.is_empty() {
                 self.topics.wait_for_brokers(&topics).await;
                 self.readers.update(&topics.into());
             }
             made.extend(missing.into_iter().zip(results));
         }
+
         let result = |(target, message): (Option<_>, &Message)| match target {
             Some(target) => Ok(target),
             None => match made.get_mut(message.topic().first_token()) {
@@ -236,6 +269,7 @@ impl Inner {
                 None => Err(closed("publish")),
             },
         };
+
         targets.into_iter().zip(messages).map(result).collect()
     }
 
@@ -250,7 +284,9 @@ impl Inner {
 
     /// Looks for new and re-created Kafka topics, as long as the bus exists.
     async fn discover(shared: Weak<Self>, every: Duration, new_subscription: Arc<Notify>) {
-        let (mut pause, mut listed) = (every, Instant::now());
+        let mut pause = every;
+        let mut listed = Instant::now();
+
         let mut next = listed + pause;
         loop {
             if timeout_at(next, new_subscription.notified()).await.is_ok() {
@@ -259,6 +295,7 @@ impl Inner {
                 next = next.min(Instant::now() + pause);
                 continue;
             }
+
             let Some(shared) = shared.upgrade() else { return };
             let wanted = shared.readers.wanted();
             let lists = match wanted.others {
@@ -266,15 +303,18 @@ impl Inner {
                 Discovery::Dotted => listed.elapsed() >= every.saturating_mul(SELDOM),
                 Discovery::Any => listed.elapsed() >= every,
             };
+
             if lists {
                 listed = Instant::now();
             }
+
             // The next round repeats a request that failed.
             if let Ok(topics) = shared.topics.look(wanted, lists).await
                 && !topics.is_empty()
             {
                 shared.readers.update(&topics.into());
             }
+
             pause = pause.saturating_mul(2).min(every);
             next = Instant::now() + pause;
         }
@@ -300,9 +340,16 @@ impl Bus for KafkaBus {
 
     async fn health(&self) -> Result<()> {
         self.open("health")?;
-        if let Some(error) = self.shared.readers.fault().or_else(|| self.shared.producer.fault()) {
+
+        if let Some(error) = self
+            .shared
+            .readers
+            .fault()
+            .or_else(|| self.shared.producer.fault())
+        {
             return Err(error);
         }
+
         self.shared.kafka.health().await
     }
 
@@ -311,16 +358,20 @@ impl Bus for KafkaBus {
         shared.is_closed.store(true, Ordering::Release);
         let until = Instant::now() + shared.drain;
         let readers = shared.readers.stop(until);
-        let (producer, drain) = (Arc::clone(&shared.producer), shared.drain);
+        let producer = Arc::clone(&shared.producer);
+        let drain = shared.drain;
         let flushed = blocking("close", move || producer.close(drain)).await;
+
         // The readers commit the acknowledged messages, and leave their groups.
-        let (latest, mut left) = (until + shared.kafka.request_deadline(), Ok(()));
+        let latest = until + shared.kafka.request_deadline();
+        let mut left = Ok(());
         for reader in readers {
             if timeout_at(latest, reader.end()).await.is_err() {
                 let text = "the brokers did not confirm the offsets in time";
                 left = Err(Error::new(ErrorKind::Timeout, BACKEND, "close", text));
             }
         }
+
         flushed.and(left).and(shared.kafka.close().await)
     }
 }
@@ -337,12 +388,20 @@ fn check(message: &Message) -> Result<()> {
     let key = message.key().map_or(0, Bytes::len);
     let bytes = message.payload().len() + key + message.headers().encoded().len();
     let text = if bytes > KafkaBus::CAPABILITY.max_bytes {
-        format!("a message of {bytes} bytes; the maximum is {}", KafkaBus::CAPABILITY.max_bytes)
-    } else if message.headers().iter().any(|(name, _)| name.contains(&0) || str::from_utf8(name).is_err()) {
+        format!(
+            "a message of {bytes} bytes; the maximum is {}",
+            KafkaBus::CAPABILITY.max_bytes
+        )
+    } else if message
+        .headers()
+        .iter()
+        .any(|(name, _)| name.contains(&0) || str::from_utf8(name).is_err())
+    {
         "the name of a header is not UTF-8, or has a zero in it".to_owned()
     } else {
         return Ok(());
     };
+
     Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text))
 }
 

@@ -1,6 +1,7 @@
-// How a message travels: `Bus::publish` passes it to the backend. Every backend delivers the messages that it receives to
-// a `Hub`, which looks up the matching subscriptions in `Routes` and queues the message for each. `Subscription::next`
-// returns the queued messages; if there was no room for some, it reports the loss at their place.
+// How a message travels: `Bus::publish` passes it to the backend. Every backend delivers the messages that it
+// receives to a `Hub`, which looks up the matching subscriptions in `Routes` and queues the message for each.
+// `Subscription::next` returns the queued messages; if there was no room for some, it reports the loss at
+// their place.
 
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "json", feature = "kafka", feature = "redis")), doc = include_str!("../README.md"))]

@@ -18,8 +18,8 @@ const WAKE_EVERY: usize = 32;
 
 /// A bus within one process.
 ///
-/// Each clone is another publisher on the same bus. When the last clone is dropped, subscribers receive their queued
-/// messages and then [`Closed`](crate::Event::Closed).
+/// Each clone is another publisher on the same bus. When the last clone is dropped, subscribers receive their
+/// queued messages and then [`Closed`](crate::Event::Closed).
 ///
 /// ```
 /// use pubsub::{Memory, Message};
@@ -43,8 +43,14 @@ impl Memory {
     /// Creates a new bus.
     #[must_use]
     pub fn new() -> Self {
-        let shared = Inner { hub: Hub::new(CAPABILITY.backend), is_closed: AtomicBool::new(false) };
-        Self { shared: Arc::new(shared), publisher: Publisher::default() }
+        let shared = Inner {
+            hub: Hub::new(CAPABILITY.backend),
+            is_closed: AtomicBool::new(false),
+        };
+        Self {
+            shared: Arc::new(shared),
+            publisher: Publisher::default(),
+        }
     }
 
     /// Publishes without waiting.
@@ -52,15 +58,25 @@ impl Memory {
     /// # Errors
     ///
     /// `Closed` after [`close`](Bus::close). `Overloaded` when a subscription under
-    /// [`Overflow::Block`](crate::Overflow::Block) has no room; no subscription has received the message then.
+    /// [`Overflow::Block`](crate::Overflow::Block) has no room; no subscription has received the message
+    /// then.
     pub fn try_publish(&self, message: Message) -> Result<()> {
         let result = self.open("publish").and_then(|()| {
             let message = self.publisher.stamp(message);
-            self.shared.hub.try_deliver(message, &mut Lot::default()).map_err(|_| {
-                error(ErrorKind::Overloaded, "publish", "a subscription that blocks publishers has no room")
-            })?;
+            self.shared
+                .hub
+                .try_deliver(message, &mut Lot::default())
+                .map_err(|_| {
+                    error(
+                        ErrorKind::Overloaded,
+                        "publish",
+                        "a subscription that blocks publishers has no room",
+                    )
+                })?;
+
             self.still_open()
         });
+
         telemetry::published(CAPABILITY.backend, result.each());
         result
     }
@@ -68,17 +84,28 @@ impl Memory {
     async fn deliver(&self, message: Message, batch: &mut Lot) -> Result<()> {
         self.open("publish")?;
         let message = self.publisher.stamp(message);
-        self.shared.hub.deliver(message, batch).await.map_err(|Closed| closed("publish"))?;
+
+        self.shared
+            .hub
+            .deliver(message, batch)
+            .await
+            .map_err(|Closed| closed("publish"))?;
+
         self.still_open()
     }
 
     /// If the bus was closed during the call, some subscriptions may not have received the message.
     fn still_open(&self) -> Result<()> {
-        self.open("publish").map_err(|error| error.with_retry(Retry::Ambiguous))
+        self.open("publish")
+            .map_err(|error| error.with_retry(Retry::Ambiguous))
     }
 
     fn open(&self, op: &'static str) -> Result<()> {
-        if self.shared.is_closed.load(Ordering::Acquire) { Err(closed(op)) } else { Ok(()) }
+        if self.shared.is_closed.load(Ordering::Acquire) {
+            Err(closed(op))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -90,7 +117,10 @@ impl Default for Memory {
 
 impl Clone for Memory {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), publisher: Publisher::default() }
+        Self {
+            shared: Arc::clone(&self.shared),
+            publisher: Publisher::default(),
+        }
     }
 }
 
@@ -105,23 +135,30 @@ impl Bus for Memory {
 
     async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
         let call = async {
-            let (mut results, mut batch) = (Vec::with_capacity(messages.len()), Lot::default());
+            let mut results = Vec::with_capacity(messages.len());
+            let mut batch = Lot::default();
             for message in messages {
                 results.push(self.deliver(message, &mut batch).await);
                 if results.len() % WAKE_EVERY == 0 {
                     batch.wake();
                 }
             }
+
             results
         };
+
         telemetry::publish(CAPABILITY.backend, call).await
     }
 
     async fn subscribe(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {
         let call = async {
             options.check(&CAPABILITY)?;
-            self.shared.hub.subscribe(pattern, &options, None).map_err(|Closed| closed("subscribe"))
+            self.shared
+                .hub
+                .subscribe(pattern, &options, None)
+                .map_err(|Closed| closed("subscribe"))
         };
+
         telemetry::subscribe(CAPABILITY.backend, call).await
     }
 

@@ -43,14 +43,18 @@ struct Attributes {
 }
 
 /// The attributes of messages without any.
-static NONE: Attributes = Attributes { headers: Headers::NONE, key: None, id: None };
+static NONE: Attributes = Attributes {
+    headers: Headers::NONE,
+    key: None,
+    id: None,
+};
 
 /// Identifies a message by its publisher and sequence number.
 ///
-/// Each handle of a bus is a publisher, and numbers its messages from 1. A subscription that receives all messages of a
-/// publisher can therefore detect each loss as a missing number. A [`Lagged`](crate::Event::Lagged) or
-/// [`Gap`](crate::Event::Gap) event reports the loss at that place. A number is also missing if the call that published
-/// the message failed or was dropped.
+/// Each handle of a bus is a publisher, and numbers its messages from 1. A subscription that receives all
+/// messages of a publisher can therefore detect each loss as a missing number. A
+/// [`Lagged`](crate::Event::Lagged) or [`Gap`](crate::Event::Gap) event reports the loss at that place. A
+/// number is also missing if the call that published the message failed or was dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Origin {
     /// A random number for each handle; 0 before the message is published.
@@ -61,8 +65,8 @@ pub struct Origin {
 
 /// Receives acknowledgements for messages. A backend that stores messages implements this.
 pub trait Acknowledge: fmt::Debug + Send + Sync {
-    /// Called before a subscriber receives the message at this place. Returns `false` if the message no longer belongs
-    /// to this process; no subscriber receives it then.
+    /// Called before a subscriber receives the message at this place. Returns `false` if the message no
+    /// longer belongs to this process; no subscriber receives it then.
     fn take(&self, position: u64) -> bool {
         let _ = position;
         true
@@ -98,8 +102,8 @@ impl Message {
         Received::new(topic.clone(), payload.into(), Origin::default()).build()
     }
 
-    /// Sets the key, which names the subject of the message. Messages with the same key keep their order on partitioned
-    /// backends, and replace each other under [`Overflow::Conflate`](crate::Overflow::Conflate).
+    /// Sets the key, which names the subject of the message. Messages with the same key keep their order on
+    /// partitioned backends, and replace each other under [`Overflow::Conflate`](crate::Overflow::Conflate).
     #[must_use]
     pub fn with_key(self, key: impl Into<Bytes>) -> Self {
         self.change(|body| body.attributes().key = Some(key.into()))
@@ -111,7 +115,8 @@ impl Message {
         self.change(|body| body.attributes().id = Some(Bytes::from(id.into())))
     }
 
-    /// Adds a header. Names may repeat, but [`header`](Self::header) returns only the first header with a name.
+    /// Adds a header. Names may repeat, but [`header`](Self::header) returns only the first header with a
+    /// name.
     ///
     /// # Panics
     ///
@@ -175,8 +180,8 @@ impl Message {
         }
     }
 
-    /// Acknowledges the message. This has an effect only under [`Acks::Manual`](crate::Acks::Manual), and only the
-    /// first time.
+    /// Acknowledges the message. This has an effect only under [`Acks::Manual`](crate::Acks::Manual), and
+    /// only the first time.
     pub fn ack(&self) {
         self.0.receipt.iter().for_each(Receipt::acknowledge);
     }
@@ -190,14 +195,15 @@ impl Message {
         self.attributes().id.as_ref()
     }
 
-    /// Sets the origin, unless the message has one: a forwarded message keeps its origin. The receipt is removed,
-    /// because only the original message can be acknowledged.
+    /// Sets the origin, unless the message has one: a forwarded message keeps its origin. The receipt is
+    /// removed, because only the original message can be acknowledged.
     #[inline]
     pub(crate) fn stamped(self, origin: impl FnOnce() -> Origin) -> Self {
         let is_new = self.0.origin.publisher == 0;
         if !is_new && self.0.receipt.is_none() {
             return self;
         }
+
         self.change(|body| {
             body.receipt = None;
             if is_new {
@@ -242,7 +248,13 @@ impl Received {
     /// Starts a message without a key, headers or an id.
     #[must_use]
     pub fn new(topic: Topic, payload: Bytes, origin: Origin) -> Self {
-        Self(Body { topic, payload, origin, receipt: None, attributes: None })
+        Self(Body {
+            topic,
+            payload,
+            origin,
+            receipt: None,
+            attributes: None,
+        })
     }
 
     /// Sets the key.
@@ -326,6 +338,9 @@ impl Publisher {
 /// Each call creates a publisher with a new random number.
 impl Default for Publisher {
     fn default() -> Self {
-        Self { id: RandomState::new().hash_one(0).max(1), last: AtomicU64::new(0) }
+        Self {
+            id: RandomState::new().hash_one(0).max(1),
+            last: AtomicU64::new(0),
+        }
     }
 }

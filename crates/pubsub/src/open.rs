@@ -13,12 +13,13 @@ use crate::{DynBus, Memory};
 /// Import [`Bus`](crate::Bus) for its methods. With [`DynBus`] in scope as well, calls are ambiguous.
 pub type SharedBus = Arc<dyn DynBus>;
 
-/// Opens the bus `name` where `backend` says: on Redis, on Kafka, or in the memory of this process. A folder cannot carry
-/// messages, so memory stands for it.
+/// Opens the bus `name` where `backend` says: on Redis, on Kafka, or in the memory of this process. A folder
+/// cannot carry messages, so memory stands for it.
 ///
 /// Buses with different names on one server get none of each other's messages. On Redis, it is the bus of
-/// `RedisBus::with_prefix(redis, "name:")`; on Kafka, that of `KafkaBus::builder().prefix("name.")`. A name that these
-/// refuse is replaced by its [substitute](Name::or_substitute). Buses on different databases of a Redis server are separate as well.
+/// `RedisBus::with_prefix(redis, "name:")`; on Kafka, that of `KafkaBus::builder().prefix("name.")`. A name
+/// that these refuse is replaced by its [substitute](Name::or_substitute). Buses on different databases of a
+/// Redis server are separate as well.
 ///
 /// ```
 /// use pubsub::{Backend, Bus, Event, Message, Options, SharedBus};
@@ -38,8 +39,9 @@ pub type SharedBus = Arc<dyn DynBus>;
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can carry messages, or its feature of this crate is not enabled; `Invalid` for a name that is no
-/// valid [`Name`]; `Config` for a Redis database above 30, whose messages cannot be told from those of other databases.
+/// `Unsupported` if no storage can carry messages, or its feature of this crate is not enabled; `Invalid` for
+/// a name that is no valid [`Name`]; `Config` for a Redis database above 30, whose messages cannot be told
+/// from those of other databases.
 ///
 /// # Cancel safety
 ///
@@ -47,22 +49,30 @@ pub type SharedBus = Arc<dyn DynBus>;
 pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
     let name = Name::new(name)?;
 
-    Ok(match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
-        Storage::Memory => {
-            let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
-            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
-        }
-        #[cfg(feature = "redis")]
-        Storage::Redis(redis) => {
-            crate::redis::check_database(redis)?;
-            let name = name.or_substitute(|name| !name.contains('{'));
-            Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?)
-        }
-        #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => {
-            let name = name.or_substitute(crate::kafka::is_prefix);
-            Arc::new(KafkaBus::builder().prefix(format!("{name}.")).build(kafka.clone())?)
-        }
-        other => return Err(other.not_compiled("pubsub")),
-    })
+    Ok(
+        match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
+            Storage::Memory => {
+                let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
+                backend
+                    .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
+                    .await?
+            }
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => {
+                crate::redis::check_database(redis)?;
+                let name = name.or_substitute(|name| !name.contains('{'));
+                Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?)
+            }
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(kafka) => {
+                let name = name.or_substitute(crate::kafka::is_prefix);
+                Arc::new(
+                    KafkaBus::builder()
+                        .prefix(format!("{name}."))
+                        .build(kafka.clone())?,
+                )
+            }
+            other => return Err(other.not_compiled("pubsub")),
+        },
+    )
 }

@@ -31,8 +31,8 @@ pub enum Overflow {
     DropOldest,
     /// The new message is dropped.
     DropNewest,
-    /// The new message replaces the queued one with the same key. Messages without a key use their topic as the key.
-    /// Each key takes one place in the queue; a new key displaces the oldest message.
+    /// The new message replaces the queued one with the same key. Messages without a key use their topic as
+    /// the key. Each key takes one place in the queue; a new key displaces the oldest message.
     Conflate,
     /// The subscription ends after the queued messages.
     Disconnect,
@@ -42,7 +42,8 @@ pub enum Overflow {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
-    /// With messages published after `subscribe` has returned. A group that existed before continues where it stopped.
+    /// With messages published after `subscribe` has returned. A group that existed before continues where it
+    /// stopped.
     #[default]
     New,
     /// With the oldest stored message.
@@ -68,28 +69,40 @@ impl Options {
     /// Returns the default options.
     #[must_use]
     pub fn new() -> Self {
-        Self { capacity: 1024, overflow: None, group: None, start: Start::default(), acks: Acks::default() }
+        Self {
+            capacity: 1024,
+            overflow: None,
+            group: None,
+            start: Start::default(),
+            acks: Acks::default(),
+        }
     }
 
-    /// Sets how many messages may be queued. In addition, a subscription that is being read takes up to 32 messages at
-    /// once.
+    /// Sets how many messages may be queued. In addition, a subscription that is being read takes up to 32
+    /// messages at once.
     #[must_use]
     pub fn capacity(self, capacity: usize) -> Self {
         Self { capacity, ..self }
     }
 
-    /// Sets what happens when the queue is full. By default the oldest message is dropped; backends that store messages
-    /// keep them until there is room instead.
+    /// Sets what happens when the queue is full. By default the oldest message is dropped; backends that
+    /// store messages keep them until there is room instead.
     #[must_use]
     pub fn overflow(self, overflow: Overflow) -> Self {
-        Self { overflow: Some(overflow), ..self }
+        Self {
+            overflow: Some(overflow),
+            ..self
+        }
     }
 
-    /// Joins a group. Each message goes to one of the subscriptions with the same group and pattern. The first one
-    /// determines the capacity and the overflow policy of the group.
+    /// Joins a group. Each message goes to one of the subscriptions with the same group and pattern. The
+    /// first one determines the capacity and the overflow policy of the group.
     #[must_use]
     pub fn group(self, name: impl Into<Arc<str>>) -> Self {
-        Self { group: Some(name.into()), ..self }
+        Self {
+            group: Some(name.into()),
+            ..self
+        }
     }
 
     /// Sets where the subscription starts.
@@ -104,34 +117,51 @@ impl Options {
         Self { acks, ..self }
     }
 
-    /// For implementors of a backend: fills in the defaults, and validates the options against the capabilities of the
-    /// backend.
+    /// For implementors of a backend: fills in the defaults, and validates the options against the
+    /// capabilities of the backend.
     ///
     /// # Errors
     ///
-    /// `Invalid` for contradictory options, and `Unsupported` for those that the backend does not have. The message
-    /// names the option.
+    /// `Invalid` for contradictory options, and `Unsupported` for those that the backend does not have. The
+    /// message names the option.
     pub fn check(&mut self, capability: &Capability) -> Result<()> {
         let error = |kind, text: &str| Err(Error::new(kind, capability.backend, "subscribe", text));
         if self.capacity == 0 {
             return error(ErrorKind::Invalid, "the capacity is zero");
         }
+
         if self.group.as_ref().is_some_and(|group| group.is_empty()) {
             return error(ErrorKind::Invalid, "the name of the group is empty");
         }
+
         let lacks = [
             (!capability.groups && self.group.is_some(), "groups"),
-            (!capability.replay && self.start != Start::New, "a start other than new: it keeps no messages"),
-            (!capability.acks && self.acks == Acks::Manual, "acknowledging: it keeps no messages"),
+            (
+                !capability.replay && self.start != Start::New,
+                "a start other than new: it keeps no messages",
+            ),
+            (
+                !capability.acks && self.acks == Acks::Manual,
+                "acknowledging: it keeps no messages",
+            ),
             (
                 !capability.back_pressure && self.overflow == Some(Overflow::Block),
                 "blocking: it does not wait",
             ),
         ];
+
         match lacks.iter().find(|(lacks, _)| *lacks) {
-            Some((_, what)) => error(ErrorKind::Unsupported, &format!("this backend does not have {what}")),
+            Some((_, what)) => error(
+                ErrorKind::Unsupported,
+                &format!("this backend does not have {what}"),
+            ),
             None => {
-                let kept = if capability.replay { Overflow::Block } else { Overflow::DropOldest };
+                let kept = if capability.replay {
+                    Overflow::Block
+                } else {
+                    Overflow::DropOldest
+                };
+
                 self.overflow.get_or_insert(kept);
                 Ok(())
             }
@@ -147,8 +177,13 @@ impl Default for Options {
 
 impl Overflow {
     /// All policies.
-    pub const ALL: [Self; 5] =
-        [Self::Block, Self::DropOldest, Self::DropNewest, Self::Conflate, Self::Disconnect];
+    pub const ALL: [Self; 5] = [
+        Self::Block,
+        Self::DropOldest,
+        Self::DropNewest,
+        Self::Conflate,
+        Self::Disconnect,
+    ];
 
     /// Returns the name used in flags and labels, such as `drop-oldest`.
     #[must_use]
@@ -173,14 +208,17 @@ impl FromStr for Overflow {
     type Err = Error;
 
     fn from_str(name: &str) -> Result<Self> {
-        Self::ALL.into_iter().find(|overflow| is_name(name, overflow.as_str())).ok_or_else(|| {
-            let known = Self::ALL.map(Self::as_str).join(", ");
-            Error::new(
-                ErrorKind::Invalid,
-                "pubsub",
-                "parse",
-                format!("unknown overflow {name:?}: the choices are {known}"),
-            )
-        })
+        Self::ALL
+            .into_iter()
+            .find(|overflow| is_name(name, overflow.as_str()))
+            .ok_or_else(|| {
+                let known = Self::ALL.map(Self::as_str).join(", ");
+                Error::new(
+                    ErrorKind::Invalid,
+                    "pubsub",
+                    "parse",
+                    format!("unknown overflow {name:?}: the choices are {known}"),
+                )
+            })
     }
 }

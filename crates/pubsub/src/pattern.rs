@@ -12,9 +12,9 @@ use crate::{Topic, topic::name::Name};
 
 /// Selects topics. A pattern is a [`Topic`] that may contain wildcards.
 ///
-/// `*` matches exactly one token. `>` matches one or more tokens, and is allowed only at the end: `orders.>` matches
-/// `orders.eu` and `orders.eu.created`, but not `orders`. Within a longer token both are ordinary characters, so `fo*`
-/// is a token of three characters. This is the grammar of NATS.
+/// `*` matches exactly one token. `>` matches one or more tokens, and is allowed only at the end: `orders.>`
+/// matches `orders.eu` and `orders.eu.created`, but not `orders`. Within a longer token both are ordinary
+/// characters, so `fo*` is a token of three characters. This is the grammar of NATS.
 ///
 /// Cloning is cheap, because clones share the text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,9 +56,14 @@ impl Pattern {
     /// Returns whether the pattern matches `topic`.
     #[must_use]
     pub fn matches(&self, topic: &Topic) -> bool {
-        let (own, other) = (self.0.tokens(), topic.name().tokens());
+        let own = self.0.tokens();
+        let other = topic.name().tokens();
+
         for (place, token) in own.iter().enumerate() {
-            let Some(theirs) = other.get(place) else { return false };
+            let Some(theirs) = other.get(place) else {
+                return false;
+            };
+
             match self.0.text_of(*token) {
                 ">" => return true,
                 "*" => {}
@@ -66,6 +71,7 @@ impl Pattern {
                 _ => return false,
             }
         }
+
         own.len() == other.len()
     }
 

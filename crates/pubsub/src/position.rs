@@ -2,8 +2,8 @@ use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
-/// How far a subscription has acknowledged the logs of a backend that stores messages. `Display` and `FromStr` convert
-/// it to and from text for storage.
+/// How far a subscription has acknowledged the logs of a backend that stores messages. `Display` and
+/// `FromStr` convert it to and from text for storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position(BTreeMap<Arc<str>, u64>);
 
@@ -16,7 +16,12 @@ impl Position {
 
 impl<S: Into<Arc<str>>> FromIterator<(S, u64)> for Position {
     fn from_iter<I: IntoIterator<Item = (S, u64)>>(places: I) -> Self {
-        Self(places.into_iter().map(|(log, place)| (log.into(), place)).collect())
+        Self(
+            places
+                .into_iter()
+                .map(|(log, place)| (log.into(), place))
+                .collect(),
+        )
     }
 }
 
@@ -38,9 +43,15 @@ impl FromStr for Position {
             let (log, place) = part.rsplit_once('=')?;
             Some((Arc::from(log), place.parse().ok()?))
         };
+
         let places = text.split(',').filter(|part| !part.is_empty()).map(place);
         places.collect::<Option<_>>().map(Self).ok_or_else(|| {
-            Error::new(ErrorKind::Invalid, "pubsub", "parse", "a position is a list of log=place")
+            Error::new(
+                ErrorKind::Invalid,
+                "pubsub",
+                "parse",
+                "a position is a list of log=place",
+            )
         })
     }
 }

@@ -32,17 +32,17 @@ use channel_hubs::{ChannelHubs, HubSink};
 use names::Names;
 pub(crate) use names::check_database;
 
-/// Servers disconnect a subscriber with more than 8 MiB of unsent data for a minute, or with more than 32 MiB at any
-/// time.
+/// Servers disconnect a subscriber with more than 8 MiB of unsent data for a minute, or with more than 32 MiB
+/// at any time.
 const MAX_BYTES: usize = 8 << 20;
 
 /// A bus on a Redis or Valkey server of version 7.2 or later, or on a cluster of them.
 ///
-/// Each clone is another publisher on the same connections. When the last clone is dropped, subscribers receive their
-/// queued messages and then [`Closed`](crate::Event::Closed).
+/// Each clone is another publisher on the same connections. When the last clone is dropped, subscribers
+/// receive their queued messages and then [`Closed`](crate::Event::Closed).
 ///
-/// All subscriptions share connections that run on one Tokio runtime. When that runtime ends, the subscriptions end in
-/// the same way. The next subscription opens new connections on its own runtime.
+/// All subscriptions share connections that run on one Tokio runtime. When that runtime ends, the
+/// subscriptions end in the same way. The next subscription opens new connections on its own runtime.
 ///
 /// ```no_run
 /// # async fn f() -> pubsub::Result<()> {
@@ -97,8 +97,8 @@ impl RedisBus {
         Self::with_prefix(redis, "pubsub:")
     }
 
-    /// Creates a bus whose channel names begin with `prefix`. Buses with different prefixes do not receive each other's
-    /// messages. An ACL user needs access to the channels with this prefix.
+    /// Creates a bus whose channel names begin with `prefix`. Buses with different prefixes do not receive
+    /// each other's messages. An ACL user needs access to the channels with this prefix.
     ///
     /// # Errors
     ///
@@ -111,16 +111,30 @@ impl RedisBus {
         let is_cluster = redis.backend() == "redis-cluster";
         let names = Arc::new(Names::new(prefix, redis.backend(), is_cluster)?.on_database(redis.database()));
         let subscriber = Mutex::new(Some(Subscriber::open(&redis, &names)?));
-        let shared = Arc::new(Inner { redis, names, subscriber });
-        Ok(Self { shared, publisher: Publisher::default() })
+
+        let shared = Arc::new(Inner {
+            redis,
+            names,
+            subscriber,
+        });
+
+        Ok(Self {
+            shared,
+            publisher: Publisher::default(),
+        })
     }
 
     fn closed(&self, op: &'static str) -> Error {
-        Error::new(ErrorKind::Closed, self.shared.redis.backend(), op, "the bus was closed")
+        Error::new(
+            ErrorKind::Closed,
+            self.shared.redis.backend(),
+            op,
+            "the bus was closed",
+        )
     }
 
-    /// Returns the connections for a new subscription, and reopens them if their runtime has ended. That happens in
-    /// tests that share a static bus but have a runtime each.
+    /// Returns the connections for a new subscription, and reopens them if their runtime has ended. That
+    /// happens in tests that share a static bus but have a runtime each.
     fn subscriber(&self) -> Result<Subscriber> {
         let mut subscriber = self.shared.subscriber.lock();
         let subscriber = subscriber.as_mut().ok_or_else(|| self.closed("subscribe"))?;
@@ -137,36 +151,66 @@ impl RedisBus {
             let text = format!(
                 "a message of {len} bytes, including its topic and headers; the maximum is {MAX_BYTES}"
             );
-            return Err(Error::new(ErrorKind::Invalid, self.shared.redis.backend(), "publish", text));
+
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                self.shared.redis.backend(),
+                "publish",
+                text,
+            ));
         }
+
         // Only messages that are sent get a number, so that each missing number means a loss.
         let message = self.publisher.stamp(message);
         let names = &self.shared.names;
-        let command: &[u8] = if names.is_cluster() { b"SPUBLISH" } else { b"PUBLISH" };
+        let command: &[u8] = if names.is_cluster() {
+            b"SPUBLISH"
+        } else {
+            b"PUBLISH"
+        };
+
         let channel = names.of_topic(message.topic());
-        batch.push_filled(&[command, &channel], len, |out| names.encode(&message, epoch, out));
+        batch.push_filled(&[command, &channel], len, |out| {
+            names.encode(&message, epoch, out);
+        });
         Ok(())
     }
 }
 
 impl Clone for RedisBus {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), publisher: Publisher::default() }
+        Self {
+            shared: Arc::clone(&self.shared),
+            publisher: Publisher::default(),
+        }
     }
 }
 
 impl Bus for RedisBus {
     fn capability(&self) -> Capability {
-        Capability::new(self.shared.redis.backend()).shared().max_bytes(MAX_BYTES)
+        Capability::new(self.shared.redis.backend())
+            .shared()
+            .max_bytes(MAX_BYTES)
     }
 
     async fn publish(&self, message: Message) -> Result<()> {
         let call = async {
-            let connection = self.shared.redis.connection().map_err(|_| self.closed("publish"))?;
+            let connection = self
+                .shared
+                .redis
+                .connection()
+                .map_err(|_| self.closed("publish"))?;
+
             let mut batch = Batch::with_capacity(1);
             self.encode(message, slot_map_epoch(&connection), &mut batch)?;
-            connection.send("publish", &batch).await.pop().map_or(Ok(()), |sent| sent.map(drop))
+
+            connection
+                .send("publish", &batch)
+                .await
+                .pop()
+                .map_or(Ok(()), |sent| sent.map(drop))
         };
+
         telemetry::publish(self.shared.redis.backend(), call).await
     }
 
@@ -175,16 +219,19 @@ impl Bus for RedisBus {
             let Ok(connection) = self.shared.redis.connection() else {
                 return messages.iter().map(|_| Err(self.closed("publish"))).collect();
             };
+
             let mut batch = Batch::with_capacity(messages.len());
             let epoch = slot_map_epoch(&connection);
             let encode = |message| self.encode(message, epoch, &mut batch);
             let mut results: Vec<_> = messages.into_iter().map(encode).collect();
+
             let sent = connection.send("publish", &batch).await;
             for (result, sent) in results.iter_mut().filter(|result| result.is_ok()).zip(sent) {
                 *result = sent.map(drop);
             }
             results
         };
+
         telemetry::publish(self.shared.redis.backend(), call).await
     }
 
@@ -192,8 +239,12 @@ impl Bus for RedisBus {
         let call = async {
             options.check(&self.capability())?;
             let subscriber = self.subscriber()?;
-            subscriber.hubs.subscribe(pattern, &options, &subscriber.channels).await
+            subscriber
+                .hubs
+                .subscribe(pattern, &options, &subscriber.channels)
+                .await
         };
+
         telemetry::subscribe(self.shared.redis.backend(), call).await
     }
 
@@ -207,9 +258,13 @@ impl Bus for RedisBus {
             subscriber.channels.close();
             subscriber.hubs.close();
         }
+
         self.shared.redis.close().await;
         Ok(())
     }
 }
 
-backends::impl_debug!(RedisBus { redis: shared.redis, publisher });
+backends::impl_debug!(RedisBus {
+    redis: shared.redis,
+    publisher
+});

@@ -21,8 +21,8 @@ const REPLY_TO: &str = "reply-to";
 
 /// Publishes requests, and waits for the first reply to each.
 ///
-/// Replies arrive on topics below an inbox of the requester. A service that receives a request publishes the message
-/// that [`reply`] creates from it.
+/// Replies arrive on topics below an inbox of the requester. A service that receives a request publishes the
+/// message that [`reply`] creates from it.
 ///
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build()?;
@@ -71,8 +71,8 @@ pub fn reply(to: &Message, payload: impl Into<Bytes>) -> Option<Message> {
 impl<B: Bus> Requester<B> {
     /// Creates a requester with a unique inbox. Needs a Tokio runtime with time enabled.
     ///
-    /// On Kafka, the inbox is a Kafka topic that remains afterwards. Use [`with_inbox`](Self::with_inbox) to let
-    /// several requesters share one.
+    /// On Kafka, the inbox is a Kafka topic that remains afterwards. Use [`with_inbox`](Self::with_inbox) to
+    /// let several requesters share one.
     ///
     /// # Errors
     ///
@@ -89,9 +89,12 @@ impl<B: Bus> Requester<B> {
     /// Those of [`Bus::subscribe`].
     pub async fn with_inbox(bus: B, inbox: &Topic) -> Result<Self> {
         let inbox = format!("{inbox}.{:016x}", RandomState::new().hash_one(0));
-        let mut replies = bus.subscribe(&Pattern::parse(&format!("{inbox}.*"))?, Options::new()).await?;
+        let mut replies = bus
+            .subscribe(&Pattern::parse(&format!("{inbox}.*"))?, Options::new())
+            .await?;
         let waiting = Arc::new(PendingRequests::default());
         let end = FailOnEnd(Arc::downgrade(&waiting));
+
         let task = tokio::spawn(async move {
             // A lost reply makes its request time out.
             while let Some(event) = replies.next().await {
@@ -100,7 +103,14 @@ impl<B: Bus> Requester<B> {
                 }
             }
         });
-        Ok(Self { bus, inbox, last: AtomicU64::new(0), waiting, task: task.abort_handle() })
+
+        Ok(Self {
+            bus,
+            inbox,
+            last: AtomicU64::new(0),
+            waiting,
+            task: task.abort_handle(),
+        })
     }
 
     /// Publishes a request and returns the first reply.
@@ -109,22 +119,34 @@ impl<B: Bus> Requester<B> {
     ///
     /// # Errors
     ///
-    /// `Timeout` if no reply arrives in time; the request may have been handled. Otherwise those of [`Bus::publish`].
+    /// `Timeout` if no reply arrives in time; the request may have been handled. Otherwise those of
+    /// [`Bus::publish`].
     pub async fn request(&self, message: Message, within: Duration) -> Result<Message> {
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
         self.waiting.lock().insert(number, sender);
+
         let _forget = RequestGuard(&self.waiting, number);
         if self.task.is_finished() {
-            return Err(self.error(ErrorKind::Closed, "the bus was closed").with_retry(Retry::Never));
+            return Err(self
+                .error(ErrorKind::Closed, "the bus was closed")
+                .with_retry(Retry::Never));
         }
-        let message =
-            message.without_header(REPLY_TO).with_header(REPLY_TO, format!("{}.{number}", self.inbox));
+
+        let message = message
+            .without_header(REPLY_TO)
+            .with_header(REPLY_TO, format!("{}.{number}", self.inbox));
+
         let answered = timeout(within, async {
             self.bus.publish(message).await?;
-            reply.await.map_err(|_| self.error(ErrorKind::Closed, "the bus was closed"))
+            reply
+                .await
+                .map_err(|_| self.error(ErrorKind::Closed, "the bus was closed"))
         });
-        answered.await.unwrap_or_else(|_| Err(self.error(ErrorKind::Timeout, "no reply in time")))
+
+        answered
+            .await
+            .unwrap_or_else(|_| Err(self.error(ErrorKind::Timeout, "no reply in time")))
     }
 
     fn error(&self, kind: ErrorKind, text: &str) -> Error {
@@ -133,8 +155,17 @@ impl<B: Bus> Requester<B> {
 }
 
 fn hand_over(waiting: &Weak<PendingRequests>, reply: Message) {
-    let number = reply.topic().as_str().rsplit('.').next().and_then(|number| number.parse().ok());
-    let (Some(waiting), Some(number)) = (waiting.upgrade(), number) else { return };
+    let number = reply
+        .topic()
+        .as_str()
+        .rsplit('.')
+        .next()
+        .and_then(|number| number.parse().ok());
+
+    let (Some(waiting), Some(number)) = (waiting.upgrade(), number) else {
+        return;
+    };
+
     let sender = waiting.lock().remove(&number);
     if let Some(sender) = sender {
         // The send fails only if the caller has given up.

@@ -23,13 +23,13 @@ static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
 
 /// A [`Trie`] that many threads can match against without a lock while it changes.
 ///
-/// There are two copies. Threads read one, while a change is applied to the other; then the copies are swapped and the
-/// change is applied to the first as well. A change therefore costs twice as much as on a single trie, however many
-/// patterns there are. It waits for matches that began before the previous change. If such a match takes long, the
-/// change copies all patterns instead, once for each such match.
+/// There are two copies. Threads read one, while a change is applied to the other; then the copies are
+/// swapped and the change is applied to the first as well. A change therefore costs twice as much as on a
+/// single trie, however many patterns there are. It waits for matches that began before the previous change.
+/// If such a match takes long, the change copies all patterns instead, once for each such match.
 ///
-/// When a call has returned, every match that begins afterwards sees its change. A match sees all patterns as they were
-/// when it began. Its callback may change them.
+/// When a call has returned, every match that begins afterwards sees its change. A match sees all patterns as
+/// they were when it began. Its callback may change them.
 pub struct Routes<T> {
     /// The copy that is read.
     current: ArcSwap<Trie<T>>,
@@ -54,7 +54,11 @@ impl<T> Routes<T> {
     /// Creates an empty set.
     #[must_use]
     pub fn new() -> Self {
-        let other = StandbyTrie { trie: Arc::default(), missing: None };
+        let other = StandbyTrie {
+            trie: Arc::default(),
+            missing: None,
+        };
+
         Self {
             current: ArcSwap::default(),
             version: AtomicU64::new(next_version()),
@@ -67,8 +71,8 @@ impl<T> Routes<T> {
         self.current.load().for_each(topic, visit);
     }
 
-    /// Returns a number that no other routes have, and that differs after each change. A match that begins after this
-    /// call sees all changes of the version.
+    /// Returns a number that no other routes have, and that differs after each change. A match that begins
+    /// after this call sees all changes of the version.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
@@ -89,14 +93,22 @@ impl<T> Routes<T> {
 impl<T: Clone + PartialEq> Routes<T> {
     /// Adds `value` to `pattern`, even if the pattern already has an equal one.
     pub fn insert(&self, pattern: &Pattern, value: T) {
-        self.change(Change { pattern: pattern.clone(), value, is_new: true });
+        self.change(Change {
+            pattern: pattern.clone(),
+            value,
+            is_new: true,
+        });
     }
 
     /// Removes one value that equals `value` from `pattern`. Returns whether there was one.
     ///
     /// The value is dropped at once or, if a match still sees it, with the next change.
     pub fn remove(&self, pattern: &Pattern, value: &T) -> bool {
-        self.change(Change { pattern: pattern.clone(), value: value.clone(), is_new: false })
+        self.change(Change {
+            pattern: pattern.clone(),
+            value: value.clone(),
+            is_new: false,
+        })
     }
 
     fn change(&self, change: Change<T>) -> bool {
@@ -106,6 +118,7 @@ impl<T: Clone + PartialEq> Routes<T> {
         let before = other.catch_up();
         let removed = change.apply(Arc::make_mut(&mut other.trie));
         let is_done = change.is_new || removed.is_some();
+
         let mut after = None;
         if is_done {
             let last = self.current.swap(Arc::clone(&other.trie));
@@ -114,6 +127,7 @@ impl<T: Clone + PartialEq> Routes<T> {
             other.missing = Some(change);
             after = other.catch_up();
         }
+
         drop(other);
         // Drop these without the lock: dropping the last reference to a value may call this type again.
         drop((held_up, before, removed, after));
@@ -123,9 +137,13 @@ impl<T: Clone + PartialEq> Routes<T> {
 
 impl<T: Clone + PartialEq> StandbyTrie<T> {
     /// Waits until no thread reads this copy, but no longer than it takes to create a new one.
-    #[expect(clippy::disallowed_methods, reason = "the time affects only how long it waits")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the time affects only how long it waits"
+    )]
     fn wait(&mut self) {
-        let (began, patience) = (Instant::now(), COPY * self.trie.len() as u32);
+        let began = Instant::now();
+        let patience = COPY * self.trie.len() as u32;
         while Arc::get_mut(&mut self.trie).is_none() && began.elapsed() < patience {
             thread::yield_now();
         }
@@ -140,7 +158,8 @@ impl<T: Clone + PartialEq> StandbyTrie<T> {
         Some(mem::replace(self, Self { trie, missing: None }))
     }
 
-    /// Applies the missing change, unless a thread reads this copy. Returns the change and the value that it removed.
+    /// Applies the missing change, unless a thread reads this copy. Returns the change and the value that it
+    /// removed.
     fn catch_up(&mut self) -> Option<(Change<T>, Option<T>)> {
         let trie = Arc::get_mut(&mut self.trie)?;
         let change = self.missing.take()?;

@@ -15,8 +15,9 @@ backends::contract! {
     /// # Contract
     ///
     /// A subscription receives each message whose topic matches its pattern once, starting when
-    /// [`subscribe`](Self::subscribe) returns. Messages with the same publisher and key arrive in order. If messages are
-    /// lost, this is reported at their place, as [`Lagged`](crate::Event::Lagged) or [`Gap`](crate::Event::Gap).
+    /// [`subscribe`](Self::subscribe) returns. Messages with the same publisher and key arrive in order. If
+    /// messages are lost, this is reported at their place, as [`Lagged`](crate::Event::Lagged) or
+    /// [`Gap`](crate::Event::Gap).
     ///
     /// Implementors run the cases of `pubsub::conformance` (feature `conformance`).
     pub trait Bus: fmt::Debug + Send + Sync {
@@ -27,8 +28,9 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Self::close), `Invalid` for a message that is too large, otherwise the error of the
-        /// connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the message may have been published.
+        /// `Closed` after [`close`](Self::close), `Invalid` for a message that is too large, otherwise the
+        /// error of the connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the message may
+        /// have been published.
         ///
         /// # Cancel safety
         ///
@@ -50,8 +52,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Unsupported` for options that the backend does not have, `Invalid` for contradictory options, `Closed` after
-        /// [`close`](Self::close), otherwise the error of the connection.
+        /// `Unsupported` for options that the backend does not have, `Invalid` for contradictory options,
+        /// `Closed` after [`close`](Self::close), otherwise the error of the connection.
         ///
         /// # Cancel safety
         ///
@@ -69,8 +71,8 @@ backends::contract! {
         /// Returns an error if the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the bus. Later calls fail with `Closed`. Subscribers receive their queued messages, and then
-        /// [`Closed`](crate::Event::Closed). Closing twice is not an error. Cancel-safe.
+        /// Closes the bus. Later calls fail with `Closed`. Subscribers receive their queued messages, and
+        /// then [`Closed`](crate::Event::Closed). Closing twice is not an error. Cancel-safe.
         ///
         /// # Errors
         ///
@@ -79,8 +81,8 @@ backends::contract! {
     }
 }
 
-/// An object-safe version of [`Bus`], for a backend that is chosen at run time. Every `Bus` implements it, and an
-/// `Arc<dyn DynBus>` implements `Bus`.
+/// An object-safe version of [`Bus`], for a backend that is chosen at run time. Every `Bus` implements it,
+/// and an `Arc<dyn DynBus>` implements `Bus`.
 pub trait DynBus: fmt::Debug + Send + Sync {
     Bus!(declared);
 }
@@ -109,14 +111,14 @@ backends::capability! {
         pub groups: bool = false,
         /// Messages are stored and can be replayed: [`Options::start`].
         pub replay: bool = false,
-        /// Messages can be acknowledged. When a member of a group ends, its unacknowledged messages go to another member:
-        /// [`Options::acks`].
+        /// Messages can be acknowledged. When a member of a group ends, its unacknowledged messages go to
+        /// another member: [`Options::acks`].
         pub acks: bool = false,
-        /// [`Overflow::Block`](crate::Overflow::Block) is supported: publishers wait for subscribers, or messages are
-        /// stored until there is room.
+        /// [`Overflow::Block`](crate::Overflow::Block) is supported: publishers wait for subscribers, or
+        /// messages are stored until there is room.
         pub back_pressure: bool = false,
-        /// The maximum size of a message in bytes, including its key, its headers and about a hundred bytes that the
-        /// backend adds.
+        /// The maximum size of a message in bytes, including its key, its headers and about a hundred bytes
+        /// that the backend adds.
         pub max_bytes: usize = usize::MAX,
     }
 }

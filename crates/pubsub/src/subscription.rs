@@ -88,8 +88,8 @@ impl Subscription {
         }
     }
 
-    /// Waits for the next event, in order. Returns `None` after [`Closed`](Event::Closed). The call acknowledges the
-    /// previous message, unless [`Acks::Manual`] is set.
+    /// Waits for the next event, in order. Returns `None` after [`Closed`](Event::Closed). The call
+    /// acknowledges the previous message, unless [`Acks::Manual`] is set.
     ///
     /// Cancel-safe: a dropped call loses no event.
     pub async fn next(&mut self) -> Option<Event> {
@@ -115,8 +115,8 @@ impl Subscription {
         }
     }
 
-    /// Returns how far the subscription has acknowledged, for [`Start::After`](crate::Start::After). Returns `None` if
-    /// the backend does not store messages.
+    /// Returns how far the subscription has acknowledged, for [`Start::After`](crate::Start::After). Returns
+    /// `None` if the backend does not store messages.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
         self.link.as_ref()?.position()
@@ -135,28 +135,32 @@ impl Subscription {
         if self.link.is_some() {
             return self.poll_kept(waker);
         }
+
         if self.events.is_empty()
             && let Some(end) = self.take(waker)
         {
             return end;
         }
+
         Poll::Ready(self.events.pop())
     }
 
-    /// Polls a subscription whose messages may need acknowledgement. Like [`take`](Self::take), this stays out of
-    /// [`poll`](Self::poll), which most calls leave with an event that is there already.
+    /// Polls a subscription whose messages may need acknowledgement. Like [`take`](Self::take), this stays
+    /// out of [`poll`](Self::poll), which most calls leave with an event that is there already.
     #[inline(never)]
     fn poll_kept(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
         if let Some(last) = self.last.take() {
             last.acknowledge();
             self.link.iter_mut().for_each(|link| link.pass(last.place));
         }
+
         loop {
             if self.events.is_empty()
                 && let Some(end) = self.take(waker)
             {
                 return end;
             }
+
             let event = self.events.pop();
             if let Some(Event::Message(message)) = &event
                 && let Some(receipt) = message.receipt()
@@ -167,6 +171,7 @@ impl Subscription {
                 }
                 self.last = (self.acks == Acks::OnNext).then(|| receipt.clone());
             }
+
             return Poll::Ready(event);
         }
     }
@@ -177,6 +182,7 @@ impl Subscription {
         if self.has_ended {
             return Some(Poll::Ready(None));
         }
+
         match self.reader.read(&mut self.events, waker) {
             Read::Events(taken) => {
                 self.taken = self.taken.and(taken);
@@ -203,6 +209,7 @@ impl Stats {
                 Event::Closed => {}
             }
         }
+
         stats
     }
 

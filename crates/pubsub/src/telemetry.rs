@@ -1,9 +1,10 @@
 //! Metrics and traces of a bus, behind the features `metrics` and `tracing`.
 //!
-//! The counter `patterns.pubsub.published` counts published messages by outcome. The counter `patterns.pubsub.received`
-//! counts what the subscriptions of this process received: `delivered` messages, `lost` messages and `gaps`. The spans
-//! `patterns.pubsub.publish` and `patterns.pubsub.subscribe` cover the calls of the same names. All carry the labels of
-//! [`backends::telemetry`]. Without the features, this module compiles to nothing.
+//! The counter `patterns.pubsub.published` counts published messages by outcome. The counter
+//! `patterns.pubsub.received` counts what the subscriptions of this process received: `delivered` messages,
+//! `lost` messages and `gaps`. The spans `patterns.pubsub.publish` and `patterns.pubsub.subscribe` cover the
+//! calls of the same names. All carry the labels of [`backends::telemetry`]. Without the features, this
+//! module compiles to nothing.
 
 use backends::Result;
 
@@ -16,6 +17,7 @@ pub(crate) async fn publish<R: Results>(backend: &'static str, call: impl Future
         use tracing::Instrument as _;
         call.instrument(tracing::debug_span!("patterns.pubsub.publish", backend))
     };
+
     let results = call.await;
     published(backend, results.each());
     results
@@ -45,6 +47,7 @@ pub(crate) async fn subscribe<T>(backend: &'static str, call: impl Future<Output
         use tracing::Instrument as _;
         call.instrument(tracing::debug_span!("patterns.pubsub.subscribe", backend))
     };
+
     let _ = backend;
     call.await
 }
@@ -54,22 +57,30 @@ pub(crate) fn published(backend: &'static str, results: &[Result<()>]) {
     #[cfg(feature = "metrics")]
     for result in results {
         use backends::telemetry::{BACKEND, OP, OUTCOME};
-        let outcome = result.as_ref().map_or_else(|error| error.kind().as_str(), |()| "ok");
+        let outcome = result
+            .as_ref()
+            .map_or_else(|error| error.kind().as_str(), |()| "ok");
         let labels = [(BACKEND, backend), (OP, "publish"), (OUTCOME, outcome)];
         backends::telemetry::metrics::counter!("patterns.pubsub.published", &labels).increment(1);
     }
+
     let _ = (backend, results);
 }
 
 /// Counts the events that a subscription received.
 pub(crate) fn received(backend: &'static str, taken: Stats) {
     #[cfg(feature = "metrics")]
-    for (outcome, count) in [("delivered", taken.delivered), ("lost", taken.lost), ("gaps", taken.gaps)] {
+    for (outcome, count) in [
+        ("delivered", taken.delivered),
+        ("lost", taken.lost),
+        ("gaps", taken.gaps),
+    ] {
         use backends::telemetry::{BACKEND, OP, OUTCOME};
         if count > 0 {
             let labels = [(BACKEND, backend), (OP, "next"), (OUTCOME, outcome)];
             backends::telemetry::metrics::counter!("patterns.pubsub.received", &labels).increment(count);
         }
     }
+
     let _ = (backend, taken);
 }

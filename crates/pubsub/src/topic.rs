@@ -14,9 +14,10 @@ use name::{Name, invalid};
 
 /// The topic of a message: tokens separated by dots, such as `orders.eu.created`.
 ///
-/// A topic has at most 255 bytes and 32 tokens. Tokens are not empty, and contain no white space or control characters.
-/// No token is `*` or `>`, which are wildcards in a [`Pattern`](crate::Pattern). Topics are case-sensitive. (Kafka
-/// limits the names of its own topics to 249 bytes of ASCII letters, digits and `._-`.)
+/// A topic has at most 255 bytes and 32 tokens. Tokens are not empty, and contain no white space or control
+/// characters. No token is `*` or `>`, which are wildcards in a [`Pattern`](crate::Pattern). Topics are
+/// case-sensitive. (Kafka limits the names of its own topics to 249 bytes of ASCII letters, digits and
+/// `._-`.)
 ///
 /// Parse a topic once and reuse it: parsing computes what matching needs. Clones share the result.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,7 +34,11 @@ impl Topic {
         if name.is_literal() {
             Ok(Self(name))
         } else {
-            Err(invalid(text, "topic", "has a wildcard, which only patterns may have"))
+            Err(invalid(
+                text,
+                "topic",
+                "has a wildcard, which only patterns may have",
+            ))
         }
     }
 

@@ -1,9 +1,9 @@
 //! Finds the patterns that match a topic.
 //!
-//! The hash of a pattern is computed token by token. The patterns that can match a topic are the topic itself, and the
-//! topic with some tokens replaced by `*` or its end replaced by `>`. Their hashes follow from the topic's tokens, so
-//! no look-up waits for the previous one. [`Nodes`] record how patterns with wildcards continue after each prefix, so
-//! that a match does not have to try every combination.
+//! The hash of a pattern is computed token by token. The patterns that can match a topic are the topic
+//! itself, and the topic with some tokens replaced by `*` or its end replaced by `>`. Their hashes follow
+//! from the topic's tokens, so no look-up waits for the previous one. [`Nodes`] record how patterns with
+//! wildcards continue after each prefix, so that a match does not have to try every combination.
 
 use std::fmt;
 
@@ -22,10 +22,11 @@ use nodes::{Node, Nodes};
 use pattern_text::{Derivation, PatternText};
 use values::Values;
 
-/// A set of patterns, each with the values that were inserted with it. `T` is usually a handle to a subscriber.
+/// A set of patterns, each with the values that were inserted with it. `T` is usually a handle to a
+/// subscriber.
 ///
-/// A match allocates nothing. Its time depends on the number of tokens in the topic and of wildcards in the patterns,
-/// not on the number of patterns.
+/// A match allocates nothing. Its time depends on the number of tokens in the topic and of wildcards in the
+/// patterns, not on the number of patterns.
 #[derive(Clone)]
 pub struct Trie<T> {
     entries: HashTable<Entry<T>>,
@@ -33,7 +34,8 @@ pub struct Trie<T> {
     len: usize,
 }
 
-/// A pattern and its values, in one cache line. With many patterns, loading that line dominates the time of a look-up.
+/// A pattern and its values, in one cache line. With many patterns, loading that line dominates the time of a
+/// look-up.
 #[repr(align(64))]
 #[derive(Clone)]
 struct Entry<T> {
@@ -46,7 +48,11 @@ impl<T> Trie<T> {
     /// Creates an empty set.
     #[must_use]
     pub fn new() -> Self {
-        Self { entries: HashTable::new(), nodes: Nodes::new(), len: 0 }
+        Self {
+            entries: HashTable::new(),
+            nodes: Nodes::new(),
+            len: 0,
+        }
     }
 
     /// Returns the number of values. Values of equal patterns count separately.
@@ -65,11 +71,20 @@ impl<T> Trie<T> {
     pub fn insert(&mut self, pattern: &Pattern, value: T) {
         self.len += 1;
         let name = pattern.name();
-        match self.entries.entry(name.hash, |entry| entry.is(name), |entry| entry.hash) {
+
+        match self
+            .entries
+            .entry(name.hash, |entry| entry.is(name), |entry| entry.hash)
+        {
             Place::Occupied(entry) => entry.into_mut().values.push(value),
             Place::Vacant(place) => {
                 let pattern = PatternText::new(name.as_str());
-                place.insert(Entry { hash: name.hash, pattern, values: Values::One(value) });
+                place.insert(Entry {
+                    hash: name.hash,
+                    pattern,
+                    values: Values::One(value),
+                });
+
                 self.nodes.count(name, 1);
             }
         }
@@ -92,8 +107,15 @@ impl<T> Trie<T> {
     {
         let name = pattern.name();
         let mut entry = self.entries.find_entry(name.hash, |entry| entry.is(name)).ok()?;
-        let place = entry.get().values.as_slice().iter().position(|own| own == value)?;
+        let place = entry
+            .get()
+            .values
+            .as_slice()
+            .iter()
+            .position(|own| own == value)?;
+
         self.len -= 1;
+
         if let Values::Many(values) = &mut entry.get_mut().values
             && values.len() > 1
         {
@@ -103,6 +125,7 @@ impl<T> Trie<T> {
             }
             return Some(value);
         }
+
         self.nodes.count(name, -1);
         match entry.remove().0.values {
             Values::One(value) => Some(value),
@@ -113,13 +136,34 @@ impl<T> Trie<T> {
     /// Calls `visit` once for each value whose pattern matches `topic`, in no particular order.
     pub fn for_each<'a>(&'a self, topic: &Topic, mut visit: impl FnMut(&'a T)) {
         let topic = topic.name();
-        let mut search = Search { trie: self, topic, visit: &mut visit };
+        let mut search = Search {
+            trie: self,
+            topic,
+            visit: &mut visit,
+        };
+
         if self.entries.len() > self.nodes.patterns() {
-            search.visit(topic.hash, Derivation { stars: 0, depth: topic.tokens().len(), is_open: false });
+            search.visit(
+                topic.hash,
+                Derivation {
+                    stars: 0,
+                    depth: topic.tokens().len(),
+                    is_open: false,
+                },
+            );
         }
+
         if self.nodes.is_open {
-            search.visit(extend(ROOT, REST), Derivation { stars: 0, depth: 0, is_open: true });
+            search.visit(
+                extend(ROOT, REST),
+                Derivation {
+                    stars: 0,
+                    depth: 0,
+                    is_open: true,
+                },
+            );
         }
+
         if let Some(root) = self.nodes.root() {
             search.descend(root, 0, 0);
         }
@@ -134,39 +178,70 @@ struct Search<'a, 't, T, F> {
 }
 
 impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
-    /// Visits the patterns that begin like `node`: with the first `depth` tokens of the topic, and `*` in the places of
-    /// `stars`.
+    /// Visits the patterns that begin like `node`: with the first `depth` tokens of the topic, and `*` in the
+    /// places of `stars`.
     fn descend(&mut self, node: &Node, depth: usize, stars: u32) {
         let token = self.topic.tokens()[depth].hash;
         let star = stars | 1 << depth;
         let depth = depth + 1;
         let left = self.topic.tokens().len() - depth;
+
         for (step, token, stars) in [(&node.literal, token, stars), (&node.star, ONE, star)] {
             let hash = extend(node.hash, token);
             if left == 0 {
                 if step.ends > 0 {
-                    self.visit(hash, Derivation { stars, depth, is_open: false });
+                    self.visit(
+                        hash,
+                        Derivation {
+                            stars,
+                            depth,
+                            is_open: false,
+                        },
+                    );
                 }
+
                 continue;
             }
+
             if step.opens > 0 {
-                self.visit(extend(hash, REST), Derivation { stars, depth, is_open: true });
+                self.visit(
+                    extend(hash, REST),
+                    Derivation {
+                        stars,
+                        depth,
+                        is_open: true,
+                    },
+                );
             }
+
             if step.ends_with_star > 0 && left == 1 {
                 self.visit(
                     extend(hash, ONE),
-                    Derivation { stars: stars | 1 << depth, depth: depth + 1, is_open: false },
+                    Derivation {
+                        stars: stars | 1 << depth,
+                        depth: depth + 1,
+                        is_open: false,
+                    },
                 );
             }
+
             if step.goes_on == 0 {
                 continue;
             }
+
             if left == 1 {
-                // Only the last token is left. Without a wildcard, the pattern is the topic itself, which was visited
-                // first.
+                // Only the last token is left. Without a wildcard, the pattern is the topic itself, which was
+                // visited first.
                 if stars != 0 {
                     let last = self.topic.tokens()[depth].hash;
-                    self.visit(extend(hash, last), Derivation { stars, depth: depth + 1, is_open: false });
+                    self.visit(
+                        extend(hash, last),
+                        Derivation {
+                            stars,
+                            depth: depth + 1,
+                            is_open: false,
+                        },
+                    );
                 }
             } else if let Some(node) = self.trie.nodes.get(hash) {
                 self.descend(node, depth, stars);

@@ -44,15 +44,19 @@ fn redis() -> Setup<Case> {
     Setup::compiled(|case: &Case, url| {
         let config = backends::Config::parse(url)?;
         let prefix = testkit::unique("pubsub");
+
         let connect = || async {
             let redis = backends::Redis::connect(&config).await?;
             pubsub::RedisBus::with_prefix(redis, &prefix)
         };
+
         block_on(async {
-            let (bus, other) = (connect().await?, connect().await?);
+            let bus = connect().await?;
+            let other = connect().await?;
             case.run(Fixture::new(Arc::new(bus), Arc::new(other))).await;
             Ok::<(), backends::Error>(())
         })??;
+
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&capability))
@@ -70,7 +74,13 @@ fn kafka() -> Setup<Case> {
                 let kafka = backends::Kafka::connect(&config).await?;
                 KafkaBus::builder().prefix(&prefix).partitions(3).build(kafka)
             };
-            case.run(Fixture::new(Arc::new(connect().await?), Arc::new(connect().await?))).await;
+
+            case.run(Fixture::new(
+                Arc::new(connect().await?),
+                Arc::new(connect().await?),
+            ))
+            .await;
+
             clean::clean(url, &prefix).await
         })?
     })
@@ -83,5 +93,8 @@ fn kafka() -> Setup<Case> {
 }
 
 fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {
-    Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(case))
+    Ok(tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?
+        .block_on(case))
 }

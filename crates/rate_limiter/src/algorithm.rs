@@ -50,7 +50,10 @@ impl Algorithm {
     /// Whether the quota is counted in windows. The burst is then always the tokens of a period.
     #[must_use]
     pub const fn is_windowed(self) -> bool {
-        matches!(self, Self::FixedWindow | Self::SlidingWindowCounter | Self::SlidingWindowLog)
+        matches!(
+            self,
+            Self::FixedWindow | Self::SlidingWindowCounter | Self::SlidingWindowLog
+        )
     }
 }
 
@@ -64,7 +67,9 @@ impl FromStr for Algorithm {
     type Err = UnknownAlgorithm;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let known = Self::ALL.into_iter().find(|algorithm| backends::text::is_name(name, algorithm.as_str()));
+        let known = Self::ALL
+            .into_iter()
+            .find(|algorithm| backends::text::is_name(name, algorithm.as_str()));
         known.ok_or_else(|| UnknownAlgorithm { name: name.into() })
     }
 }

@@ -1,10 +1,11 @@
 //! The arithmetic shared by token bucket, GCRA and leaky bucket, which are three descriptions of one rule.
 //!
-//! The state is the instant at which the bucket is full again, as in virtual scheduling (ITU-T I.371). It takes two numbers, and a denial
-//! only reads them.
+//! The state is the instant at which the bucket is full again, as in virtual scheduling (ITU-T I.371). It
+//! takes two numbers, and a denial only reads them.
 //!
-//! A token is divided into `scale` units, so that a whole number of units flows in every tick: nothing is rounded, and no remainder is
-//! lost between calls. All values stay below 2^53, the range in which a Lua script counts exactly.
+//! A token is divided into `scale` units, so that a whole number of units flows in every tick: nothing is
+//! rounded, and no remainder is lost between calls. All values stay below 2^53, the range in which a Lua
+//! script counts exactly.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -34,8 +35,8 @@ pub(crate) struct Bucket {
     tick: NonZeroU64,
     /// Exactly one unit flows in per microsecond.
     is_simple: bool,
-    /// Ticks in the period of the quota. If a reading of the clock is further back than this, the clock was set back; a smaller difference
-    /// comes from concurrent threads.
+    /// Ticks in the period of the quota. If a reading of the clock is further back than this, the clock was
+    /// set back; a smaller difference comes from concurrent threads.
     period: u64,
 }
 
@@ -62,12 +63,15 @@ impl State for BucketState {
 
     #[inline]
     fn unpack(word: u64) -> Self {
-        Self { whole_at: word >> SPARE_BITS, spare: word & ((1 << SPARE_BITS) - 1) }
+        Self {
+            whole_at: word >> SPARE_BITS,
+            spare: word & ((1 << SPARE_BITS) - 1),
+        }
     }
 }
 
-/// Number of bits for `spare` in a packed state. They suffice for all rates that reduce to at most 2,048 tokens per tick, and leave room
-/// for microseconds from the Unix epoch to the year 2077.
+/// Number of bits for `spare` in a packed state. They suffice for all rates that reduce to at most 2,048
+/// tokens per tick, and leave room for microseconds from the Unix epoch to the year 2077.
 const SPARE_BITS: u32 = 11;
 const LAST_PACKED: u64 = 3 << 50;
 /// Packed states are below this.
@@ -78,81 +82,142 @@ pub(crate) struct BucketView<'a> {
     bucket: &'a Bucket,
     now: u64,
     tick: u64,
-    /// Ticks until tokens flow in again. Greater than 0 if a concurrent call with a later reading of the clock emptied the bucket first.
+    /// Ticks until tokens flow in again. Greater than 0 if a concurrent call with a later reading of the
+    /// clock emptied the bucket first.
     ahead: u64,
     /// Units missing from a full bucket.
     missing: u64,
 }
 
 impl Bucket {
-    /// Reduces the rate to lowest terms. If the units of a full bucket do not fit below 2^53, the tick is made coarser, which changes the
-    /// rate by at most 1 ppm.
+    /// Reduces the rate to lowest terms. If the units of a full bucket do not fit below 2^53, the tick is
+    /// made coarser, which changes the rate by at most 1 ppm.
     pub(crate) fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let micros = u64::try_from(quota.period().as_micros()).map_err(|_| QuotaError::Period)?;
         let divisor = gcd(quota.tokens(), micros);
-        let (inflow, exact_scale) = (quota.tokens() / divisor, micros / divisor);
+        let inflow = quota.tokens() / divisor;
+        let exact_scale = micros / divisor;
+
         // The largest scale whose full bucket, and a tick's inflow above it, stay below 2^53.
         let largest_scale = EXACT.saturating_sub(inflow) / quota.burst();
         let rounded = |tick: u64| (exact_scale + tick / 2) / tick;
+
         let mut tick = exact_scale.div_ceil(largest_scale.max(1));
         if rounded(tick) > largest_scale {
             tick += 1;
         }
+
         let scale = rounded(tick);
         let deviation = u128::from((scale * tick).abs_diff(exact_scale));
-        let capacity = quota.burst().checked_mul(scale).filter(|_| scale <= largest_scale);
-        let parts = (NonZeroU64::new(scale), NonZeroU64::new(inflow), NonZeroU64::new(tick), capacity);
+        let capacity = quota
+            .burst()
+            .checked_mul(scale)
+            .filter(|_| scale <= largest_scale);
+
+        let parts = (
+            NonZeroU64::new(scale),
+            NonZeroU64::new(inflow),
+            NonZeroU64::new(tick),
+            capacity,
+        );
+
         let (Some(scale), Some(inflow), Some(tick), Some(capacity)) = parts else {
             return Err(QuotaError::Uncountable);
         };
+
         let fill = capacity.div_ceil(inflow.get());
-        let longest = fill.checked_mul(tick.get()).filter(|longest| *longest <= LONGEST_FILL);
+        let longest = fill
+            .checked_mul(tick.get())
+            .filter(|longest| *longest <= LONGEST_FILL);
+
         let exact = deviation * 1_000_000 <= u128::from(exact_scale);
-        let Some(longest) = longest.filter(|_| exact) else { return Err(QuotaError::Uncountable) };
+        let Some(longest) = longest.filter(|_| exact) else {
+            return Err(QuotaError::Uncountable);
+        };
+
         let period = (micros / tick).max(1);
         let is_simple = inflow.get() == 1 && tick.get() == 1;
-        Ok(Self { burst: quota.burst(), scale, inflow, capacity, fill, longest, tick, is_simple, period })
+
+        Ok(Self {
+            burst: quota.burst(),
+            scale,
+            inflow,
+            capacity,
+            fill,
+            longest,
+            tick,
+            is_simple,
+            period,
+        })
     }
 
-    /// The fast path of taking `cost`, which is at most the burst, for rates with one unit per microsecond, which most rates are. `None`
-    /// for other rates, or if the clock was set back.
+    /// The fast path of taking `cost`, which is at most the burst, for rates with one unit per microsecond,
+    /// which most rates are. `None` for other rates, or if the clock was set back.
     #[inline(always)]
     pub(crate) fn take_simply(&self, state: &mut BucketState, now: u64, cost: u64) -> Option<Decision> {
         // Microseconds equal units, because one unit flows in per microsecond.
-        let (capacity, missing) = (self.longest, state.whole_at.saturating_sub(now));
+        let capacity = self.longest;
+        let missing = state.whole_at.saturating_sub(now);
         if !self.is_simple || missing > capacity {
             return None;
         }
+
         let missing = missing + cost * self.scale.get();
         if missing > capacity {
-            return Some(Decision::Denied { retry_after: Duration::from_micros(missing - capacity) });
+            return Some(Decision::Denied {
+                retry_after: Duration::from_micros(missing - capacity),
+            });
         }
-        *state = BucketState { whole_at: now + missing, spare: 0 };
-        Some(Decision::allowed((capacity - missing) / self.scale, Duration::from_micros(missing)))
+
+        *state = BucketState {
+            whole_at: now + missing,
+            spare: 0,
+        };
+        Some(Decision::allowed(
+            (capacity - missing) / self.scale,
+            Duration::from_micros(missing),
+        ))
     }
 
     /// `take_simply` for one token on a packed state. It avoids the divisions that a full decision needs.
     #[inline(always)]
     pub(crate) fn allow_simply(&self, word: u64, now: u64) -> Option<(u64, bool)> {
-        let (capacity, missing) = (self.longest, (word >> SPARE_BITS).saturating_sub(now));
+        let capacity = self.longest;
+        let missing = (word >> SPARE_BITS).saturating_sub(now);
         if !self.is_simple || missing > capacity {
             return None;
         }
+
         let missing = missing + self.scale.get();
         if missing > capacity {
             return Some((word, false));
         }
-        Some((BucketState { whole_at: now + missing, spare: 0 }.pack()?, true))
+
+        Some((
+            BucketState {
+                whole_at: now + missing,
+                spare: 0,
+            }
+            .pack()?,
+            true,
+        ))
     }
 
-    /// The numbers that the Lua script needs: burst, units per token and per tick, the tick, and the ticks of the period.
+    /// The numbers that the Lua script needs: burst, units per token and per tick, the tick, and the ticks of
+    /// the period.
     #[cfg(feature = "redis")]
     pub(crate) const fn numbers(&self) -> [u64; 5] {
-        [self.burst, self.scale.get(), self.inflow.get(), self.tick.get(), self.period]
+        [
+            self.burst,
+            self.scale.get(),
+            self.inflow.get(),
+            self.tick.get(),
+            self.period,
+        ]
     }
 
-    /// Whether a packed state is further ahead than an empty bucket at `now`. Written like `allow_simply`, so that the compiler reuses the
-    /// comparison.
+    /// Whether a packed state is further ahead than an empty bucket at `now`. Written like `allow_simply`, so
+    /// that the compiler reuses the comparison.
     #[inline(always)]
     pub(crate) const fn is_ahead(&self, word: u64, now: u64) -> bool {
         (word >> SPARE_BITS).saturating_sub(now) > self.longest
@@ -163,18 +228,38 @@ impl Bucket {
     pub(crate) fn view(&self, state: &mut BucketState, now: u64) -> BucketView<'_> {
         let now = now.min(LATEST);
         let tick = self.ticks(now);
-        let whole =
-            if self.tick.get() == 1 { state.whole_at } else { state.whole_at.div_ceil(self.tick.get()) };
+        let whole = if self.tick.get() == 1 {
+            state.whole_at
+        } else {
+            state.whole_at.div_ceil(self.tick.get())
+        };
+
         let ticks = whole.saturating_sub(tick);
-        let (missing, ahead) = if ticks == 0 { (0, 0) } else { self.missing(state, tick, ticks) };
-        BucketView { bucket: self, now, tick, ahead, missing }
+        let (missing, ahead) = if ticks == 0 {
+            (0, 0)
+        } else {
+            self.missing(state, tick, ticks)
+        };
+
+        BucketView {
+            bucket: self,
+            now,
+            tick,
+            ahead,
+            missing,
+        }
     }
 
     /// The missing units of a bucket that is full in `ticks`, and the ticks until tokens flow in again.
     #[inline]
     fn missing(&self, state: &mut BucketState, tick: u64, ticks: u64) -> (u64, u64) {
         // A spare of another quota may exceed this one's tick. It is ignored then.
-        let spare = if state.spare < self.inflow.get() { state.spare } else { 0 };
+        let spare = if state.spare < self.inflow.get() {
+            state.spare
+        } else {
+            0
+        };
+
         // Compare before multiplying, so that the products stay below 2^53.
         if ticks <= self.fill {
             return ((ticks * self.inflow.get() - spare).min(self.capacity), 0);
@@ -184,11 +269,13 @@ impl Bucket {
 
     #[cold]
     fn missing_more(&self, state: &mut BucketState, tick: u64, ticks: u64) -> (u64, u64) {
-        // The bucket was emptied in the future. If it is only slightly ahead, a concurrent thread read the clock later but came first:
-        // nothing flows in until then. If it is further ahead, the clock was set back or the quota has changed: the bucket is empty now.
+        // The bucket was emptied in the future. If it is only slightly ahead, a concurrent thread read the
+        // clock later but came first: nothing flows in until then. If it is further ahead, the clock was set
+        // back or the quota has changed: the bucket is empty now.
         if ticks - self.fill <= self.period {
             return (self.capacity, ticks - self.fill);
         }
+
         *state = self.state(tick, self.capacity);
         (self.capacity, 0)
     }
@@ -197,18 +284,29 @@ impl Bucket {
     #[inline]
     fn state(&self, tick: u64, missing: u64) -> BucketState {
         let fill = self.ticks_to_fill(missing);
-        BucketState { whole_at: (tick + fill) * self.tick.get(), spare: fill * self.inflow.get() - missing }
+        BucketState {
+            whole_at: (tick + fill) * self.tick.get(),
+            spare: fill * self.inflow.get() - missing,
+        }
     }
 
     /// The ticks in which `units` flow in.
     #[inline]
     fn ticks_to_fill(&self, units: u64) -> u64 {
-        if self.inflow.get() == 1 { units } else { units.div_ceil(self.inflow.get()) }
+        if self.inflow.get() == 1 {
+            units
+        } else {
+            units.div_ceil(self.inflow.get())
+        }
     }
 
     #[inline]
     fn ticks(&self, micros: u64) -> u64 {
-        if self.tick.get() == 1 { micros } else { micros / self.tick }
+        if self.tick.get() == 1 {
+            micros
+        } else {
+            micros / self.tick
+        }
     }
 
     /// The units of `tokens`, at most those of a full bucket.
@@ -251,12 +349,20 @@ impl BucketView<'_> {
         self.bucket.state(self.tick, self.missing)
     }
 
-    /// Gives back `cost` tokens that were taken at `taken_at`, except those that have flowed in since, and returns the new state.
+    /// Gives back `cost` tokens that were taken at `taken_at`, except those that have flowed in since, and
+    /// returns the new state.
     pub(crate) fn give(&mut self, cost: u64, taken_at: u64) -> BucketState {
         let bucket = self.bucket;
         let ticks = self.tick.saturating_sub(bucket.ticks(taken_at));
-        let flowed = if ticks < bucket.fill { ticks * bucket.inflow.get() } else { bucket.capacity };
-        self.missing = self.missing.saturating_sub(bucket.units(cost).saturating_sub(flowed));
+        let flowed = if ticks < bucket.fill {
+            ticks * bucket.inflow.get()
+        } else {
+            bucket.capacity
+        };
+
+        self.missing = self
+            .missing
+            .saturating_sub(bucket.units(cost).saturating_sub(flowed));
         bucket.state(self.tick + self.ahead, self.missing)
     }
 
@@ -295,14 +401,17 @@ pub(crate) struct WordRequest<'a> {
 }
 
 impl WordBucket {
-    /// The highest inflow per tick that leaves room for a clock that counts from the Unix epoch, until the year 2112.
+    /// The highest inflow per tick that leaves room for a clock that counts from the Unix epoch, until the
+    /// year 2112.
     const MOST_INFLOW: u64 = 1 << 11;
     const LAST_TICK: u64 = 1 << 52;
 
     pub(crate) fn new(bucket: Bucket) -> Option<Self> {
         let inflow = bucket.inflow.get();
-        (inflow <= Self::MOST_INFLOW)
-            .then(|| Self { bucket, furthest: bucket.capacity + bucket.period * inflow })
+        (inflow <= Self::MOST_INFLOW).then(|| Self {
+            bucket,
+            furthest: bucket.capacity + bucket.period * inflow,
+        })
     }
 
     /// Prepares to take `cost` tokens at `now`.
@@ -317,11 +426,27 @@ impl WordBucket {
         if cost > bucket.burst {
             return Err(Decision::NeverFits { burst: bucket.burst });
         }
+
         // Time stops after centuries on the clock, so that nothing below overflows.
         let tick = bucket.ticks(now).min(Self::LAST_TICK);
-        let units = if bucket.inflow.get() == 1 { tick } else { tick * bucket.inflow.get() };
-        let (cost, latest) = (cost * bucket.scale.get(), units + bucket.capacity);
-        Ok(WordRequest { bucket, now, tick, units, cost, latest, furthest: units + self.furthest })
+        let units = if bucket.inflow.get() == 1 {
+            tick
+        } else {
+            tick * bucket.inflow.get()
+        };
+
+        let cost = cost * bucket.scale.get();
+        let latest = units + bucket.capacity;
+
+        Ok(WordRequest {
+            bucket,
+            now,
+            tick,
+            units,
+            cost,
+            latest,
+            furthest: units + self.furthest,
+        })
     }
 }
 
@@ -339,8 +464,8 @@ impl WordRequest<'_> {
         word > self.latest
     }
 
-    /// The word of an empty bucket, if this one is from before the clock was set back. As in `Bucket::missing`, a small difference comes
-    /// from a concurrent thread.
+    /// The word of an empty bucket, if this one is from before the clock was set back. As in
+    /// `Bucket::missing`, a small difference comes from a concurrent thread.
     #[inline]
     pub(crate) fn mend(&self, word: u64) -> Option<u64> {
         (word > self.furthest).then_some(self.latest)
@@ -350,12 +475,21 @@ impl WordRequest<'_> {
     #[inline]
     pub(crate) fn decision(&self, word: u64, taken: bool) -> Decision {
         let missing = word.saturating_sub(self.units);
-        let view = BucketView { bucket: self.bucket, now: self.now, tick: self.tick, ahead: 0, missing };
+        let view = BucketView {
+            bucket: self.bucket,
+            now: self.now,
+            tick: self.tick,
+            ahead: 0,
+            missing,
+        };
+
         if taken {
             Decision::allowed(view.tokens(), view.until_whole())
         } else {
             let allowed = self.bucket.capacity - self.cost;
-            Decision::Denied { retry_after: view.until_missing_at_most(allowed) }
+            Decision::Denied {
+                retry_after: view.until_missing_at_most(allowed),
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The cases that every backend of this crate must pass. Run them if you implement one.
 //!
-//! A case gets a [`Fixture`]: a store, and the means to advance the time that the store sees. It panics if the store breaks the
-//! [contract](crate::Store). Cases that hold for every algorithm run once for each, under separate names.
+//! A case gets a [`Fixture`]: a store, and the means to advance the time that the store sees. It panics if
+//! the store breaks the [contract](crate::Store). Cases that hold for every algorithm run once for each,
+//! under separate names.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,7 +37,11 @@ backends::conformance_case!(Fixture, Capability);
 /// Every case.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    every::cases().into_iter().chain(single::cases()).chain(releases::cases()).collect()
+    every::cases()
+        .into_iter()
+        .chain(single::cases())
+        .chain(releases::cases())
+        .collect()
 }
 
 backends::impl_debug!(Fixture { store, prefix });
@@ -44,14 +49,23 @@ backends::impl_debug!(Fixture { store, prefix });
 impl Fixture {
     /// A fixture whose keys begin with `prefix`. No other fixture on the same server may have it.
     pub fn new(store: Arc<dyn DynStore>, time: Arc<dyn Time>, prefix: impl Into<Arc<str>>) -> Self {
-        Self { store, time, prefix: prefix.into(), algorithm: Algorithm::TokenBucket, is_brief: false }
+        Self {
+            store,
+            time,
+            prefix: prefix.into(),
+            algorithm: Algorithm::TokenBucket,
+            is_brief: false,
+        }
     }
 
-    /// For a store that takes milliseconds for a decision: the long cases make hundreds of decisions instead of thousands, and 4 callers
-    /// compete instead of 64.
+    /// For a store that takes milliseconds for a decision: the long cases make hundreds of decisions instead
+    /// of thousands, and 4 callers compete instead of 64.
     #[must_use]
     pub fn brief(self) -> Self {
-        Self { is_brief: true, ..self }
+        Self {
+            is_brief: true,
+            ..self
+        }
     }
 
     /// Chooses the size of a case.
@@ -70,7 +84,10 @@ impl Fixture {
     }
 
     async fn advance(&self, by: Duration) {
-        self.time.advance(by).await.unwrap_or_else(|error| panic!("the time did not move: {error}"));
+        self.time
+            .advance(by)
+            .await
+            .unwrap_or_else(|error| panic!("the time did not move: {error}"));
     }
 
     async fn try_ask(&self, key: &str, limit: &Limit, ask: Ask) -> Result<Answer> {
@@ -108,5 +125,7 @@ impl Fixture {
 
 /// The time to wait after a denied request.
 fn retry_after(decision: Decision) -> Duration {
-    decision.retry_after().unwrap_or_else(|| panic!("expected a denial, got {decision:?}"))
+    decision
+        .retry_after()
+        .unwrap_or_else(|| panic!("expected a denial, got {decision:?}"))
 }

@@ -27,7 +27,11 @@ pub enum Decision {
 impl Decision {
     #[inline]
     pub(crate) const fn allowed(remaining: u64, reset_after: Duration) -> Self {
-        Self::Allowed { delay: Duration::ZERO, remaining, reset_after }
+        Self::Allowed {
+            delay: Duration::ZERO,
+            remaining,
+            reset_after,
+        }
     }
 
     /// Whether the request may go ahead.

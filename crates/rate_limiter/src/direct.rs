@@ -13,8 +13,8 @@ use crate::{
 
 /// A limiter without keys: one limit for everything, in the memory of this process.
 ///
-/// Token bucket, GCRA and leaky bucket are kept in one word and updated by compare-and-swap. Rates that do not reduce to few tokens per
-/// tick, and all other algorithms, use a lock.
+/// Token bucket, GCRA and leaky bucket are kept in one word and updated by compare-and-swap. Rates that do
+/// not reduce to few tokens per tick, and all other algorithms, use a lock.
 ///
 /// ```
 /// use rate_limiter::{Direct, Limit};
@@ -53,16 +53,18 @@ impl<C: Clock> Direct<C> {
         Self { limit, clock, cell }
     }
 
-    /// Whether a request of cost 1 may go ahead. Under a leaky bucket as a queue it may have to wait first: use
-    /// [`try_acquire`](Self::try_acquire), which returns the delay.
+    /// Whether a request of cost 1 may go ahead. Under a leaky bucket as a queue it may have to wait first:
+    /// use [`try_acquire`](Self::try_acquire), which returns the delay.
     #[inline]
     pub fn try_allow(&self) -> bool {
         match &self.cell {
             StateCell::Word(bucket, word) => {
-                bucket.request(self.now(), 1).is_ok_and(|request| match take(&request, word) {
-                    Some((_, taken)) => taken,
-                    None => self.take_again(bucket, word, 1).is_allowed(),
-                })
+                bucket
+                    .request(self.now(), 1)
+                    .is_ok_and(|request| match take(&request, word) {
+                        Some((_, taken)) => taken,
+                        None => self.take_again(bucket, word, 1).is_allowed(),
+                    })
             }
             StateCell::Locked(state) => self.take_locked(state, 1).is_allowed(),
         }
@@ -78,6 +80,7 @@ impl<C: Clock> Direct<C> {
         if cost == 0 {
             return Err(no_cost(memory::BACKEND));
         }
+
         Ok(match &self.cell {
             StateCell::Word(bucket, word) => self.take_word(bucket, word, self.now(), cost),
             StateCell::Locked(state) => self.take_locked(state, cost),
@@ -118,11 +121,13 @@ impl<C: Clock> Direct<C> {
                 Ok(request) => request,
                 Err(never_fits) => return never_fits,
             };
+
             let (next, taken) = match (request.take(seen), request.mend(seen)) {
                 (Some(next), _) => (next, true),
                 (None, Some(mended)) => (mended, false),
                 (None, None) => return request.decision(seen, false),
             };
+
             match word.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return request.decision(next, taken),
                 Err(other) => seen = other,
@@ -137,16 +142,21 @@ impl<C: Clock> Direct<C> {
     }
 }
 
-/// Takes from a word that other threads use concurrently. Returns the word as it was left or found, and whether the cost was taken; `None`
-/// if the word is ahead of the request.
+/// Takes from a word that other threads use concurrently. Returns the word as it was left or found, and
+/// whether the cost was taken; `None` if the word is ahead of the request.
 #[inline]
 fn take(request: &WordRequest<'_>, word: &AtomicU64) -> Option<(u64, bool)> {
     // The word publishes no other data, so relaxed ordering is sufficient.
     let mut seen = word.load(Ordering::Relaxed);
     loop {
         let Some(next) = request.take(seen) else {
-            return if request.is_ahead(seen) { None } else { Some((seen, false)) };
+            return if request.is_ahead(seen) {
+                None
+            } else {
+                Some((seen, false))
+            };
         };
+
         match word.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
             Ok(_) => return Some((next, true)),
             Err(other) => seen = other,

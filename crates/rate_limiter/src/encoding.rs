@@ -1,7 +1,7 @@
 //! The byte encoding of a key's state, for stores that do not interpret it.
 //!
-//! A version, followed by a letter and big-endian numbers for each state. Several limits on one key are a list, and so are the slots of a
-//! named limit.
+//! A version, followed by a letter and big-endian numbers for each state. Several limits on one key are a
+//! list, and so are the slots of a named limit.
 
 use crate::{
     BucketState, LimitState, State as _,
@@ -35,12 +35,25 @@ fn put(out: &mut Vec<u8>, state: &AnyState) {
         out.push(letter);
         numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
     };
+
     match state {
         AnyState::Fresh => numbers(b'-', &[]),
         AnyState::Bucket(BucketState { whole_at, spare }) => numbers(b'b', &[*whole_at, *spare]),
         AnyState::Window(WindowState { end, taken }) => numbers(b'f', &[*end, *taken]),
-        AnyState::Counter(CounterState { end, before, taken, period_log2 }) => {
-            numbers(b'c', &[*end, u64::from(*before) << 32 | u64::from(*taken), u64::from(*period_log2)]);
+        AnyState::Counter(CounterState {
+            end,
+            before,
+            taken,
+            period_log2,
+        }) => {
+            numbers(
+                b'c',
+                &[
+                    *end,
+                    u64::from(*before) << 32 | u64::from(*taken),
+                    u64::from(*period_log2),
+                ],
+            );
         }
         AnyState::Log(log) => {
             numbers(b'l', &[log.fresh_at(), log.entries().count() as u64]);
@@ -68,11 +81,20 @@ fn take(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
     let letter = *bytes.split_off_first()?;
     Some(match letter {
         b'-' => AnyState::Fresh,
-        b'b' => AnyState::Bucket(BucketState { whole_at: number(bytes)?, spare: number(bytes)? }),
-        b'f' => AnyState::Window(WindowState { end: number(bytes)?, taken: number(bytes)? }),
+        b'b' => AnyState::Bucket(BucketState {
+            whole_at: number(bytes)?,
+            spare: number(bytes)?,
+        }),
+        b'f' => AnyState::Window(WindowState {
+            end: number(bytes)?,
+            taken: number(bytes)?,
+        }),
         b'c' => {
-            let (end, counts) = (number(bytes)?, number(bytes)?);
-            let (before, taken) = ((counts >> 32) as u32, counts as u32);
+            let end = number(bytes)?;
+            let counts = number(bytes)?;
+            let before = (counts >> 32) as u32;
+            let taken = counts as u32;
+
             AnyState::Counter(CounterState {
                 end,
                 before,
@@ -81,21 +103,34 @@ fn take(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
             })
         }
         b'l' => {
-            let (fresh_at, count) = (number(bytes)?, number(bytes)?);
+            let fresh_at = number(bytes)?;
+            let count = number(bytes)?;
+
             let entries = bytes.split_off(..usize::try_from(count).ok()?.checked_mul(12)?)?;
             let entries = entries.chunks_exact(12).map(|entry| {
                 let (at, cost) = entry.split_at(8);
-                Some((u64::from_be_bytes(at.try_into().ok()?), u32::from_be_bytes(cost.try_into().ok()?)))
+                Some((
+                    u64::from_be_bytes(at.try_into().ok()?),
+                    u32::from_be_bytes(cost.try_into().ok()?),
+                ))
             });
-            AnyState::Log(Box::new(LogState::from_entries(fresh_at, entries.collect::<Option<Vec<_>>>()?)?))
+
+            AnyState::Log(Box::new(LogState::from_entries(
+                fresh_at,
+                entries.collect::<Option<Vec<_>>>()?,
+            )?))
         }
         b'a' if depth > 0 => {
-            let count = usize::try_from(number(bytes)?).ok().filter(|count| *count <= bytes.len())?;
+            let count = usize::try_from(number(bytes)?)
+                .ok()
+                .filter(|count| *count <= bytes.len())?;
             let states = (0..count).map(|_| take(bytes, depth - 1));
             AnyState::All(states.collect::<Option<_>>()?)
         }
         b'p' if depth > 0 => {
-            let count = usize::try_from(number(bytes)?).ok().filter(|count| *count <= bytes.len())?;
+            let count = usize::try_from(number(bytes)?)
+                .ok()
+                .filter(|count| *count <= bytes.len())?;
             AnyState::Slots((0..count).map(|_| slot(bytes)).collect::<Option<_>>()?)
         }
         _ => return None,
@@ -103,12 +138,21 @@ fn take(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
 }
 
 fn slot(bytes: &mut &[u8]) -> Option<Slot> {
-    let id = PartId { period: number(bytes)?, variant: number(bytes)? };
-    Some(Slot { id, state: take(bytes, 0)? })
+    let id = PartId {
+        period: number(bytes)?,
+        variant: number(bytes)?,
+    };
+    Some(Slot {
+        id,
+        state: take(bytes, 0)?,
+    })
 }
 
 fn number(bytes: &mut &[u8]) -> Option<u64> {
-    bytes.split_off(..8).and_then(|number| number.try_into().ok()).map(u64::from_be_bytes)
+    bytes
+        .split_off(..8)
+        .and_then(|number| number.try_into().ok())
+        .map(u64::from_be_bytes)
 }
 
 #[cfg(test)]
@@ -122,15 +166,18 @@ mod tests {
             .into_iter()
             .map(|algorithm| Limit::new(algorithm, "9999/7s".parse().unwrap()).unwrap())
             .collect();
+
         let all = Limit::all_of(limits.iter().cloned()).unwrap();
         for limit in limits.iter().chain([&all, &all.clone().named("api")]) {
             let mut state = LimitState::default();
             for step in 0..40_u32 {
                 let bytes = encode(&state);
                 assert_eq!(decode(&bytes).as_ref(), Some(&state));
+
                 for cut in 0..bytes.len() {
                     assert_eq!(decode(&bytes[..cut]), None);
                 }
+
                 let now = 1_700_000_000_000_000 + u64::from(step) * 300_001;
                 limit.change_stored(&mut state, now, |state| limit.take(state, now, 1 + step * 20));
             }

@@ -1,7 +1,8 @@
 //! Decisions while the store does not answer.
 //!
-//! A store that is down, frozen or unresponsive must not stop the service that uses it. When a request exceeds its deadline, the decision
-//! is made locally. Later requests are decided locally at once, except for one in a while, which probes the store.
+//! A store that is down, frozen or unresponsive must not stop the service that uses it. When a request
+//! exceeds its deadline, the decision is made locally. Later requests are decided locally at once, except for
+//! one in a while, which probes the store.
 
 use std::{
     fmt,
@@ -38,9 +39,10 @@ pub enum OnStoreError {
 
 /// A store that answers even while the store behind it does not.
 ///
-/// With [`OnStoreError::Local`], there is no burst when the store is back, even if it has lost its state. A key that has used a third of
-/// its local share is refused a third of its quota, until the local tokens have flowed in again. Other keys have their whole quota. With
-/// several parts, the one with the fewest tokens left counts.
+/// With [`OnStoreError::Local`], there is no burst when the store is back, even if it has lost its state. A
+/// key that has used a third of its local share is refused a third of its quota, until the local tokens have
+/// flowed in again. Other keys have their whole quota. With several parts, the one with the fewest tokens
+/// left counts.
 pub struct Fallback<S, C = PreciseClock> {
     store: S,
     clock: C,
@@ -81,11 +83,17 @@ pub struct FallbackStats {
 }
 
 impl Fallback<()> {
-    /// A builder with the defaults: a deadline of 40 ms for the store, and room for 1,048,576 keys while it is down.
+    /// A builder with the defaults: a deadline of 40 ms for the store, and room for 1,048,576 keys while it
+    /// is down.
     #[must_use]
     pub fn builder(on_error: OnStoreError) -> FallbackBuilder {
         let deadline = Duration::from_millis(40);
-        FallbackBuilder { on_error, deadline, max_keys: 1 << 20, clock: PreciseClock::new() }
+        FallbackBuilder {
+            on_error,
+            deadline,
+            max_keys: 1 << 20,
+            clock: PreciseClock::new(),
+        }
     }
 }
 
@@ -99,13 +107,21 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     /// Sets the maximum number of keys that are tracked while the store is down.
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
-        Self { max_keys: keys, ..self }
+        Self {
+            max_keys: keys,
+            ..self
+        }
     }
 
     /// Sets the clock.
     #[must_use]
     pub fn clock<D: Clock + Clone>(self, clock: D) -> FallbackBuilder<D> {
-        FallbackBuilder { on_error: self.on_error, deadline: self.deadline, max_keys: self.max_keys, clock }
+        FallbackBuilder {
+            on_error: self.on_error,
+            deadline: self.deadline,
+            max_keys: self.max_keys,
+            clock,
+        }
     }
 
     /// Builds a fallback for `store`.
@@ -120,11 +136,15 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
             let message = format!("the fraction is {fraction}; it must be above 0 and at most 1");
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
+
         Ok(Fallback {
             store,
             on_error: self.on_error,
             deadline: self.deadline,
-            local: Memory::builder().clock(self.clock.clone()).max_keys(self.max_keys).build()?,
+            local: Memory::builder()
+                .clock(self.clock.clone())
+                .max_keys(self.max_keys)
+                .build()?,
             clock: self.clock,
             shares: Mutex::default(),
             next_attempt: AtomicU64::new(0),
@@ -165,7 +185,8 @@ impl<S: Store, C: Clock> Fallback<S, C> {
     }
 
     fn decided_by(&self, limit: &Limit) -> Result<DecidedBy> {
-        let (now, next) = (self.now(), self.next_attempt.load(Ordering::Relaxed));
+        let now = self.now();
+        let next = self.next_attempt.load(Ordering::Relaxed);
         if next != 0 {
             let pause = self.pause.load(Ordering::Relaxed) + span(self.deadline.as_micros());
             let is_chosen = now >= next
@@ -173,12 +194,17 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                     .next_attempt
                     .compare_exchange(next, now + pause, Ordering::Relaxed, Ordering::Relaxed)
                     .is_ok();
+
             if !is_chosen {
                 return Ok(DecidedBy::Here);
             }
         }
+
         let last_down = self.last_down.load(Ordering::Relaxed);
-        let OnStoreError::Local { fraction } = self.on_error else { return Ok(DecidedBy::Store) };
+        let OnStoreError::Local { fraction } = self.on_error else {
+            return Ok(DecidedBy::Store);
+        };
+
         if last_down == 0 || now > last_down.saturating_add(time_to_forget(limit)) {
             return Ok(DecidedBy::Store);
         }
@@ -198,10 +224,15 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                 #[cfg(feature = "metrics")]
                 backends::telemetry::metrics::counter!("patterns.rate_limiter.store_errors", backends::telemetry::BACKEND => self.store.capability().backend)
                     .increment(1);
-                let (now, pause) = (self.now(), self.pause.load(Ordering::Relaxed));
+
+                let now = self.now();
+                let pause = self.pause.load(Ordering::Relaxed);
                 self.last_down.fetch_max(now, Ordering::Relaxed);
                 self.next_attempt.store(now + pause, Ordering::Relaxed);
-                self.pause.store((2 * pause).min(span(LONGEST_PAUSE.as_micros())), Ordering::Relaxed);
+                self.pause.store(
+                    (2 * pause).min(span(LONGEST_PAUSE.as_micros())),
+                    Ordering::Relaxed,
+                );
                 None
             }
         }
@@ -211,15 +242,35 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         let now = self.now();
         self.count_here();
         self.last_down.fetch_max(now, Ordering::Relaxed);
-        let taken = if matches!(ask, Ask::Peek(_)) { 0 } else { ask.cost() };
+
+        let taken = if matches!(ask, Ask::Peek(_)) {
+            0
+        } else {
+            ask.cost()
+        };
+
         match self.on_error {
-            OnStoreError::Allow => {
-                Ok(Answer { decision: Decision::allowed(0, Duration::ZERO), taken, at: now })
-            }
+            OnStoreError::Allow => Ok(Answer {
+                decision: Decision::allowed(0, Duration::ZERO),
+                taken,
+                at: now,
+            }),
             OnStoreError::Deny => {
-                let until = self.next_attempt.load(Ordering::Relaxed).saturating_sub(now).max(1);
-                let decision = Decision::Denied { retry_after: Duration::from_micros(until) };
-                Ok(Answer { decision, taken: 0, at: now })
+                let until = self
+                    .next_attempt
+                    .load(Ordering::Relaxed)
+                    .saturating_sub(now)
+                    .max(1);
+
+                let decision = Decision::Denied {
+                    retry_after: Duration::from_micros(until),
+                };
+
+                Ok(Answer {
+                    decision,
+                    taken: 0,
+                    at: now,
+                })
             }
             OnStoreError::Local { fraction } => self.local.try_ask(key, &self.share(limit, fraction)?, ask),
         }
@@ -227,16 +278,19 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
     fn count_here(&self) {
         self.decided_here.fetch_add(1, Ordering::Relaxed);
+
         let policy = match self.on_error {
             OnStoreError::Allow => "allow",
             OnStoreError::Deny => "deny",
             OnStoreError::Local { .. } => "local",
         };
+
         telemetry::decided_here(self.store.capability().backend, policy);
     }
 
-    /// Corrects an answer of the store, which does not know what was granted while it was down. If `key` has used a third of its local
-    /// `share`, other processes have probably granted as much, so it must leave a third of `limit` in the store.
+    /// Corrects an answer of the store, which does not know what was granted while it was down. If `key` has
+    /// used a third of its local `share`, other processes have probably granted as much, so it must leave a
+    /// third of `limit` in the store.
     async fn hold_back(
         &self,
         key: &[u8],
@@ -245,16 +299,26 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         ask: Ask,
         answer: Answer,
     ) -> Result<Answer> {
-        let Decision::Allowed { delay, remaining, reset_after } = answer.decision else { return Ok(answer) };
+        let Decision::Allowed {
+            delay,
+            remaining,
+            reset_after,
+        } = answer.decision
+        else {
+            return Ok(answer);
+        };
+
         let unused = match self.local.try_ask(key, share, Ask::Peek(1))?.decision {
             Decision::Allowed { remaining, .. } => remaining + 1,
             _ => 0,
         };
+
         let used = burst(share).saturating_sub(unused);
         let held = (u128::from(burst(limit)) * u128::from(used)).div_ceil(burst(share).into()) as u64;
 
         let excess = u32::try_from(held.saturating_sub(remaining)).unwrap_or(u32::MAX);
         let is_allowed = excess == 0 || matches!(ask, Ask::TakeUpTo(_)) && excess < answer.taken;
+
         let taken = if is_allowed { answer.taken - excess } else { 0 };
         if taken < answer.taken {
             // If this fails, the key has fewer tokens than it should, never more.
@@ -262,40 +326,62 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         }
 
         let decision = if is_allowed {
-            Decision::Allowed { delay, remaining: remaining.saturating_sub(held), reset_after }
+            Decision::Allowed {
+                delay,
+                remaining: remaining.saturating_sub(held),
+                reset_after,
+            }
         } else {
             // Less is held back once the local share has another token.
             let next = Ask::Peek(u32::try_from(unused + 1).unwrap_or(u32::MAX));
             let retry_after = self.local.try_ask(key, share, next)?.decision.retry_after();
-            Decision::Denied { retry_after: retry_after.unwrap_or(FIRST_PAUSE) }
+            Decision::Denied {
+                retry_after: retry_after.unwrap_or(FIRST_PAUSE),
+            }
         };
-        Ok(Answer { decision, taken, at: answer.at })
+
+        Ok(Answer {
+            decision,
+            taken,
+            at: answer.at,
+        })
     }
 
     /// The part of `limit` that this process enforces.
     fn share(&self, limit: &Limit, fraction: f64) -> Result<Limit> {
         /// A service usually has a few limits. One that creates them dynamically computes the part each time.
         const MOST: usize = 64;
+
         let mut shares = self.shares.lock();
         if let Some((_, share)) = shares.iter().find(|(whole, _)| whole == limit) {
             return Ok(share.clone().or_named_as(Some(limit)));
         }
+
         let part = |part: &crate::Part| {
             let of = |tokens: u64| ((tokens as f64 * fraction) as u64).max(1);
             let quota = Quota::new(of(part.quota().tokens()), part.quota().period())?;
             Limit::new(part.algorithm(), quota.with_burst(of(part.quota().burst()))?)
         };
+
         let parts: Result<Vec<Limit>, QuotaError> = limit.parts().map(part).collect();
         let share = parts.and_then(|mut parts| match parts.len() {
             1 => Ok(parts.remove(0)),
             _ => Limit::all_of(parts),
         });
+
         let share = share.map_err(|error| {
-            Error::new(ErrorKind::Config, BACKEND, "acquire", format!("no such part of the limit: {error}"))
+            Error::new(
+                ErrorKind::Config,
+                BACKEND,
+                "acquire",
+                format!("no such part of the limit: {error}"),
+            )
         })?;
+
         if shares.len() >= MOST {
             shares.remove(0);
         }
+
         shares.push((limit.clone(), share.clone()));
         Ok(share.or_named_as(Some(limit)))
     }
@@ -320,6 +406,7 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
                 }
             }
         }
+
         self.decide_here(key, limit, ask)
     }
 
@@ -328,10 +415,18 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
             let message = "the store is down: what was taken flows in again by itself";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "refund", message));
         }
+
         let refund = self.store.refund(key, limit, cost, taken_at);
         tokio::time::timeout(self.deadline, refund)
             .await
-            .unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, BACKEND, "refund", "no answer in time")))
+            .unwrap_or_else(|_| {
+                Err(Error::new(
+                    ErrorKind::Timeout,
+                    BACKEND,
+                    "refund",
+                    "no answer in time",
+                ))
+            })
     }
 
     async fn health(&self) -> Result<()> {
@@ -346,7 +441,10 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
 
 /// Whether the error is caused by the store rather than the request.
 fn is_down(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Overloaded)
+    matches!(
+        error.kind(),
+        ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Overloaded
+    )
 }
 
 /// The most tokens that `limit` grants at once.

@@ -2,8 +2,8 @@
 //!
 //! This is the simplest rule and the loosest one: the windows of all keys begin at the same time.
 //!
-//! **Bound.** At most `tokens` in each window, so up to `2 * tokens` in a trailing window of one period: at the end of one window and the
-//! beginning of the next. Greedy demand gets all `tokens` of every window.
+//! **Bound.** At most `tokens` in each window, so up to `2 * tokens` in a trailing window of one period: at
+//! the end of one window and the beginning of the next. Greedy demand gets all `tokens` of every window.
 
 use std::time::Duration;
 
@@ -37,7 +37,10 @@ impl FixedWindow {
     /// [`QuotaError::BurstInWindow`] if the burst differs from the tokens of a period: a window has no other.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let (tokens, period) = quota.window()?;
-        Ok(Self { tokens, period: Period::new(period) })
+        Ok(Self {
+            tokens,
+            period: Period::new(period),
+        })
     }
 
     /// The numbers that the Lua script needs.
@@ -52,12 +55,13 @@ impl FixedWindow {
         debug_assert!(now <= LATEST, "callers check the range");
         let end = self.period.end(now);
         if now < state.end {
-            // The same window, or a later one because a concurrent thread with a later reading came first. If it is further ahead, the
-            // clock was set back: the taken tokens count for the current window.
+            // The same window, or a later one because a concurrent thread with a later reading came first. If
+            // it is further ahead, the clock was set back: the taken tokens count for the current window.
             let overtaken = state.end > end && state.end - end <= self.period.micros();
             let end = if overtaken { state.end } else { end };
             return WindowState { end, ..state };
         }
+
         WindowState { end, taken: 0 }
     }
 }
@@ -67,19 +71,28 @@ impl Rule for FixedWindow {
 
     #[inline]
     fn take(&self, state: &mut WindowState, now: u64, cost: u32) -> Decision {
-        let (now, cost) = (now.min(LATEST), u64::from(cost));
+        let now = now.min(LATEST);
+        let cost = u64::from(cost);
         if cost > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
+
         let current = self.current(*state, now);
         let until_end = Duration::from_micros(current.end - now);
+
         if current.taken + cost > self.tokens {
             if current.end < state.end {
                 *state = current;
             }
-            return Decision::Denied { retry_after: until_end };
+            return Decision::Denied {
+                retry_after: until_end,
+            };
         }
-        *state = WindowState { taken: current.taken + cost, ..current };
+
+        *state = WindowState {
+            taken: current.taken + cost,
+            ..current
+        };
         Decision::allowed(self.tokens - state.taken, until_end)
     }
 
@@ -95,18 +108,23 @@ impl Rule for FixedWindow {
                 return Some((word + 1, true));
             }
         }
+
         allow_unpacked(self, word, now)
     }
 
     fn available(&self, state: &WindowState, now: u64) -> u64 {
-        self.tokens.saturating_sub(self.current(*state, now.min(LATEST)).taken)
+        self.tokens
+            .saturating_sub(self.current(*state, now.min(LATEST)).taken)
     }
 
     fn refund(&self, state: &mut WindowState, now: u64, taken_at: u64, cost: u32) {
         let current = self.current(*state, now.min(LATEST));
         // Tokens taken in an earlier window no longer count.
         if taken_at.saturating_add(self.period.micros()) >= current.end {
-            *state = WindowState { taken: current.taken.saturating_sub(u64::from(cost)), ..current };
+            *state = WindowState {
+                taken: current.taken.saturating_sub(u64::from(cost)),
+                ..current
+            };
         }
     }
 
@@ -143,6 +161,9 @@ impl State for WindowState {
 
     #[inline]
     fn unpack(word: u64) -> Self {
-        Self { end: (word >> TAKEN_BITS) * 1_000, taken: word & ((1 << TAKEN_BITS) - 1) }
+        Self {
+            end: (word >> TAKEN_BITS) * 1_000,
+            taken: word & ((1 << TAKEN_BITS) - 1),
+        }
     }
 }

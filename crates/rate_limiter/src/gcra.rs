@@ -1,8 +1,10 @@
-//! The generic cell rate algorithm: a request conforms if it does not come too long before its theoretical arrival time.
+//! The generic cell rate algorithm: a request conforms if it does not come too long before its theoretical
+//! arrival time.
 //!
-//! ITU-T I.371 (03/2004), annex A, virtual scheduling: the emission interval is `period / tokens`, the tolerance `burst - 1` emission
-//! intervals. It admits exactly the same requests as a [token bucket](crate::token_bucket), with the same bound. The theoretical arrival
-//! time is the time at which that bucket is full again. The algorithm is offered under this name for readers who know it by it.
+//! ITU-T I.371 (03/2004), annex A, virtual scheduling: the emission interval is `period / tokens`, the
+//! tolerance `burst - 1` emission intervals. It admits exactly the same requests as a [token
+//! bucket](crate::token_bucket), with the same bound. The theoretical arrival time is the time at which that
+//! bucket is full again. The algorithm is offered under this name for readers who know it by it.
 
 use crate::{
     Quota, QuotaError,

@@ -14,8 +14,8 @@ pub type KeyedLimiter<K = String, C = PreciseClock> = RateLimiter<Memory<K, Limi
 pub type SharedLimiter = RateLimiter<Arc<dyn DynStore>>;
 
 impl<K> KeyedLimiter<K> {
-    /// Enforces `limit` on each key, in the memory of this process. It is [written](Limit#impl-FromStr-for-Limit) like `100/s`,
-    /// `5/min burst 20` or `10/s and 1000/h`.
+    /// Enforces `limit` on each key, in the memory of this process. It is
+    /// [written](Limit#impl-FromStr-for-Limit) like `100/s`, `5/min burst 20` or `10/s and 1000/h`.
     ///
     /// ```
     /// let limiter = rate_limiter::RateLimiter::keyed("1/h")?;
@@ -34,7 +34,8 @@ impl<K> KeyedLimiter<K> {
 }
 
 impl<K, C: Clock> KeyedLimiter<K, C> {
-    /// The same as [`keyed`](RateLimiter::keyed) on another clock, such as a [`ManualClock`](crate::ManualClock) in a test.
+    /// The same as [`keyed`](RateLimiter::keyed) on another clock, such as a
+    /// [`ManualClock`](crate::ManualClock) in a test.
     ///
     /// # Errors
     ///
@@ -45,8 +46,8 @@ impl<K, C: Clock> KeyedLimiter<K, C> {
 }
 
 impl SharedLimiter {
-    /// Enforces `limit` on each key, together with all processes that open `name` on the same server. The limit is
-    /// [named](Limit::named), so keys keep their state when a release changes it.
+    /// Enforces `limit` on each key, together with all processes that open `name` on the same server. The
+    /// limit is [named](Limit::named), so keys keep their state when a release changes it.
     ///
     /// ```
     /// use rate_limiter::{Backend, RateLimiter};
@@ -74,7 +75,8 @@ impl SharedLimiter {
     }
 }
 
-/// Parses [quotas](crate::Quota) that are joined by `and`, such as `10/s burst 20 and 1000/h`. Each is enforced by a token bucket.
+/// Parses [quotas](crate::Quota) that are joined by `and`, such as `10/s burst 20 and 1000/h`. Each is
+/// enforced by a token bucket.
 impl FromStr for Limit {
     type Err = ParseQuotaError;
 

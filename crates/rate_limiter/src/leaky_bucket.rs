@@ -2,13 +2,13 @@
 //!
 //! J. Turner, "New directions in communications", 1986. Two variants are in use:
 //!
-//! - As a **meter**, the bucket fills with each request and leaks at the rate. A request that would make it overflow is denied. It admits
-//!   exactly the same requests as a [token bucket](crate::token_bucket).
-//! - As a **queue**, requests wait in the bucket and leave it one after the other, which smooths a burst to the rate. The decision tells
-//!   *when* an admitted request may go ahead. The bucket holds `burst` tokens.
+//! - As a **meter**, the bucket fills with each request and leaks at the rate. A request that would make it
+//!   overflow is denied. It admits exactly the same requests as a [token bucket](crate::token_bucket).
+//! - As a **queue**, requests wait in the bucket and leave it one after the other, which smooths a burst to
+//!   the rate. The decision tells *when* an admitted request may go ahead. The bucket holds `burst` tokens.
 //!
-//! **Bound.** The meter has the bound of the token bucket, `burst + rate * t` in any window of length t. From the queue, at most
-//! `rate * t` and one more request leave, if callers observe their delays.
+//! **Bound.** The meter has the bound of the token bucket, `burst + rate * t` in any window of length t. From
+//! the queue, at most `rate * t` and one more request leave, if callers observe their delays.
 
 use crate::{
     Decision, Quota, QuotaError,
@@ -58,9 +58,15 @@ as_token_bucket!(LeakyBucketQueue, |queue, state, now, cost| {
     // Everything in the queue leaves first.
     let waits = queue.0.until_whole(state, now);
     match queue.0.take(state, now, cost) {
-        Decision::Allowed { remaining, reset_after, .. } => {
-            Decision::Allowed { delay: waits, remaining, reset_after }
-        }
+        Decision::Allowed {
+            remaining,
+            reset_after,
+            ..
+        } => Decision::Allowed {
+            delay: waits,
+            remaining,
+            reset_after,
+        },
         refusal => refusal,
     }
 });

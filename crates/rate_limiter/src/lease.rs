@@ -1,11 +1,12 @@
 //! Leases: permits are taken from a remote store in batches, and granted locally in nanoseconds.
 //!
-//! A batch of permits is taken from the key's quota before any of it is granted, so all processes together never admit more than the quota.
-//! Permits that a process holds and does not use are unavailable to the others until the lease ends, when they are given back. This
-//! affects at most one batch for each process and key. The size of a batch adapts to the demand.
+//! A batch of permits is taken from the key's quota before any of it is granted, so all processes together
+//! never admit more than the quota. Permits that a process holds and does not use are unavailable to the
+//! others until the lease ends, when they are given back. This affects at most one batch for each process and
+//! key. The size of a batch adapts to the demand.
 //!
-//! Raghavan et al., "Cloud control with distributed rate limiting" (SIGCOMM 2007), also divide a limit by demand, but approximately and by
-//! gossip. Here the store always decides.
+//! Raghavan et al., "Cloud control with distributed rate limiting" (SIGCOMM 2007), also divide a limit by
+//! demand, but approximately and by gossip. Here the store always decides.
 
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
@@ -66,11 +67,12 @@ impl<S: Store> PermitSource for S {
 
 /// A store that leases permits from another store and grants them itself.
 ///
-/// Needs a Tokio runtime: requests to the source run in background tasks, so that a dropped request loses no permits.
+/// Needs a Tokio runtime: requests to the source run in background tasks, so that a dropped request loses no
+/// permits.
 ///
-/// A request that costs more than a batch goes to the source directly. Once the source has no permits left, requests are denied locally for
-/// the time in which a batch refills, so a token may wait for that long before it is granted. [`Decision::Allowed`] reports what remains of
-/// the lease, not of the quota.
+/// A request that costs more than a batch goes to the source directly. Once the source has no permits left,
+/// requests are denied locally for the time in which a batch refills, so a token may wait for that long
+/// before it is granted. [`Decision::Allowed`] reports what remains of the lease, not of the quota.
 pub struct Leased<S, C = PreciseClock> {
     shared: Arc<Inner<S, C>>,
 }
@@ -105,7 +107,8 @@ pub struct LeaseStats {
     pub trips: u64,
     /// Permits that the source granted.
     pub leased: u64,
-    /// Permits that requests took from the source directly, because they cost more than a batch or other requests had used up the batch.
+    /// Permits that requests took from the source directly, because they cost more than a batch or other
+    /// requests had used up the batch.
     pub direct: u64,
     /// Permits that were given back to the source.
     pub given_back: u64,
@@ -116,20 +119,29 @@ pub struct LeaseStats {
 }
 
 impl Leased<()> {
-    /// A builder with the defaults: batches of at most a hundredth of what the quota grants in a second, leases of one second, and room for
-    /// 65,536 keys.
+    /// A builder with the defaults: batches of at most a hundredth of what the quota grants in a second,
+    /// leases of one second, and room for 65,536 keys.
     #[must_use]
     pub fn builder() -> LeaseBuilder {
         let lasts = Duration::from_secs(1);
-        LeaseBuilder { most: u32::MAX, lasts, max_keys: 1 << 16, clock: PreciseClock::new() }
+        LeaseBuilder {
+            most: u32::MAX,
+            lasts,
+            max_keys: 1 << 16,
+            clock: PreciseClock::new(),
+        }
     }
 }
 
 impl<C: Clock> LeaseBuilder<C> {
-    /// Sets the maximum size of a batch. A batch is also at most a hundredth of what the quota grants in a second, and at least one permit.
+    /// Sets the maximum size of a batch. A batch is also at most a hundredth of what the quota grants in a
+    /// second, and at least one permit.
     #[must_use]
     pub fn most(self, permits: u32) -> Self {
-        Self { most: permits, ..self }
+        Self {
+            most: permits,
+            ..self
+        }
     }
 
     /// Sets how long a lease lasts. The rest of a batch is then given back.
@@ -141,13 +153,21 @@ impl<C: Clock> LeaseBuilder<C> {
     /// Sets the maximum number of keys with leases. Requests for further keys go to the source.
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
-        Self { max_keys: keys, ..self }
+        Self {
+            max_keys: keys,
+            ..self
+        }
     }
 
     /// Sets the clock.
     #[must_use]
     pub fn clock<D: Clock>(self, clock: D) -> LeaseBuilder<D> {
-        LeaseBuilder { most: self.most, lasts: self.lasts, max_keys: self.max_keys, clock }
+        LeaseBuilder {
+            most: self.most,
+            lasts: self.lasts,
+            max_keys: self.max_keys,
+            clock,
+        }
     }
 
     /// Builds a store that leases from `source`.
@@ -161,14 +181,27 @@ impl<C: Clock> LeaseBuilder<C> {
                 "the permits of a batch, the time of a lease and the number of keys must not be zero";
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
-        let options = Options { most: self.most, lasts: self.lasts };
+
+        let options = Options {
+            most: self.most,
+            lasts: self.lasts,
+        };
         let leases = Leases::new(self.max_keys);
-        Ok(Leased { shared: Arc::new(Inner { source, clock: self.clock, options, leases }) })
+
+        Ok(Leased {
+            shared: Arc::new(Inner {
+                source,
+                clock: self.clock,
+                options,
+                leases,
+            }),
+        })
     }
 }
 
 impl<S: PermitSource, C: Clock> Leased<S, C> {
-    /// Decides from the lease alone, in nanoseconds. Returns `None` if the source has to be asked, which [`ask`](Store::ask) does.
+    /// Decides from the lease alone, in nanoseconds. Returns `None` if the source has to be asked, which
+    /// [`ask`](Store::ask) does.
     ///
     /// # Errors
     ///
@@ -195,8 +228,10 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         if ask.cost() == 0 {
             return Err(no_cost(BACKEND));
         }
+
         let shared = &self.shared;
         let now = shared.clock.now().as_micros();
+
         let (found, trip) = with_name(key, limit, |lease| shared.leases.look(lease, now, ask))?;
         if let Some(notifier) = trip {
             PermitRequest::start(shared, key, limit, ask.cost(), notifier);
@@ -207,7 +242,10 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
 
 impl<S: Store, C: Clock> Store for Leased<S, C> {
     fn capability(&self) -> Capability {
-        Capability { linearizable: false, ..self.shared.source.capability() }
+        Capability {
+            linearizable: false,
+            ..self.shared.source.capability()
+        }
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
@@ -222,6 +260,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
                 Lookup::InProgress(wait) => wait.over().await?,
             }
         }
+
         let answer = self.shared.source.ask(key, limit, ask).await?;
         self.shared.leases.count_direct(answer.taken);
         Ok(answer)
@@ -241,9 +280,18 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     }
 
     async fn close(&self) -> Result<()> {
-        for UnusedPermits { key, limit, permits, at } in self.shared.leases.close() {
-            self.shared.give_back(without_name(&key), &limit, permits, at).await;
+        for UnusedPermits {
+            key,
+            limit,
+            permits,
+            at,
+        } in self.shared.leases.close()
+        {
+            self.shared
+                .give_back(without_name(&key), &limit, permits, at)
+                .await;
         }
+
         // Requests in progress bring permits that have to be given back, which a closed source would refuse.
         self.shared.leases.requests_ended().await;
         self.shared.source.close().await
@@ -258,6 +306,7 @@ impl<S: PermitSource, C: Clock> Inner<S, C> {
             let a_second = u128::from(quota.tokens()) * 1_000_000 / quota.period().as_micros().max(1);
             (a_second / 100).clamp(1, u128::from(quota.burst()))
         };
+
         let most = limit.parts().map(of_part).min().unwrap_or(1);
         u32::try_from(most).unwrap_or(u32::MAX).min(self.options.most)
     }
@@ -272,10 +321,13 @@ impl<S: PermitSource, C: Clock> Inner<S, C> {
 fn with_name<T>(key: &[u8], limit: &Limit, f: impl FnOnce(&[u8]) -> T) -> T {
     /// Longer keys need an allocation.
     const SHORT: usize = 120;
-    let (mark, end) = (mark(limit).to_le_bytes(), key.len());
+
+    let mark = mark(limit).to_le_bytes();
+    let end = key.len();
     if end > SHORT {
         return f(&[key, &mark].concat());
     }
+
     let mut both = [0; SHORT + 8];
     both[..end].copy_from_slice(key);
     both[end..end + 8].copy_from_slice(&mark);
@@ -288,13 +340,22 @@ fn mark(limit: &Limit) -> u64 {
     if limit.name() != 0 {
         return limit.name();
     }
+
     let mut mark = 0_u64;
     for part in limit.parts() {
-        let (quota, algorithm) = (part.quota(), part.algorithm() as u64);
-        for word in [algorithm, quota.tokens(), quota.burst(), quota.period().as_nanos() as u64] {
+        let quota = part.quota();
+        let algorithm = part.algorithm() as u64;
+
+        for word in [
+            algorithm,
+            quota.tokens(),
+            quota.burst(),
+            quota.period().as_nanos() as u64,
+        ] {
             mark = (mark ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
         }
     }
+
     mark
 }
 

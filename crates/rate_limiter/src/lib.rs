@@ -1,10 +1,11 @@
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "tower")), doc = include_str!("../README.md"))]
 
-// How a request travels: `RateLimiter` passes the key and the `Limit` to its store. In memory, `try_acquire` finds the slot of the key
-// (`memory/slots.rs`), applies the rule of the algorithm (`token_bucket.rs` and others), a pure function, and exchanges the state by
-// compare-and-swap. The asynchronous calls go through the trait `Store`: Redis runs the same rule as a Lua script (`redis/script.rs`), and
-// `CqlStore` and `PostgresStore` run it between a read and a conditional write.
+// How a request travels: `RateLimiter` passes the key and the `Limit` to its store. In memory, `try_acquire`
+// finds the slot of the key (`memory/slots.rs`), applies the rule of the algorithm (`token_bucket.rs` and
+// others), a pure function, and exchanges the state by compare-and-swap. The asynchronous calls go through
+// the trait `Store`: Redis runs the same rule as a Lua script (`redis/script.rs`), and `CqlStore` and
+// `PostgresStore` run it between a read and a conditional write.
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]

@@ -13,7 +13,8 @@ use crate::{
 
 pub(crate) mod stored;
 
-/// A quota and the algorithm that enforces it, or several of these on one key, each of which must allow a request.
+/// A quota and the algorithm that enforces it, or several of these on one key, each of which must allow a
+/// request.
 ///
 /// A limit is itself a [`Rule`], chosen at run time.
 ///
@@ -29,8 +30,9 @@ pub(crate) mod stored;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Each limit has its own state for a key, even if several limits share a store: a [`RateLimiter`](crate::RateLimiter) derives a name from
-/// the quota, unless the limit [has one](Limit::named).
+/// Each limit has its own state for a key, even if several limits share a store: a
+/// [`RateLimiter`](crate::RateLimiter) derives a name from the quota, unless the limit [has
+/// one](Limit::named).
 #[derive(Clone, Debug, Eq)]
 pub struct Limit(Parts, Option<Name>, Option<Arc<str>>);
 
@@ -49,8 +51,12 @@ impl Name {
         for byte in words.iter().copied().flat_map(|word| word.iter().chain(&[0xff])) {
             hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
+
         hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Self { hash: (hash ^ (hash >> 29)).max(1), is_derived: false }
+        Self {
+            hash: (hash ^ (hash >> 29)).max(1),
+            is_derived: false,
+        }
     }
 }
 
@@ -108,8 +114,8 @@ impl Limit {
     ///
     /// # Errors
     ///
-    /// [`QuotaError::Uncountable`] if the algorithm cannot count this quota within 1 ppm, and [`QuotaError::BurstInWindow`] if it counts
-    /// in windows and the burst differs from the tokens of one.
+    /// [`QuotaError::Uncountable`] if the algorithm cannot count this quota within 1 ppm, and
+    /// [`QuotaError::BurstInWindow`] if it counts in windows and the burst differs from the tokens of one.
     pub fn new(algorithm: Algorithm, quota: Quota) -> Result<Self, QuotaError> {
         let rule = match algorithm {
             Algorithm::TokenBucket | Algorithm::Gcra | Algorithm::LeakyBucket => {
@@ -122,6 +128,7 @@ impl Limit {
             }
             Algorithm::SlidingWindowLog => AnyRule::SlidingWindowLog(SlidingWindowLog::new(&quota)?),
         };
+
         Ok(Self(Parts::One(Part { quota, rule }), None, None))
     }
 
@@ -140,20 +147,29 @@ impl Limit {
     ///
     /// [`QuotaError::Empty`] if there are none.
     pub fn all_of(limits: impl IntoIterator<Item = Self>) -> Result<Self, QuotaError> {
-        let parts = limits.into_iter().flat_map(|limit| limit.parts().copied().collect::<Vec<_>>());
+        let parts = limits
+            .into_iter()
+            .flat_map(|limit| limit.parts().copied().collect::<Vec<_>>());
+
         let parts: Box<[Part]> = parts.collect();
-        if parts.is_empty() { Err(QuotaError::Empty) } else { Ok(Self(Parts::All(parts), None, None)) }
+        if parts.is_empty() {
+            Err(QuotaError::Empty)
+        } else {
+            Ok(Self(Parts::All(parts), None, None))
+        }
     }
 
-    /// Names the state of this limit. Limits of the same name share the state of a key, in all processes; limits of different names do
-    /// not. Metrics have the name as their label `name`.
+    /// Names the state of this limit. Limits of the same name share the state of a key, in all processes;
+    /// limits of different names do not. Metrics have the name as their label `name`.
     ///
-    /// On Redis and PostgreSQL, releases with different limits of one name can run side by side, and no key gets more than both allow
-    /// together. Each part has its own state, which it keeps when its tokens change, and when other parts are added, removed or moved. A
-    /// part with a new algorithm starts with a full quota; one with a new period keeps what still counts.
+    /// On Redis and PostgreSQL, releases with different limits of one name can run side by side, and no key
+    /// gets more than both allow together. Each part has its own state, which it keeps when its tokens
+    /// change, and when other parts are added, removed or moved. A part with a new algorithm starts with a
+    /// full quota; one with a new period keeps what still counts.
     ///
-    /// In memory and in CQL, the state is kept when the quota changes, and reset when an algorithm or the number of parts does. Limits of
-    /// one name that are in use at the same time must have the same algorithms and periods there.
+    /// In memory and in CQL, the state is kept when the quota changes, and reset when an algorithm or the
+    /// number of parts does. Limits of one name that are in use at the same time must have the same
+    /// algorithms and periods there.
     ///
     /// Without a name, or with an empty one, a [`Store`](crate::Store) keeps the state under the key alone.
     ///
@@ -165,8 +181,17 @@ impl Limit {
     /// ```
     #[must_use]
     pub fn named(self, name: &str) -> Self {
-        let none = Name { hash: 0, is_derived: false };
-        let hash = if name.is_empty() { none } else { Name::of(&[b"named", name.as_bytes()]) };
+        let none = Name {
+            hash: 0,
+            is_derived: false,
+        };
+
+        let hash = if name.is_empty() {
+            none
+        } else {
+            Name::of(&[b"named", name.as_bytes()])
+        };
+
         Self(self.0, Some(hash), Some(name.into()))
     }
 
@@ -191,9 +216,14 @@ impl Limit {
     }
 
     fn derived_name(&self) -> Name {
-        let parts: Vec<String> =
-            self.parts().map(|part| format!("{} {}", part.algorithm(), part.quota())).collect();
-        Name { is_derived: true, ..Name::of(&parts.iter().map(String::as_bytes).collect::<Vec<_>>()) }
+        let parts: Vec<String> = self
+            .parts()
+            .map(|part| format!("{} {}", part.algorithm(), part.quota()))
+            .collect();
+        Name {
+            is_derived: true,
+            ..Name::of(&parts.iter().map(String::as_bytes).collect::<Vec<_>>())
+        }
     }
 
     /// The name as it was given; empty if there is none.
@@ -211,11 +241,14 @@ impl Limit {
         }
     }
 
-    /// The maximum number of tokens that a key with a full quota is granted within `elapsed`: the bound that the module of each algorithm
-    /// states.
+    /// The maximum number of tokens that a key with a full quota is granted within `elapsed`: the bound that
+    /// the module of each algorithm states.
     #[must_use]
     pub fn most_within(&self, elapsed: Duration) -> u128 {
-        self.parts().map(|part| part.most_within(elapsed)).min().unwrap_or(0)
+        self.parts()
+            .map(|part| part.most_within(elapsed))
+            .min()
+            .unwrap_or(0)
     }
 
     /// The limit as a bucket in one word, if that is possible.
@@ -272,6 +305,7 @@ impl Part {
             numbers[..N].copy_from_slice(&own);
             (numbers, N)
         }
+
         match &self.rule {
             AnyRule::Bucket(_, rule) => padded(rule.bucket().numbers()),
             AnyRule::LeakyBucketQueue(rule) => padded(rule.bucket().numbers()),
@@ -284,6 +318,7 @@ impl Part {
     fn most_within(&self, elapsed: Duration) -> u128 {
         let windows = elapsed.as_nanos() / self.quota.period().as_nanos();
         let tokens = u128::from(self.quota.tokens());
+
         match self.algorithm() {
             Algorithm::TokenBucket
             | Algorithm::Gcra
@@ -296,7 +331,8 @@ impl Part {
     }
 }
 
-/// Calls a method of the rule in `$part` with the matching state in `$state`. A state of another kind is reset.
+/// Calls a method of the rule in `$part` with the matching state in `$state`. A state of another kind is
+/// reset.
 macro_rules! with_state {
     ($part:expr, $state:expr, |$rule:ident, $own:ident| $call:expr) => {
         match &$part.rule {
@@ -377,13 +413,18 @@ impl Rule for Limit {
     fn take_packed(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
         // Without the general state, which would be kept in memory rather than in registers.
         match &self.0 {
-            Parts::One(Part { rule: AnyRule::Bucket(_, rule), .. }) => rule.take_packed(word, now, cost),
-            Parts::One(Part { rule: AnyRule::FixedWindow(rule), .. }) if WINDOW.has(word) => {
-                WINDOW.apply(word, |word| rule.take_packed(word, now, cost))
-            }
-            Parts::One(Part { rule: AnyRule::SlidingWindowCounter(rule), .. }) if COUNTER.has(word) => {
-                COUNTER.apply(word, |word| rule.take_packed(word, now, cost))
-            }
+            Parts::One(Part {
+                rule: AnyRule::Bucket(_, rule),
+                ..
+            }) => rule.take_packed(word, now, cost),
+            Parts::One(Part {
+                rule: AnyRule::FixedWindow(rule),
+                ..
+            }) if WINDOW.has(word) => WINDOW.apply(word, |word| rule.take_packed(word, now, cost)),
+            Parts::One(Part {
+                rule: AnyRule::SlidingWindowCounter(rule),
+                ..
+            }) if COUNTER.has(word) => COUNTER.apply(word, |word| rule.take_packed(word, now, cost)),
             _ => self.unpack_and_take(word, now, cost),
         }
     }
@@ -391,13 +432,18 @@ impl Rule for Limit {
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         match &self.0 {
-            Parts::One(Part { rule: AnyRule::Bucket(_, rule), .. }) => rule.allow_packed(word, now),
-            Parts::One(Part { rule: AnyRule::FixedWindow(rule), .. }) if WINDOW.has(word) => {
-                WINDOW.apply(word, |word| rule.allow_packed(word, now))
-            }
-            Parts::One(Part { rule: AnyRule::SlidingWindowCounter(rule), .. }) if COUNTER.has(word) => {
-                COUNTER.apply(word, |word| rule.allow_packed(word, now))
-            }
+            Parts::One(Part {
+                rule: AnyRule::Bucket(_, rule),
+                ..
+            }) => rule.allow_packed(word, now),
+            Parts::One(Part {
+                rule: AnyRule::FixedWindow(rule),
+                ..
+            }) if WINDOW.has(word) => WINDOW.apply(word, |word| rule.allow_packed(word, now)),
+            Parts::One(Part {
+                rule: AnyRule::SlidingWindowCounter(rule),
+                ..
+            }) if COUNTER.has(word) => COUNTER.apply(word, |word| rule.allow_packed(word, now)),
             _ => outcome(self.unpack_and_take(word, now, 1)),
         }
     }
@@ -415,6 +461,7 @@ impl Rule for Limit {
             Parts::All(parts) => {
                 let mut state = state.0.clone();
                 let states = state.all(parts.len());
+
                 parts
                     .iter()
                     .zip(states)
@@ -451,14 +498,22 @@ impl Rule for Limit {
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         match &self.0 {
-            Parts::One(Part { rule: AnyRule::Bucket(_, rule), .. }) => rule.is_ahead(word, now),
-            Parts::One(Part { rule: AnyRule::LeakyBucketQueue(rule), .. }) => rule.is_ahead(word, now),
-            Parts::One(Part { rule: AnyRule::FixedWindow(rule), .. }) if WINDOW.has(word) => {
-                rule.is_ahead(word & PackedKind::STATE, now)
-            }
-            Parts::One(Part { rule: AnyRule::SlidingWindowCounter(rule), .. }) if COUNTER.has(word) => {
-                rule.is_ahead(word & PackedKind::STATE, now)
-            }
+            Parts::One(Part {
+                rule: AnyRule::Bucket(_, rule),
+                ..
+            }) => rule.is_ahead(word, now),
+            Parts::One(Part {
+                rule: AnyRule::LeakyBucketQueue(rule),
+                ..
+            }) => rule.is_ahead(word, now),
+            Parts::One(Part {
+                rule: AnyRule::FixedWindow(rule),
+                ..
+            }) if WINDOW.has(word) => rule.is_ahead(word & PackedKind::STATE, now),
+            Parts::One(Part {
+                rule: AnyRule::SlidingWindowCounter(rule),
+                ..
+            }) if COUNTER.has(word) => rule.is_ahead(word & PackedKind::STATE, now),
             // A state of another kind is reset.
             _ => false,
         }
@@ -466,8 +521,13 @@ impl Rule for Limit {
 }
 
 fn peek_all(parts: &[Part], states: &[AnyState], now: u64, cost: u32) -> Decision {
-    let decisions = parts.iter().zip(states).map(|(part, state)| part.peek(state, now, cost));
-    decisions.reduce(strictest).unwrap_or(Decision::NeverFits { burst: 0 })
+    let decisions = parts
+        .iter()
+        .zip(states)
+        .map(|(part, state)| part.peek(state, now, cost));
+    decisions
+        .reduce(strictest)
+        .unwrap_or(Decision::NeverFits { burst: 0 })
 }
 
 fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Decision {
@@ -482,20 +542,32 @@ fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Dec
             Decision::NeverFits { .. } => {}
         }
     }
+
     decision
 }
 
 /// Combines two decisions.
 fn strictest(a: Decision, b: Decision) -> Decision {
     use Decision::{Allowed, Denied, NeverFits};
+
     match (a, b) {
         (NeverFits { burst: a }, NeverFits { burst: b }) => NeverFits { burst: a.min(b) },
         (never @ NeverFits { .. }, _) | (_, never @ NeverFits { .. }) => never,
-        (Denied { retry_after: a }, Denied { retry_after: b }) => Denied { retry_after: a.max(b) },
+        (Denied { retry_after: a }, Denied { retry_after: b }) => Denied {
+            retry_after: a.max(b),
+        },
         (denied @ Denied { .. }, _) | (_, denied @ Denied { .. }) => denied,
         (
-            Allowed { delay: delay_a, remaining: remaining_a, reset_after: reset_a },
-            Allowed { delay: delay_b, remaining: remaining_b, reset_after: reset_b },
+            Allowed {
+                delay: delay_a,
+                remaining: remaining_a,
+                reset_after: reset_a,
+            },
+            Allowed {
+                delay: delay_b,
+                remaining: remaining_b,
+                reset_after: reset_b,
+            },
         ) => Allowed {
             delay: delay_a.max(delay_b),
             remaining: remaining_a.min(remaining_b),
@@ -530,6 +602,7 @@ impl AnyState {
         if !matches!(self, Self::All(states) if states.len() == count) {
             *self = Self::All(vec![Self::Fresh; count].into());
         }
+
         match self {
             Self::All(states) => states,
             _ => unreachable!("just made so"),

@@ -1,5 +1,6 @@
-// Not `async fn`, because of stores that are chosen at run time: the signature has to state that the future is `Send`. The compiler cannot
-// infer this where the future is spawned, as it no longer knows the lifetimes behind an `Arc<dyn DynStore>`.
+// Not `async fn`, because of stores that are chosen at run time: the signature has to state that the future
+// is `Send`. The compiler cannot infer this where the future is spawned, as it no longer knows the lifetimes
+// behind an `Arc<dyn DynStore>`.
 #![expect(clippy::manual_async_fn, reason = "see above")]
 
 use std::{
@@ -53,8 +54,8 @@ struct Shadow {
 }
 
 impl<S> RateLimiter<S> {
-    /// Enforces `limit` on each key of `store`. Several limiters may share a store: each limit has its own state, unless two have the same
-    /// [name](Limit::named), or are equal and unnamed.
+    /// Enforces `limit` on each key of `store`. Several limiters may share a store: each limit has its own
+    /// state, unless two have the same [name](Limit::named), or are equal and unnamed.
     pub fn new(store: S, limit: Limit) -> Self {
         Self {
             store,
@@ -66,16 +67,21 @@ impl<S> RateLimiter<S> {
         }
     }
 
-    /// Enables shadow mode: every request is allowed, and [`shadow_denied`](RateLimiter::shadow_denied) counts those that would have been
-    /// denied. Use it to test a quota on real traffic.
+    /// Enables shadow mode: every request is allowed, and [`shadow_denied`](RateLimiter::shadow_denied)
+    /// counts those that would have been denied. Use it to test a quota on real traffic.
     #[must_use]
     pub fn shadow(self) -> Self {
-        Self { shadow: Some(Shadow::default()), ..self }
+        Self {
+            shadow: Some(Shadow::default()),
+            ..self
+        }
     }
 
     /// How many requests a limiter in shadow mode would have denied.
     pub fn shadow_denied(&self) -> u64 {
-        self.shadow.as_ref().map_or(0, |shadow| shadow.denied.load(Ordering::Relaxed))
+        self.shadow
+            .as_ref()
+            .map_or(0, |shadow| shadow.denied.load(Ordering::Relaxed))
     }
 
     /// Replaces the limit. Keys keep their state, as those of a [named](Limit::named) limit do.
@@ -114,8 +120,9 @@ impl<S> RateLimiter<S> {
 }
 
 impl<S: Store> RateLimiter<S> {
-    /// Whether a request of cost 1 may go ahead now. A request that a leaky bucket as a queue would delay is denied and leaves the queue.
-    /// To wait instead, use `wait`, or [`acquire`](RateLimiter::acquire), which returns the delay.
+    /// Whether a request of cost 1 may go ahead now. A request that a leaky bucket as a queue would delay is
+    /// denied and leaves the queue. To wait instead, use `wait`, or [`acquire`](RateLimiter::acquire), which
+    /// returns the delay.
     ///
     /// # Errors
     ///
@@ -131,9 +138,15 @@ impl<S: Store> RateLimiter<S> {
             if answer.decision.delay().is_zero() {
                 return Ok(self.overlook(answer.decision).is_allowed());
             }
+
             // The request has entered the queue, and has to leave it again.
             self.store.refund(key, &self.limit, 1, answer.at).await?;
-            Ok(self.overlook(Decision::Denied { retry_after: answer.decision.delay() }).is_allowed())
+
+            Ok(self
+                .overlook(Decision::Denied {
+                    retry_after: answer.decision.delay(),
+                })
+                .is_allowed())
         }
     }
 
@@ -243,8 +256,8 @@ impl<S: Store> RateLimiter<S> {
 }
 
 impl<S: AskMany> RateLimiter<S> {
-    /// Takes `cost` tokens from each of `keys`, or nothing from it. Returns one decision per key, in their order. As many requests as
-    /// possible share a round trip.
+    /// Takes `cost` tokens from each of `keys`, or nothing from it. Returns one decision per key, in their
+    /// order. As many requests as possible share a round trip.
     ///
     /// # Errors
     ///
@@ -262,6 +275,7 @@ impl<S: AskMany> RateLimiter<S> {
             let asks: Vec<_> = keys.iter().map(|key| (key.as_ref(), Ask::Take(cost))).collect();
             let answers = self.store.ask_many(&self.limit, &asks).await;
             let backend = self.store.capability().backend;
+
             let decide = |answer| {
                 self.decisions.answered(backend, &self.limit, &answer);
                 Ok(self.overlook(answer?.decision))
@@ -280,8 +294,9 @@ impl<K> RateLimiter<Memory<K, Limit, PreciseClock>> {
 }
 
 impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
-    /// Whether a request of cost 1 may go ahead, without `await`. Under a leaky bucket as a queue it may have to wait first, and has
-    /// entered the queue: [`try_acquire`](Self::try_acquire) returns the delay, and [`allow`](Self::allow) denies instead.
+    /// Whether a request of cost 1 may go ahead, without `await`. Under a leaky bucket as a queue it may have
+    /// to wait first, and has entered the queue: [`try_acquire`](Self::try_acquire) returns the delay, and
+    /// [`allow`](Self::allow) denies instead.
     ///
     /// # Errors
     ///
@@ -296,8 +311,11 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         let decision = if allowed {
             Decision::allowed(0, Duration::ZERO)
         } else {
-            Decision::Denied { retry_after: Duration::ZERO }
+            Decision::Denied {
+                retry_after: Duration::ZERO,
+            }
         };
+
         self.decisions.count(BACKEND, &self.limit, decision);
         Ok(self.overlook(decision).is_allowed())
     }

@@ -33,23 +33,27 @@ const DEFAULT_MAX_KEYS: usize = 1 << 20;
 
 /// Keeps limits in the memory of this process, for at most [`max_keys`](MemoryBuilder::max_keys) keys.
 ///
-/// If the state of a key fits in one word, a decision on a known key is a single compare-and-swap without a lock. This applies to
+/// If the state of a key fits in one word, a decision on a known key is a single compare-and-swap without a
+/// lock. This applies to
 ///
-/// - token bucket, GCRA and leaky bucket at all rates that reduce to at most 2,048 tokens in a microsecond or a multiple of it;
+/// - token bucket, GCRA and leaky bucket at all rates that reduce to at most 2,048 tokens in a microsecond or
+///   a multiple of it;
 /// - the fixed window, if its period is a multiple of a millisecond, for the first 262,143 tokens;
 /// - the sliding window counter, if its period is a multiple of a second, for the first 2,047 tokens.
 ///
 /// New keys, other states and several limits at once take the lock of one of many shards.
 ///
-/// A key whose quota is full again is evicted when its slot is needed. [`OnFull`] determines what happens to a new key while all slots of
-/// its shard hold keys in use. So a flood of keys never resets a quota, and the number of keys never exceeds the bound. Memory grows with
-/// the number of keys: it takes up to 96 bytes for each of `max_keys`, plus the entries of sliding window logs.
+/// A key whose quota is full again is evicted when its slot is needed. [`OnFull`] determines what happens to
+/// a new key while all slots of its shard hold keys in use. So a flood of keys never resets a quota, and the
+/// number of keys never exceeds the bound. Memory grows with the number of keys: it takes up to 96 bytes for
+/// each of `max_keys`, plus the entries of sliding window logs.
 ///
-/// A key is not stored, but identified by a 64-bit hash with a random seed. Of n keys in use, two share one quota with a probability of
-/// n^2 / 2^65: for a million keys, one in 37 million. They are then denied too often, never too rarely.
+/// A key is not stored, but identified by a 64-bit hash with a random seed. Of n keys in use, two share one
+/// quota with a probability of n^2 / 2^65: for a million keys, one in 37 million. They are then denied too
+/// often, never too rarely.
 ///
-/// `K` is the type of the keys, and `R` the rule, by default a [`Limit`] that is chosen at run time. [`Store`] is implemented for
-/// `Memory<Vec<u8>, Limit>`.
+/// `K` is the type of the keys, and `R` the rule, by default a [`Limit`] that is chosen at run time.
+/// [`Store`] is implemented for `Memory<Vec<u8>, Limit>`.
 pub struct Memory<K = Vec<u8>, R: Rule = Limit, C = PreciseClock> {
     slots: Slots,
     shards: Box<[LockedShard<R>]>,
@@ -124,7 +128,11 @@ impl Memory {
     /// A builder with room for 1,048,576 keys on a [`PreciseClock`].
     #[must_use]
     pub fn builder() -> MemoryBuilder {
-        MemoryBuilder { max_keys: DEFAULT_MAX_KEYS, on_full: OnFull::Deny, clock: PreciseClock::new() }
+        MemoryBuilder {
+            max_keys: DEFAULT_MAX_KEYS,
+            on_full: OnFull::Deny,
+            clock: PreciseClock::new(),
+        }
     }
 }
 
@@ -132,16 +140,23 @@ impl<C: Clock> MemoryBuilder<C> {
     /// Sets the clock.
     #[must_use]
     pub fn clock<D: Clock>(self, clock: D) -> MemoryBuilder<D> {
-        MemoryBuilder { max_keys: self.max_keys, on_full: self.on_full, clock }
+        MemoryBuilder {
+            max_keys: self.max_keys,
+            on_full: self.on_full,
+            clock,
+        }
     }
 
     /// Sets the maximum number of keys.
     ///
-    /// Keys are spread over the shards at random. Allow for a fifth more keys than are in use at once; otherwise one shard may deny new
-    /// keys before the others are full.
+    /// Keys are spread over the shards at random. Allow for a fifth more keys than are in use at once;
+    /// otherwise one shard may deny new keys before the others are full.
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
-        Self { max_keys: keys, ..self }
+        Self {
+            max_keys: keys,
+            ..self
+        }
     }
 
     /// Sets what happens to new keys while all slots hold keys in use.
@@ -160,6 +175,7 @@ impl<C: Clock> MemoryBuilder<C> {
             let message = format!("max_keys is {}; it must be from 1 to 2^30", self.max_keys);
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
+
         let max_keys = self.max_keys;
         self.build_checked().ok_or_else(|| {
             let message = format!("no memory for {max_keys} keys");
@@ -170,7 +186,12 @@ impl<C: Clock> MemoryBuilder<C> {
     fn build_checked<K, R: Rule>(self) -> Option<Memory<K, R, C>> {
         let count = shard::count_for(self.max_keys);
         let room = self.max_keys / count;
-        let shard = || ShardCell { locked: Mutex::new(Shard::new()), none_fresh_until: AtomicU64::new(0) };
+
+        let shard = || ShardCell {
+            locked: Mutex::new(Shard::new()),
+            none_fresh_until: AtomicU64::new(0),
+        };
+
         Some(Memory {
             slots: Slots::new(count, room)?,
             shards: (0..count).map(|_| CachePadded(shard())).collect(),
@@ -206,9 +227,25 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     {
         self.check_open("acquire")?;
         let location = self.location(key, rule);
-        match self.change(location, &Allow { rule, clock: &self.clock }) {
+
+        match self.change(
+            location,
+            &Allow {
+                rule,
+                clock: &self.clock,
+            },
+        ) {
             Some(allowed) => Ok(allowed),
-            None => Ok(self.take_locked(location, &Take { rule, clock: &self.clock, cost: 1 })?.is_allowed()),
+            None => Ok(self
+                .take_locked(
+                    location,
+                    &Take {
+                        rule,
+                        clock: &self.clock,
+                        cost: 1,
+                    },
+                )?
+                .is_allowed()),
         }
     }
 
@@ -224,7 +261,16 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
         self.check(cost)?;
-        self.take(key, rule, &Take { rule, clock: &self.clock, cost })
+
+        self.take(
+            key,
+            rule,
+            &Take {
+                rule,
+                clock: &self.clock,
+                cost,
+            },
+        )
     }
 
     /// Answers `ask` on `key` under `rule`, in one atomic step.
@@ -238,19 +284,52 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
         self.check(ask.cost())?;
-        let (clock, at, asked) = (&self.clock, &Cell::new(0), &Cell::new(0));
+        let clock = &self.clock;
+        let at = &Cell::new(0);
+        let asked = &Cell::new(0);
+
         let decision = match ask {
             Ask::Take(cost) => {
                 asked.set(cost);
-                self.take(key, rule, &Timed { change: Take { rule, clock, cost }, at })
+
+                self.take(
+                    key,
+                    rule,
+                    &Timed {
+                        change: Take { rule, clock, cost },
+                        at,
+                    },
+                )
             }
-            Ask::TakeUpTo(most) => {
-                self.take(key, rule, &Timed { change: TakeUpTo { rule, clock, most, taken: asked }, at })
-            }
-            Ask::Peek(cost) => self.take(key, rule, &Timed { change: Peek { rule, clock, cost }, at }),
+            Ask::TakeUpTo(most) => self.take(
+                key,
+                rule,
+                &Timed {
+                    change: TakeUpTo {
+                        rule,
+                        clock,
+                        most,
+                        taken: asked,
+                    },
+                    at,
+                },
+            ),
+            Ask::Peek(cost) => self.take(
+                key,
+                rule,
+                &Timed {
+                    change: Peek { rule, clock, cost },
+                    at,
+                },
+            ),
         }?;
+
         let taken = if decision.is_allowed() { asked.get() } else { 0 };
-        Ok(Answer { decision, taken, at: at.get() })
+        Ok(Answer {
+            decision,
+            taken,
+            at: at.get(),
+        })
     }
 
     /// Gives back `cost` tokens of `key` that were taken at `taken_at`; see [`Store::refund`].
@@ -265,8 +344,15 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     {
         self.check(cost)?;
         // An evicted key has its full quota: there is nothing to give back.
-        let (location, refund) =
-            (self.location(key, rule), Refund { rule, clock: &self.clock, taken_at, cost });
+        let location = self.location(key, rule);
+
+        let refund = Refund {
+            rule,
+            clock: &self.clock,
+            taken_at,
+            cost,
+        };
+
         if self.change(location, &refund).is_none() {
             let _ = self.change_locked(location, &refund);
         }
@@ -306,20 +392,25 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         location: KeyLocation,
         take: &impl Change<R, Result = Decision>,
     ) -> Result<Decision> {
-        Ok(self.change_locked(location, take).unwrap_or_else(|retry_after| match &self.overflow {
-            Some(shared) => {
-                let mut state = shared.lock();
-                let now = take.read_clock();
-                take.apply(&mut state, now)
-            }
-            None => Decision::Denied { retry_after },
-        }))
+        Ok(self
+            .change_locked(location, take)
+            .unwrap_or_else(|retry_after| match &self.overflow {
+                Some(shared) => {
+                    let mut state = shared.lock();
+                    let now = take.read_clock();
+                    take.apply(&mut state, now)
+                }
+                None => Decision::Denied { retry_after },
+            }))
     }
 
     #[inline]
     fn location<Q: Hash + ?Sized>(&self, key: &Q, rule: &R) -> KeyLocation {
         let tag = Tag::of(self.hasher.hash_one(key) ^ rule.name());
-        KeyLocation { tag, shard: tag.shard(self.shards.len()) }
+        KeyLocation {
+            tag,
+            shard: tag.shard(self.shards.len()),
+        }
     }
 
     /// Changes the state of a key without the lock of its shard, if possible.
@@ -329,17 +420,35 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         // The clock is read while the slot is loaded from memory.
         let changed = slot.change(location.tag, change, Some(change.read_clock()))?;
         if changed.is_sooner_fresh {
-            self.shards[location.shard].0.none_fresh_until.store(0, Ordering::Relaxed);
+            self.shards[location.shard]
+                .0
+                .none_fresh_until
+                .store(0, Ordering::Relaxed);
         }
+
         Some(changed.result)
     }
 
-    /// Changes the state of a key under the lock of its shard. The error tells when there will be room for the key.
+    /// Changes the state of a key under the lock of its shard. The error tells when there will be room for
+    /// the key.
     fn change_locked<T: Change<R>>(&self, location: KeyLocation, change: &T) -> Result<T::Result, Duration> {
         let KeyLocation { tag, shard } = location;
-        let CachePadded(ShardCell { locked, none_fresh_until }) = &self.shards[shard];
-        let (slots, room, moving) = (&self.slots, self.room, &self.moving);
-        let context = Context { slots, shard, room, none_fresh_until, moving };
+        let CachePadded(ShardCell {
+            locked,
+            none_fresh_until,
+        }) = &self.shards[shard];
+        let slots = &self.slots;
+        let room = self.room;
+        let moving = &self.moving;
+
+        let context = Context {
+            slots,
+            shard,
+            room,
+            none_fresh_until,
+            moving,
+        };
+
         let mut locked = locked.lock();
         match locked.change(&context, tag, change) {
             Ok(result) => Ok(result),
@@ -366,7 +475,11 @@ impl<K, R: Rule, C> Memory<K, R, C> {
 
     #[inline]
     fn check_open(&self, op: &'static str) -> Result<()> {
-        if self.closed.load(Ordering::Relaxed) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.closed.load(Ordering::Relaxed) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -395,7 +508,9 @@ impl<C: Clock> Store for Memory<Vec<u8>, Limit, C> {
 
 impl<C: Clock> AskMany for Memory<Vec<u8>, Limit, C> {
     async fn ask_many(&self, limit: &Limit, asks: &[(&[u8], Ask)]) -> Vec<Result<Answer>> {
-        asks.iter().map(|(key, ask)| self.try_ask(*key, limit, *ask)).collect()
+        asks.iter()
+            .map(|(key, ask)| self.try_ask(*key, limit, *ask))
+            .collect()
     }
 }
 

@@ -10,14 +10,16 @@ use crate::PostgresStore;
 use crate::RedisStore;
 use crate::{DynStore, Limit, Memory};
 
-/// Opens the store `name` where `backend` says: in memory, on Redis, ScyllaDB, Cassandra or PostgreSQL. Stores of different names do not share quotas.
+/// Opens the store `name` where `backend` says: in memory, on Redis, ScyllaDB, Cassandra or PostgreSQL.
+/// Stores of different names do not share quotas.
 ///
-/// A folder holds no limits. If `backend` names nothing else, they are in the memory of this process: each process then grants the whole
-/// quota, and a restart resets it.
+/// A folder holds no limits. If `backend` names nothing else, they are in the memory of this process: each
+/// process then grants the whole quota, and a restart resets it.
 ///
-/// On Redis, `name` is the prefix of the keys; `RedisStore::new` uses `rl:`. In CQL it is the name of the table, in which `_` and two
-/// hexadecimal digits replace every character that a table cannot have: `shop-api` becomes `shop_2dapi`. A name that a server
-/// refuses is replaced by its [substitute](Name::or_substitute).
+/// On Redis, `name` is the prefix of the keys; `RedisStore::new` uses `rl:`. In CQL it is the name of the
+/// table, in which `_` and two hexadecimal digits replace every character that a table cannot have:
+/// `shop-api` becomes `shop_2dapi`. A name that a server refuses is replaced by its
+/// [substitute](Name::or_substitute).
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter};
@@ -35,8 +37,8 @@ use crate::{DynStore, Limit, Memory};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold limits, or its feature of this crate is not enabled; `Invalid` for a name that is no valid [`Name`];
-/// the errors of the storage.
+/// `Unsupported` if no storage can hold limits, or its feature of this crate is not enabled; `Invalid` for a
+/// name that is no valid [`Name`]; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -44,22 +46,26 @@ use crate::{DynStore, Limit, Memory};
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 
-    Ok(match backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])? {
-        Storage::Memory => {
-            let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            let make = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
-            backend.in_memory(name.as_str(), health, make).await?
-        }
-        #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone())),
-        #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => Arc::new(CqlStore::create(cql.clone(), &table(name)).await?),
-        #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => {
-            Arc::new(PostgresStore::open(postgres.clone(), &name.portable()).await?)
-        }
-        other => return Err(other.not_compiled("rate_limiter")),
-    })
+    Ok(
+        match backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])? {
+            Storage::Memory => {
+                let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
+                let make = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
+                backend.in_memory(name.as_str(), health, make).await?
+            }
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => {
+                Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone()))
+            }
+            #[cfg(feature = "scylla")]
+            Storage::Cql(cql) => Arc::new(CqlStore::create(cql.clone(), &table(name)).await?),
+            #[cfg(feature = "postgres")]
+            Storage::Postgres(postgres) => {
+                Arc::new(PostgresStore::open(postgres.clone(), &name.portable()).await?)
+            }
+            other => return Err(other.not_compiled("rate_limiter")),
+        },
+    )
 }
 
 /// The table for `name`, which is `name` itself if a table can have it.
@@ -79,9 +85,15 @@ fn escape(name: &str) -> String {
     if name.bytes().all(is_table) {
         return name.to_owned();
     }
+
     let letter = |byte: u8| {
-        if is_table(byte) && byte != b'_' { char::from(byte).to_string() } else { format!("_{byte:02x}") }
+        if is_table(byte) && byte != b'_' {
+            char::from(byte).to_string()
+        } else {
+            format!("_{byte:02x}")
+        }
     };
+
     name.bytes().map(letter).collect()
 }
 
@@ -97,6 +109,7 @@ mod tests {
         assert_eq!(table("shop-api"), "shop_2dapi");
         assert_eq!(table("shop-api_2"), "shop_2dapi_5f2");
         assert_ne!(table("Shop"), table("shop"));
+
         for name in ["Shop", "7", &"shop-".repeat(40)] {
             assert!(table(name).starts_with('x') && table(name).len() <= 48, "{name}");
         }

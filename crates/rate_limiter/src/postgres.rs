@@ -1,8 +1,9 @@
 //! Limits in PostgreSQL. Feature `postgres`.
 //!
-//! Concurrent decisions are made together, by the rules of this crate. One round trip writes the new states of the keys that no other process
-//! has changed since this one wrote them. The others are read first. Neither waits for the disk. With [leases](crate::lease), most decisions
-//! are made in memory. The time is that of the server.
+//! Concurrent decisions are made together, by the rules of this crate. One round trip writes the new states
+//! of the keys that no other process has changed since this one wrote them. The others are read first.
+//! Neither waits for the disk. With [leases](crate::lease), most decisions are made in memory. The time is
+//! that of the server.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,9 +46,13 @@ const MAX_KNOWN_KEY: usize = 2_400;
 const SWEEP_EVERY: u64 = 60_000_000;
 
 /// The table and its functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/limits1.sql"), include_str!("postgres/limits2.sql")];
+const STEPS: &[&str] = &[
+    include_str!("postgres/limits1.sql"),
+    include_str!("postgres/limits2.sql"),
+];
 
-/// A store in PostgreSQL, with a row for each key. After a crash or a failover of the server, all keys have their full quota.
+/// A store in PostgreSQL, with a row for each key. After a crash or a failover of the server, all keys have
+/// their full quota.
 ///
 /// ```no_run
 /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
@@ -104,11 +109,13 @@ struct KeyState {
 }
 
 impl PostgresStore {
-    /// Opens the store `name`, and creates its table if it does not exist. Stores of different names do not share quotas.
+    /// Opens the store `name`, and creates its table if it does not exist. Stores of different names do not
+    /// share quotas.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores; the errors of the connection.
+    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores;
+    /// the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -131,7 +138,8 @@ impl PostgresStore {
         }))
     }
 
-    /// The SQL that creates the table and its functions in `schema`, by default `patterns`, for your own migrations.
+    /// The SQL that creates the table and its functions in `schema`, by default `patterns`, for your own
+    /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "rate_limiter", STEPS)
@@ -153,6 +161,7 @@ impl PostgresStore {
             attempts: 0,
             answer,
         };
+
         match self.0.queue.push(pending, MOST_WAITING) {
             Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(&self.0).run(worker)),
             Ok(None) => {}
@@ -161,7 +170,10 @@ impl PostgresStore {
                 return Err(Error::new(ErrorKind::Overloaded, BACKEND, "acquire", text));
             }
         }
-        answered.await.unwrap_or_else(|_| Err(abandoned(BACKEND, "acquire")))
+
+        answered
+            .await
+            .unwrap_or_else(|_| Err(abandoned(BACKEND, "acquire")))
     }
 }
 
@@ -181,7 +193,9 @@ impl Store for PostgresStore {
         if cost == 0 {
             return Err(no_cost(BACKEND));
         }
-        self.change(key, limit, Change::Refund { cost, taken_at }).await.map(drop)
+        self.change(key, limit, Change::Refund { cost, taken_at })
+            .await
+            .map(drop)
     }
 
     async fn health(&self) -> Result<()> {
@@ -213,7 +227,11 @@ impl Change {
             Self::Ask(ask) => ask.answer(limit, state, now),
             Self::Refund { cost, taken_at } => {
                 limit.refund(state, now, taken_at, cost);
-                Answer { decision: limit.peek(state, now, 1), taken: 0, at: now }
+                Answer {
+                    decision: limit.peek(state, now, 1),
+                    taken: 0,
+                    at: now,
+                }
             }
         }
     }
@@ -231,14 +249,23 @@ impl Inner {
                 _ => return BTreeMap::new(),
             },
         };
+
         let known = self.known.lock();
         let recall = |job: &Pending| {
             let (state, at) = known.get(&job.key)?;
-            let (before, before_at) = (Some(encoding::encode(state)), signed(*at));
-            let state =
-                KeyState { before, before_at, state: state.clone(), is_changed: false, now: now.max(*at) };
+            let before = Some(encoding::encode(state));
+            let before_at = signed(*at);
+
+            let state = KeyState {
+                before,
+                before_at,
+                state: state.clone(),
+                is_changed: false,
+                now: now.max(*at),
+            };
             Some((job.key.clone(), state))
         };
+
         jobs.iter().filter_map(recall).collect()
     }
 
@@ -247,18 +274,31 @@ impl Inner {
         let mut states: BTreeMap<_, _> = keys.into_iter().map(|key| (key, None)).collect();
         let keys: Vec<&[u8]> = states.keys().map(|(key, _)| &key[..]).collect();
         let rules: Vec<i64> = states.keys().map(|(_, rule)| rule.cast_signed()).collect();
-        let values: [Value<'_>; 3] =
-            [(&&*self.name, Type::TEXT), (&keys, Type::BYTEA_ARRAY), (&rules, Type::INT8_ARRAY)];
+
+        let values: [Value<'_>; 3] = [
+            (&&*self.name, Type::TEXT),
+            (&keys, Type::BYTEA_ARRAY),
+            (&rules, Type::INT8_ARRAY),
+        ];
+
         let sql = "SELECT state, at, now FROM patterns.limits_read1($1, $2, $3)";
-        let rows = self.postgres.query("acquire", sql, &values).await.map_err(Error::of_read)?;
+        let rows = self
+            .postgres
+            .query("acquire", sql, &values)
+            .await
+            .map_err(Error::of_read)?;
+
         for (state, row) in states.values_mut().zip(&rows) {
             let before: Option<Vec<u8>> = column("acquire", row, 0)?;
             let before_at = column::<Option<i64>>("acquire", row, 1)?.unwrap_or(0);
+
             let now = match &self.now {
                 Some(now) => now(),
                 None => column::<i64>("acquire", row, 2)?.unsigned_abs(),
             };
+
             *self.time.lock() = Some((now, Instant::now()));
+
             *state = Some(KeyState {
                 state: match &before {
                     Some(bytes) => {
@@ -273,27 +313,41 @@ impl Inner {
                 now: now.max(before_at.unsigned_abs()),
             });
         }
+
         let found = states.into_iter().map(|(key, state)| Some((key, state?)));
-        found.collect::<Option<_>>().ok_or_else(|| Error::unlike(BACKEND, "acquire"))
+        found
+            .collect::<Option<_>>()
+            .ok_or_else(|| Error::unlike(BACKEND, "acquire"))
     }
 
-    /// The same, but a named limit without a state begins with the one that release 0.1.0 has stored. That row stays as it is.
+    /// The same, but a named limit without a state begins with the one that release 0.1.0 has stored. That
+    /// row stays as it is.
     async fn read_or_take_over(
         &self,
         keys: BTreeSet<Key>,
         jobs: &[Pending],
     ) -> Result<BTreeMap<Key, KeyState>> {
-        let named = jobs.iter().filter(|job| job.limit.has_slots() && keys.contains(&job.key));
-        let former: BTreeMap<&Key, Key> =
-            named.map(|job| (&job.key, (job.key.0.clone(), job.limit.name()))).collect();
-        let mut states = self.read(keys.iter().chain(former.values()).cloned().collect()).await?;
+        let named = jobs
+            .iter()
+            .filter(|job| job.limit.has_slots() && keys.contains(&job.key));
+        let former: BTreeMap<&Key, Key> = named
+            .map(|job| (&job.key, (job.key.0.clone(), job.limit.name())))
+            .collect();
+        let mut states = self
+            .read(keys.iter().chain(former.values()).cloned().collect())
+            .await?;
 
         for (key, former) in &former {
-            let state = states.get(former).map(|former| former.state.clone()).unwrap_or_default();
+            let state = states
+                .get(former)
+                .map(|former| former.state.clone())
+                .unwrap_or_default();
+
             if let Some(own) = states.get_mut(*key).filter(|own| own.before.is_none()) {
                 own.state = state;
             }
         }
+
         states.retain(|key, _| keys.contains(key));
         Ok(states)
     }
@@ -301,13 +355,21 @@ impl Inner {
     /// Writes the changed states, and returns the keys that another process has changed meanwhile.
     async fn write(&self, states: BTreeMap<Key, KeyState>) -> Result<Vec<Key>> {
         let changed: Vec<_> = states.into_iter().filter(|(_, state)| state.is_changed).collect();
-        let Some(now) = changed.iter().map(|(_, state)| state.now).max() else { return Ok(Vec::new()) };
+        let Some(now) = changed.iter().map(|(_, state)| state.now).max() else {
+            return Ok(Vec::new());
+        };
+
         let list =
             |get: fn(&KeyState) -> i64| changed.iter().map(|(_, state)| get(state)).collect::<Vec<_>>();
+
         let keys: Vec<&[u8]> = changed.iter().map(|((key, _), _)| &key[..]).collect();
         let rules: Vec<i64> = changed.iter().map(|((_, rule), _)| rule.cast_signed()).collect();
-        let after: Vec<Vec<u8>> = changed.iter().map(|(_, state)| encoding::encode(&state.state)).collect();
+        let after: Vec<Vec<u8>> = changed
+            .iter()
+            .map(|(_, state)| encoding::encode(&state.state))
+            .collect();
         let before: Vec<Option<&[u8]>> = changed.iter().map(|(_, state)| state.before.as_deref()).collect();
+
         let values: [Value<'_>; 8] = [
             (&&*self.name, Type::TEXT),
             (&keys, Type::BYTEA_ARRAY),
@@ -318,14 +380,22 @@ impl Inner {
             (&before, Type::BYTEA_ARRAY),
             (&list(|state| state.before_at), Type::INT8_ARRAY),
         ];
+
         let sql = "SELECT patterns.limits_write1($1, $2, $3, $4, $5, $6, $7, $8)";
         let rows = self.postgres.query("acquire", sql, &values).await?;
-        let written = rows.iter().map(|row| column::<i32>("acquire", row, 0)).collect::<Result<Vec<_>>>()?;
+        let written = rows
+            .iter()
+            .map(|row| column::<i32>("acquire", row, 0))
+            .collect::<Result<Vec<_>>>()?;
+
         self.sweep(now);
-        let (mut known, mut lost) = (self.known.lock(), Vec::new());
+        let mut known = self.known.lock();
+        let mut lost = Vec::new();
+
         if known.len() + changed.len() > MOST_KNOWN {
             known.clear();
         }
+
         for (place, (key, state)) in (1..).zip(changed) {
             if written.binary_search(&place).is_ok() {
                 if key.0.len() <= MAX_KNOWN_KEY {
@@ -336,6 +406,7 @@ impl Inner {
                 lost.push(key);
             }
         }
+
         Ok(lost)
     }
 
@@ -343,14 +414,27 @@ impl Inner {
     fn sweep(&self, now: u64) {
         let swept = self.swept.load(Ordering::Relaxed);
         let is_due = now >= swept.saturating_add(SWEEP_EVERY);
-        if !is_due || self.swept.compare_exchange(swept, now, Ordering::Relaxed, Ordering::Relaxed).is_err() {
+        if !is_due
+            || self
+                .swept
+                .compare_exchange(swept, now, Ordering::Relaxed, Ordering::Relaxed)
+                .is_err()
+        {
             return;
         }
-        let (postgres, name) = (self.postgres.clone(), self.name.clone());
+
+        let postgres = self.postgres.clone();
+        let name = self.name.clone();
+
         tokio::spawn(async move {
             let delete = "DELETE FROM patterns.limits1 WHERE name = $1 AND fresh < $2";
-            let swept =
-                postgres.query("sweep", delete, &[(&&*name, Type::TEXT), (&signed(now), Type::INT8)]).await;
+            let swept = postgres
+                .query(
+                    "sweep",
+                    delete,
+                    &[(&&*name, Type::TEXT), (&signed(now), Type::INT8)],
+                )
+                .await;
 
             // The next sweep removes them, unless the cause lasts, such as a missing right.
             #[cfg(feature = "tracing")]
@@ -379,36 +463,51 @@ impl Inner {
     async fn decide(&self, jobs: Vec<Pending>) -> Vec<Pending> {
         let mut states = self.recall(&jobs);
         let mut answers: Vec<_> = jobs.iter().map(|job| job.apply(&mut states)).collect();
+
         // A decision that changes nothing is not confirmed by a write, so it needs the stored state.
         states.retain(|_, state| state.is_changed);
-        let open: BTreeSet<Key> =
-            jobs.iter().map(|job| &job.key).filter(|key| !states.contains_key(*key)).cloned().collect();
+
+        let open: BTreeSet<Key> = jobs
+            .iter()
+            .map(|job| &job.key)
+            .filter(|key| !states.contains_key(*key))
+            .cloned()
+            .collect();
+
         if !open.is_empty() {
             let mut read = match self.read_or_take_over(open, &jobs).await {
                 Ok(read) => read,
                 Err(error) => return fail(jobs, &error),
             };
+
             for (job, answer) in jobs.iter().zip(&mut answers) {
                 *answer = job.apply(&mut read).or(*answer);
             }
             states.extend(read);
         }
+
         let lost = match self.write(states).await {
             Ok(lost) => lost,
             Err(error) => return fail(jobs, &error),
         };
+
         let mut again = Vec::new();
         for (mut job, answer) in jobs.into_iter().zip(answers) {
             if lost.binary_search(&job.key).is_err() {
-                let _ = job.answer.send(answer.ok_or_else(|| Error::unlike(BACKEND, "acquire")));
+                let _ = job
+                    .answer
+                    .send(answer.ok_or_else(|| Error::unlike(BACKEND, "acquire")));
             } else if job.attempts < ATTEMPTS {
                 job.attempts += 1;
                 again.push(job);
             } else {
                 let text = format!("{ATTEMPTS} other decisions on the key came first");
-                let _ = job.answer.send(Err(Error::new(ErrorKind::Conflict, BACKEND, "acquire", text)));
+                let _ = job
+                    .answer
+                    .send(Err(Error::new(ErrorKind::Conflict, BACKEND, "acquire", text)));
             }
         }
+
         again
     }
 }
@@ -425,4 +524,7 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-backends::impl_debug!(PostgresStore { name: 0.name, postgres: 0.postgres });
+backends::impl_debug!(PostgresStore {
+    name: 0.name,
+    postgres: 0.postgres
+});

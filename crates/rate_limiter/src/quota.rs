@@ -36,20 +36,28 @@ impl Quota {
     ///
     /// # Errors
     ///
-    /// If `tokens` is zero, `period` is not a whole number of microseconds from one microsecond to 365 days, or the rate exceeds
-    /// 1,000,000,000 tokens per second.
+    /// If `tokens` is zero, `period` is not a whole number of microseconds from one microsecond to 365 days,
+    /// or the rate exceeds 1,000,000,000 tokens per second.
     pub fn new(tokens: u64, period: Duration) -> Result<Self, QuotaError> {
         const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+
         let tokens = NonZeroU64::new(tokens).ok_or(QuotaError::ZeroTokens)?;
         if !period.subsec_nanos().is_multiple_of(1_000) || period > LONGEST {
             return Err(QuotaError::Period);
         }
+
         let micros = u64::try_from(period.as_micros()).unwrap_or(0);
         let period_micros = NonZeroU64::new(micros).ok_or(QuotaError::Period)?;
+
         if u128::from(tokens.get()) * 1_000_000 > MAX_TOKENS_PER_SECOND * u128::from(micros) {
             return Err(QuotaError::TooFast);
         }
-        Ok(Self { tokens, period_micros, burst: tokens })
+
+        Ok(Self {
+            tokens,
+            period_micros,
+            burst: tokens,
+        })
     }
 
     /// `tokens` per second.
@@ -107,8 +115,8 @@ impl Quota {
         }
     }
 
-    /// The maximum number of tokens that an exact limiter admits within `elapsed`, starting with a full quota: the burst, and what flows
-    /// in meanwhile, rounded down.
+    /// The maximum number of tokens that an exact limiter admits within `elapsed`, starting with a full
+    /// quota: the burst, and what flows in meanwhile, rounded down.
     #[must_use]
     pub fn most_within(&self, elapsed: Duration) -> u128 {
         let micros = elapsed.as_nanos().div_ceil(1_000);
@@ -120,12 +128,16 @@ impl Quota {
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = self.period_micros.get();
-        let unit =
-            UNITS.iter().find(|(_, unit)| micros.is_multiple_of(*unit)).unwrap_or(&UNITS[UNITS.len() - 1]);
+        let unit = UNITS
+            .iter()
+            .find(|(_, unit)| micros.is_multiple_of(*unit))
+            .unwrap_or(&UNITS[UNITS.len() - 1]);
+
         write!(f, "{}/", self.tokens)?;
         if micros != unit.1 {
             write!(f, "{}", micros / unit.1)?;
         }
+
         write!(f, "{}", unit.0)?;
         if self.burst != self.tokens {
             write!(f, " burst {}", self.burst)?;
@@ -145,36 +157,49 @@ const UNITS: [(&str, u64); 6] = [
 ];
 
 /// Accepted names for what is counted.
-const NOUNS: [&str; 10] =
-    ["req", "reqs", "request", "requests", "call", "calls", "token", "tokens", "permit", "permits"];
+const NOUNS: [&str; 10] = [
+    "req", "reqs", "request", "requests", "call", "calls", "token", "tokens", "permit", "permits",
+];
 
 impl FromStr for Quota {
     type Err = ParseQuotaError;
 
-    /// Parses `100/s`, `5/30s`, `10k/min` and `100/s burst 20`, and common variants from configuration files: `100/second`,
-    /// `10 per minute`, `10 requests / 2 seconds`, `100/s, burst 20`.
+    /// Parses `100/s`, `5/30s`, `10k/min` and `100/s burst 20`, and common variants from configuration files:
+    /// `100/second`, `10 per minute`, `10 requests / 2 seconds`, `100/s, burst 20`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let malformed = || ParseQuotaError::Malformed(text.into());
         // It has the same length as `text`.
         let lower = text.to_ascii_lowercase();
         let (rate, burst) = match lower.split_once("burst") {
-            Some((rate, burst)) if rate.ends_with([' ', ',']) => {
-                (rate.trim_end().trim_end_matches(','), Some(parse_tokens(burst)?.ok_or_else(malformed)?))
-            }
+            Some((rate, burst)) if rate.ends_with([' ', ',']) => (
+                rate.trim_end().trim_end_matches(','),
+                Some(parse_tokens(burst)?.ok_or_else(malformed)?),
+            ),
             Some(_) => return Err(malformed()),
             None => (lower.as_str(), None),
         };
-        let (tokens, period) =
-            rate.split_once('/').or_else(|| rate.split_once(" per ")).ok_or_else(malformed)?;
+
+        let (tokens, period) = rate
+            .split_once('/')
+            .or_else(|| rate.split_once(" per "))
+            .ok_or_else(malformed)?;
+
         let (tokens, noun) = tokens.trim().split_once(' ').unwrap_or((tokens, ""));
         if !noun.is_empty() && !NOUNS.contains(&noun.trim()) {
             return Err(malformed());
         }
+
         let tokens = parse_tokens(tokens)?.ok_or_else(malformed)?;
         let period = period.trim();
         let digits = period.find(|c: char| !c.is_ascii_digit()).ok_or_else(malformed)?;
+
         let (count, unit) = period.split_at(digits);
-        let count: u64 = if count.is_empty() { 1 } else { count.parse().map_err(|_| malformed())? };
+        let count: u64 = if count.is_empty() {
+            1
+        } else {
+            count.parse().map_err(|_| malformed())?
+        };
+
         let unit = unit_seconds(unit).ok_or_else(malformed)?;
         // A unit of nanoseconds gives 0 microseconds here, which is refused.
         let micros = count.checked_mul((unit * 1e6) as u64).ok_or(QuotaError::Period)?;
@@ -189,8 +214,11 @@ fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
     if let Some(readings) = two_readings(text) {
         return Err(ParseQuotaError::Ambiguous(readings.into()));
     }
+
     let is_plain = text.starts_with(|c: char| c.is_ascii_digit());
-    Ok(parse_count(text).ok().or_else(|| text.parse().ok().filter(|_| is_plain)))
+    Ok(parse_count(text)
+        .ok()
+        .or_else(|| text.parse().ok().filter(|_| is_plain)))
 }
 
 /// Why a quota cannot be built.
@@ -209,8 +237,8 @@ pub enum QuotaError {
     Empty,
     /// The burst differs from the tokens of a period, which is the only burst that a window supports.
     BurstInWindow,
-    /// Rate and burst together cannot be counted within 1 ppm in integers below 2^53, or a whole burst takes more than 146,000 years to
-    /// flow in.
+    /// Rate and burst together cannot be counted within 1 ppm in integers below 2^53, or a whole burst takes
+    /// more than 146,000 years to flow in.
     Uncountable,
 }
 

@@ -1,7 +1,7 @@
 //! Limits on Redis and Valkey, single servers and clusters. Feature `redis`.
 //!
-//! A decision runs one script on one key, in one round trip, by the clock of the server. The scripts are in `src/redis/lua`, one for each
-//! algorithm, and decide exactly as the rules in Rust do.
+//! A decision runs one script on one key, in one round trip, by the clock of the server. The scripts are in
+//! `src/redis/lua`, one for each algorithm, and decide exactly as the rules in Rust do.
 //!
 //! | | |
 //! |---|---|
@@ -14,8 +14,9 @@
 //! | a script that the server does not know | is sent again with the request, transparently for callers |
 //! | failover | loses what the new master had not received; [`Builder::wait`] reports what replicas have received |
 //!
-//! Replication is asynchronous, so a failover may lose the latest grants. The key then has more tokens than it should, by at most the lost
-//! grants. If a limit must not be exceeded even then, use `wait`, and deny requests that too few replicas have acknowledged.
+//! Replication is asynchronous, so a failover may lose the latest grants. The key then has more tokens than
+//! it should, by at most the lost grants. If a limit must not be exceeded even then, use `wait`, and deny
+//! requests that too few replicas have acknowledged.
 
 use std::time::Duration;
 
@@ -89,23 +90,33 @@ impl Builder {
     /// Sets the prefix of all keys, which is `rl:` by default.
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
-        Self { prefix: prefix.as_ref().into(), ..self }
+        Self {
+            prefix: prefix.as_ref().into(),
+            ..self
+        }
     }
 
-    /// Makes each decision wait until `replicas` have received it, for up to `timeout`. If fewer have, `too_few` applies. These decisions
-    /// use separate connections.
+    /// Makes each decision wait until `replicas` have received it, for up to `timeout`. If fewer have,
+    /// `too_few` applies. These decisions use separate connections.
     ///
-    /// In a call for many keys, 64 of them share a wait on a single server. On a cluster, they wait one after the other.
+    /// In a call for many keys, 64 of them share a wait on a single server. On a cluster, they wait one after
+    /// the other.
     #[must_use]
     pub fn wait(self, replicas: u32, timeout: Duration, too_few: TooFew) -> Self {
-        Self { wait: Some((Wait::for_replicas(replicas, timeout), too_few)), ..self }
+        Self {
+            wait: Some((Wait::for_replicas(replicas, timeout), too_few)),
+            ..self
+        }
     }
 
     /// Replaces the server's time, in microseconds, in tests.
     #[doc(hidden)]
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self { now: Some(Box::new(now)), ..self }
+        Self {
+            now: Some(Box::new(now)),
+            ..self
+        }
     }
 
     /// Builds a store on `redis`.
@@ -132,11 +143,15 @@ impl RedisStore {
     /// A builder.
     #[must_use]
     pub fn builder() -> Builder {
-        Builder { prefix: b"rl:"[..].into(), wait: None, now: None }
+        Builder {
+            prefix: b"rl:"[..].into(),
+            wait: None,
+            now: None,
+        }
     }
 
-    /// The same as [`ask`](Store::ask), and then waits until `replicas` have received the taken tokens, for up to `timeout`. Fewer are not
-    /// an error: [`Acknowledged::replicas`] tells how many there are.
+    /// The same as [`ask`](Store::ask), and then waits until `replicas` have received the taken tokens, for
+    /// up to `timeout`. Fewer are not an error: [`Acknowledged::replicas`] tells how many there are.
     ///
     /// It uses a separate connection, so that other requests do not wait.
     ///
@@ -155,15 +170,21 @@ impl RedisStore {
         replicas: u32,
         timeout: Duration,
     ) -> Result<Acknowledged> {
-        self.ask_waiting(key, limit, ask, Wait::for_replicas(replicas, timeout)).await
+        self.ask_waiting(key, limit, ask, Wait::for_replicas(replicas, timeout))
+            .await
     }
 
     async fn ask_waiting(&self, key: &[u8], limit: &Limit, ask: Ask, wait: Wait) -> Result<Acknowledged> {
         let arguments = self.arguments(limit, Request::Ask(ask))?;
         let keys = [self.name(key, limit)];
-        let (reply, replicas) =
-            self.run_waiting(self.scripts.for_one(limit), &keys, &arguments, wait).await?;
-        Ok(Acknowledged { answer: script::answer(&reply)?, replicas })
+        let (reply, replicas) = self
+            .run_waiting(self.scripts.for_one(limit), &keys, &arguments, wait)
+            .await?;
+
+        Ok(Acknowledged {
+            answer: script::answer(&reply)?,
+            replicas,
+        })
     }
 
     /// Runs a script and waits. Returns its reply, and how many replicas have received its writes.
@@ -179,27 +200,45 @@ impl RedisStore {
             command.arg(script).arg(keys.len()).arg(keys).arg(arguments);
             command
         };
-        let acknowledged = match self.redis.durable("acquire", &command("EVALSHA", &script.hash), wait).await
+
+        let acknowledged = match self
+            .redis
+            .durable("acquire", &command("EVALSHA", &script.hash), wait)
+            .await
         {
             Err(error) if is_unknown_script(&error) => {
-                self.redis.durable("acquire", &command("EVAL", script.text), wait).await?
+                self.redis
+                    .durable("acquire", &command("EVAL", script.text), wait)
+                    .await?
             }
             result => result?,
         };
+
         Ok((integers(&acknowledged.value)?, acknowledged.replicas))
     }
 
     /// Applies [`Builder::wait`] to an answer that `replicas` have acknowledged.
     fn require_replicas(&self, answer: Answer, replicas: u32) -> Result<Answer> {
-        let Some((wait, too_few)) = self.wait else { return Ok(answer) };
+        let Some((wait, too_few)) = self.wait else {
+            return Ok(answer);
+        };
+
         if replicas >= wait.replicas() || answer.taken == 0 {
             return Ok(answer);
         }
+
         match too_few {
             TooFew::Allow => Ok(answer),
             TooFew::Deny => {
-                let decision = Decision::Denied { retry_after: wait.timeout() };
-                Ok(Answer { decision, taken: 0, ..answer })
+                let decision = Decision::Denied {
+                    retry_after: wait.timeout(),
+                };
+
+                Ok(Answer {
+                    decision,
+                    taken: 0,
+                    ..answer
+                })
             }
             TooFew::Fail => {
                 let message = format!("{replicas} replicas of {} have acknowledged", wait.replicas());
@@ -216,6 +255,7 @@ impl RedisStore {
         } else {
             script::arguments(limit, request, now)?
         };
+
         if limit.name() != 0 {
             arguments[0] += 10 * (self.prefix.len() as u64 + 1);
         }
@@ -229,22 +269,28 @@ impl RedisStore {
         name
     }
 
-    /// Writes `rl:{rl:alice}`, followed by the name of the limit in hexadecimal digits, and by `+` if it has slots. Without a name it
-    /// writes `rl:alice`, which is the format of releases without named limits. All are in the same slot of a cluster.
+    /// Writes `rl:{rl:alice}`, followed by the name of the limit in hexadecimal digits, and by `+` if it has
+    /// slots. Without a name it writes `rl:alice`, which is the format of releases without named limits. All
+    /// are in the same slot of a cluster.
     fn write_name(&self, name: &mut Vec<u8>, key: &[u8], limit: &Limit) {
         name.clear();
         name.extend_from_slice(&self.prefix);
+
         if limit.name() == 0 {
             name.extend_from_slice(key);
             return;
         }
+
         name.push(b'{');
         name.extend_from_slice(&self.prefix);
         name.extend_from_slice(key);
         name.push(b'}');
-        let digits =
-            (0..16).rev().map(|place| b"0123456789abcdef"[(limit.name() >> (4 * place) & 15) as usize]);
+
+        let digits = (0..16)
+            .rev()
+            .map(|place| b"0123456789abcdef"[(limit.name() >> (4 * place) & 15) as usize]);
         name.extend(digits);
+
         if limit.has_slots() {
             name.push(b'+');
         }
@@ -258,14 +304,17 @@ impl RedisStore {
         request: Request,
         read: fn(&[i64]) -> Result<T>,
     ) -> Result<T> {
-        let (script, arguments) = (self.scripts.for_one(limit), self.arguments(limit, request)?);
+        let script = self.scripts.for_one(limit);
+        let arguments = self.arguments(limit, request)?;
         let connection = self.redis.connection()?;
         let key = self.name(key, limit);
+
         let send = async |command: KeyedCommand| {
             let mut batch = Batch::with_capacity(1);
             batch.push_keyed(&command, &key);
             connection.send(op, &batch).await.pop().ok_or_else(unlike)?
         };
+
         let reply = match send(call("EVALSHA", &script.hash, &arguments)).await {
             Err(error) if is_unknown_script(&error) => send(call("EVAL", script.text, &arguments)).await,
             reply => reply,
@@ -292,7 +341,10 @@ fn parse<T>(reply: &Reply, read: fn(&[i64]) -> Result<T>) -> Result<T> {
 
 /// The integers of a list, as a script replies them.
 fn integers(value: &Value) -> Result<Vec<i64>> {
-    let Value::Array(items) = value else { return Err(unlike()) };
+    let Value::Array(items) = value else {
+        return Err(unlike());
+    };
+
     let integers = items.iter().map(|item| match item {
         Value::Int(integer) => Some(*integer),
         _ => None,
@@ -309,24 +361,41 @@ async fn load(connection: &RedisConnection, text: &str) {
 
 #[cold]
 fn unlike() -> Error {
-    Error::new(ErrorKind::Corrupt, "redis", "acquire", "the reply of the script is not a list of integers")
+    Error::new(
+        ErrorKind::Corrupt,
+        "redis",
+        "acquire",
+        "the reply of the script is not a list of integers",
+    )
 }
 
 impl Store for RedisStore {
     fn capability(&self) -> Capability {
-        Capability::new(self.redis.backend()).server_clock().rolling_updates()
+        Capability::new(self.redis.backend())
+            .server_clock()
+            .rolling_updates()
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
         let Some((wait, _)) = self.wait else {
-            return self.run("acquire", key, limit, Request::Ask(ask), script::answer).await;
+            return self
+                .run("acquire", key, limit, Request::Ask(ask), script::answer)
+                .await;
         };
+
         let Acknowledged { answer, replicas } = self.ask_waiting(key, limit, ask, wait).await?;
         self.require_replicas(answer, replicas)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
-        self.run("refund", key, limit, Request::Refund { cost, taken_at }, script::refunded).await
+        self.run(
+            "refund",
+            key,
+            limit,
+            Request::Refund { cost, taken_at },
+            script::refunded,
+        )
+        .await
     }
 
     async fn health(&self) -> Result<()> {
@@ -344,6 +413,7 @@ impl AskMany for RedisStore {
         let Ok(connection) = self.redis.connection() else {
             return asks.iter().map(|_| Err(closed(self.redis.backend()))).collect();
         };
+
         let shares_calls =
             asks.len() > 1 && !self.is_cluster() && self.probe.is_one_server(&connection, &self.prefix).await;
 
@@ -378,8 +448,10 @@ impl RedisStore {
         asks: &[(&[u8], Ask)],
     ) -> Vec<Result<Answer>> {
         let hash = &self.scripts.for_one(limit).hash;
-        let (mut batch, mut sent) = (Batch::with_capacity(asks.len()), Vec::with_capacity(asks.len()));
+        let mut batch = Batch::with_capacity(asks.len());
+        let mut sent = Vec::with_capacity(asks.len());
         let mut refused = Vec::new();
+
         // Most requests in a batch are alike.
         let mut last: Option<(Ask, KeyedCommand)> = None;
         let mut name = Vec::new();
@@ -394,20 +466,26 @@ impl RedisStore {
                     }
                 },
             };
+
             self.write_name(&mut name, key, limit);
             batch.push_keyed(command, &name);
             sent.push((*key, *ask));
         }
+
         let replies = self.each(connection, limit, &batch, &sent).await;
-        let mut answers: Vec<Result<Answer>> =
-            replies.into_iter().map(|reply| parse(&reply?, script::answer)).collect();
+        let mut answers: Vec<Result<Answer>> = replies
+            .into_iter()
+            .map(|reply| parse(&reply?, script::answer))
+            .collect();
+
         for (place, error) in refused {
             answers.insert(place, Err(error));
         }
         answers
     }
 
-    /// Sends `batch`, which contains the requests `sent`, and returns the replies. Servers that do not know the script receive it.
+    /// Sends `batch`, which contains the requests `sent`, and returns the replies. Servers that do not know
+    /// the script receive it.
     async fn each(
         &self,
         connection: &RedisConnection,
@@ -416,21 +494,26 @@ impl RedisStore {
         sent: &[(&[u8], Ask)],
     ) -> Vec<Result<Reply>> {
         let mut replies = connection.send("acquire", batch).await;
-        // One server gets the script with the first request. A proxy may close the connection at `SCRIPT LOAD`.
+        // One server gets the script with the first request. A proxy may close the connection at
+        // `SCRIPT LOAD`.
         let mut by_text = usize::from(!self.is_cluster());
         loop {
             let unknown: Vec<usize> = (0..replies.len())
                 .filter(|place| replies[*place].as_ref().is_err_and(is_unknown_script))
                 .collect();
+
             if unknown.is_empty() {
                 return replies;
             }
+
             if by_text == 0 {
                 // Load the script on every master at once, rather than sending the text with each request.
                 load(connection, self.scripts.for_one(limit).text).await;
             }
-            // A node that has just become a master, or is about to, receives the script with a request. The number of these requests
-            // grows, so that the loop ends even if the scripts are flushed meanwhile.
+
+            // A node that has just become a master, or is about to, receives the script with a request. The
+            // number of these requests grows, so that the loop ends even if the scripts are flushed
+            // meanwhile.
             let (first, rest) = unknown.split_at(by_text.min(unknown.len()));
             let mut texts = Batch::with_capacity(first.len());
             for (key, ask) in first.iter().map(|place| sent[*place]) {
@@ -441,11 +524,13 @@ impl RedisStore {
                     &self.name(key, limit),
                 );
             }
+
             for (places, batch) in [(first, texts), (rest, batch.select(rest))] {
                 for (place, reply) in places.iter().zip(connection.send("acquire", &batch).await) {
                     replies[*place] = reply;
                 }
             }
+
             by_text = (4 * by_text).max(1);
         }
     }

@@ -6,7 +6,8 @@ pub use backends::Cql;
 pub use backends::Postgres;
 #[cfg(feature = "redis")]
 pub use backends::Redis;
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
+/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
+/// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
 pub use backends::{Backend, Config, Error, ErrorKind, Result, Retry};

@@ -5,7 +5,8 @@ use clock::Clock;
 
 use crate::{Decision, Limit, Memory, RateLimiter};
 
-/// Tokens that were taken, and are given back on drop unless the reservation is [committed](Reservation::commit).
+/// Tokens that were taken, and are given back on drop unless the reservation is
+/// [committed](Reservation::commit).
 ///
 /// Use it for work that may not happen, or whose cost is known only afterwards:
 ///
@@ -67,7 +68,10 @@ impl<K: Hash, C: Clock> Drop for Reservation<'_, K, C> {
     fn drop(&mut self) {
         if self.cost > 0 {
             // If the store was closed meanwhile, there is nothing to give back to.
-            let _ = self.limiter.store().try_refund(&self.key, self.limiter.limit(), self.cost, self.at);
+            let _ = self
+                .limiter
+                .store()
+                .try_refund(&self.key, self.limiter.limit(), self.cost, self.at);
         }
     }
 }
@@ -83,12 +87,18 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        let answer =
-            self.store().try_ask(key, self.limit(), crate::Ask::Take(cost)).map_err(Refusal::Failed)?;
+        let answer = self
+            .store()
+            .try_ask(key, self.limit(), crate::Ask::Take(cost))
+            .map_err(Refusal::Failed)?;
+
         match answer.decision {
-            Decision::Allowed { .. } => {
-                Ok(Reservation { limiter: self, key: key.to_owned(), at: answer.at, cost })
-            }
+            Decision::Allowed { .. } => Ok(Reservation {
+                limiter: self,
+                key: key.to_owned(),
+                at: answer.at,
+                cost,
+            }),
             Decision::Denied { retry_after } => Err(Refusal::Denied(retry_after)),
             Decision::NeverFits { burst } => Err(Refusal::NeverFits(burst)),
         }
@@ -98,8 +108,8 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
 impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     /// Reserves tokens on several keys, all or none: if one is refused, the others are given back.
     ///
-    /// This is not one atomic decision ([`Capability::keys_per_decision`](crate::Capability)): until the refusal, other requests may be
-    /// denied because of tokens that are then given back.
+    /// This is not one atomic decision ([`Capability::keys_per_decision`](crate::Capability)): until the
+    /// refusal, other requests may be denied because of tokens that are then given back.
     ///
     /// # Errors
     ///
@@ -112,13 +122,19 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized + 'a,
     {
-        requests.into_iter().map(|(key, cost)| self.try_reserve(key, cost)).collect()
+        requests
+            .into_iter()
+            .map(|(key, cost)| self.try_reserve(key, cost))
+            .collect()
     }
 }
 
 impl<K: Hash, C: Clock> fmt::Debug for Reservation<'_, K, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reservation").field("at", &self.at).field("cost", &self.cost).finish_non_exhaustive()
+        f.debug_struct("Reservation")
+            .field("at", &self.at)
+            .field("cost", &self.cost)
+            .finish_non_exhaustive()
     }
 }
 

@@ -2,7 +2,8 @@ use std::fmt;
 
 use crate::Decision;
 
-/// The latest time that rules support, in microseconds: 1,141 years. A clock with 64 bits of nanoseconds stays below it.
+/// The latest time that rules support, in microseconds: 1,141 years. A clock with 64 bits of nanoseconds
+/// stays below it.
 pub(crate) const LATEST: u64 = (1 << 55) - 1;
 
 /// A time span in microseconds, short enough to be added to any time of a clock.
@@ -13,8 +14,8 @@ pub(crate) fn span(micros: u128) -> u64 {
 
 /// A rule that makes decisions: a pure function of the state of a key, the time and the cost.
 ///
-/// Times are whole microseconds on the clock of the store, up to 2^55. Costs are tokens, and at least 1. Rules neither read a clock nor
-/// wait.
+/// Times are whole microseconds on the clock of the store, up to 2^55. Costs are tokens, and at least 1.
+/// Rules neither read a clock nor wait.
 pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// The state of a key. The default is that of a key without requests.
     type State: State;
@@ -29,8 +30,8 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// Takes `cost` tokens, or nothing.
     fn take(&self, state: &mut Self::State, now: u64, cost: u32) -> Decision;
 
-    /// [`take`](Rule::take) on a [packed](State::pack) state. Returns the new state and the decision. `None` if the new state cannot be
-    /// packed, or the old one [is ahead](Rule::is_ahead).
+    /// [`take`](Rule::take) on a [packed](State::pack) state. Returns the new state and the decision. `None`
+    /// if the new state cannot be packed, or the old one [is ahead](Rule::is_ahead).
     #[inline(always)]
     fn take_packed(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
         take_unpacked(self, word, now, cost)
@@ -50,18 +51,20 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// How many tokens are available.
     fn available(&self, state: &Self::State, now: u64) -> u64;
 
-    /// Gives back `cost` tokens that were taken at `taken_at`, except those that have flowed back by themselves meanwhile.
+    /// Gives back `cost` tokens that were taken at `taken_at`, except those that have flowed back by
+    /// themselves meanwhile.
     fn refund(&self, state: &mut Self::State, now: u64, taken_at: u64, cost: u32);
 
-    /// Corrects a state from before the clock was set back to `now`. Otherwise the state would stay in use for as long as the clock was
-    /// set back.
+    /// Corrects a state from before the clock was set back to `now`. Otherwise the state would stay in use
+    /// for as long as the clock was set back.
     fn mend(&self, state: &mut Self::State, now: u64);
 
-    /// Whether a [packed](State::pack) state is further ahead than any that could result at `now`. This has one of three causes: a
-    /// concurrent thread read the clock later but came first, the clock was set back, or the quota has changed.
+    /// Whether a [packed](State::pack) state is further ahead than any that could result at `now`. This has
+    /// one of three causes: a concurrent thread read the clock later but came first, the clock was set back,
+    /// or the quota has changed.
     ///
-    /// A rule cannot distinguish these, and denies. A store that changes packed states without a lock reads the clock again, and calls
-    /// [`take`](Rule::take).
+    /// A rule cannot distinguish these, and denies. A store that changes packed states without a lock reads
+    /// the clock again, and calls [`take`](Rule::take).
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         let _ = (word, now);

@@ -1,13 +1,14 @@
 //! Limits in ScyllaDB or Cassandra, by lightweight transactions. Feature `scylla`.
 //!
-//! A decision reads the state of a key, and writes the new one if the old one is unchanged. That takes two or more rounds of Paxos, so
-//! hundreds to a few thousand decisions per second are possible. With [leases](crate::lease), most decisions are made in memory.
+//! A decision reads the state of a key, and writes the new one if the old one is unchanged. That takes two or
+//! more rounds of Paxos, so hundreds to a few thousand decisions per second are possible. With
+//! [leases](crate::lease), most decisions are made in memory.
 //!
-//! Decisions of one store on one key take turns, because competing rounds of Paxos abort each other until they time out. A decision that
-//! has waited for 10 s returns `Overloaded`.
+//! Decisions of one store on one key take turns, because competing rounds of Paxos abort each other until
+//! they time out. A decision that has waited for 10 s returns `Overloaded`.
 //!
-//! The time is that of the coordinator, in milliseconds, and never goes back for a key. If the clocks of the nodes differ by d, at most
-//! the tokens that flow in within d are granted too early, once.
+//! The time is that of the coordinator, in milliseconds, and never goes back for a key. If the clocks of the
+//! nodes differ by d, at most the tokens that flow in within d are granted too early, once.
 
 use std::{
     fmt,
@@ -115,17 +116,24 @@ impl CqlStore {
     #[doc(hidden)]
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self { time: Some(Box::new(now)), ..self }
+        Self {
+            time: Some(Box::new(now)),
+            ..self
+        }
     }
 }
 
 impl CqlBuilder {
-    /// Decides within the datacentre of the contacted node, by `LOCAL_SERIAL` and `LOCAL_QUORUM`, which saves the round trips to others.
-    /// Those receive the state later: a key that is requested in several datacentres at once may get the whole quota in each.
-    /// `datacenter=` in the URL restricts a process to one datacentre.
+    /// Decides within the datacentre of the contacted node, by `LOCAL_SERIAL` and `LOCAL_QUORUM`, which saves
+    /// the round trips to others. Those receive the state later: a key that is requested in several
+    /// datacentres at once may get the whole quota in each. `datacenter=` in the URL restricts a process to
+    /// one datacentre.
     #[must_use]
     pub fn local(self) -> Self {
-        Self { is_local: true, ..self }
+        Self {
+            is_local: true,
+            ..self
+        }
     }
 
     /// Uses `table` of the connection's keyspace, and creates it if it is missing.
@@ -143,9 +151,10 @@ impl CqlBuilder {
         Ok(store)
     }
 
-    /// The same, but the table is looked up or created by the first request. This is for services that have to start while their database
-    /// is down, with a connection that [is also made later](Cql::connect_later). Until then, requests fail with the errors of
-    /// [`create`](Self::create), and [`Fallback`](crate::fallback) can decide them.
+    /// The same, but the table is looked up or created by the first request. This is for services that have
+    /// to start while their database is down, with a connection that [is also made
+    /// later](Cql::connect_later). Until then, requests fail with the errors of [`create`](Self::create), and
+    /// [`Fallback`](crate::fallback) can decide them.
     #[must_use]
     pub fn create_later(self, table: &str) -> CqlStore {
         let Self { cql, is_local } = self;
@@ -162,14 +171,24 @@ impl CqlBuilder {
 
 impl KeyLocks {
     fn new() -> Self {
-        Self { hasher: RandomState::new(), locks: (0..LOCKS).map(|_| Mutex::new(())).collect() }
+        Self {
+            hasher: RandomState::new(),
+            locks: (0..LOCKS).map(|_| Mutex::new(())).collect(),
+        }
     }
 
     async fn lock(&self, key: &[u8]) -> Result<MutexGuard<'_, ()>> {
         let index = self.hasher.hash_one(key) as usize % LOCKS;
-        timeout(LOCK_TIMEOUT, self.locks[index].lock()).await.map_err(|_| {
-            Error::new(ErrorKind::Overloaded, BACKEND, "acquire", "too many decisions wait for the key")
-        })
+        timeout(LOCK_TIMEOUT, self.locks[index].lock())
+            .await
+            .map_err(|_| {
+                Error::new(
+                    ErrorKind::Overloaded,
+                    BACKEND,
+                    "acquire",
+                    "too many decisions wait for the key",
+                )
+            })
     }
 }
 
@@ -179,23 +198,39 @@ impl Statements {
         let definition = "(key blob PRIMARY KEY, state blob, at bigint) WITH gc_grace_seconds = 3600";
         let table = cql.table(op, table, definition).await?;
         let session = cql.session()?;
+
         let (serial, serial_read, quorum) = if is_local {
-            (SerialConsistency::LocalSerial, Consistency::LocalSerial, Consistency::LocalQuorum)
+            (
+                SerialConsistency::LocalSerial,
+                Consistency::LocalSerial,
+                Consistency::LocalQuorum,
+            )
         } else {
-            (SerialConsistency::Serial, Consistency::Serial, Consistency::Quorum)
+            (
+                SerialConsistency::Serial,
+                Consistency::Serial,
+                Consistency::Quorum,
+            )
         };
+
         let prepare = async |statement: String, consistency| {
-            let mut prepared = session.prepare(statement).await.map_err(|error| cql_error(op, error))?;
+            let mut prepared = session
+                .prepare(statement)
+                .await
+                .map_err(|error| cql_error(op, error))?;
             prepared.set_consistency(consistency);
             prepared.set_serial_consistency(Some(serial));
             Ok::<_, Error>(prepared)
         };
+
         // A serial read sees the writes of all earlier transactions.
         let read = format!("SELECT state, at, toTimestamp(now()) FROM {table} WHERE key = ?");
-        // Not INSERT: the row that it creates would outlive its state if the state is rewritten with a shorter TTL.
+        // Not INSERT: the row that it creates would outlive its state if the state is rewritten with a
+        // shorter TTL.
         let first = format!("UPDATE {table} USING TTL ? SET state = ?, at = ? WHERE key = ? IF state = null");
         let update =
             format!("UPDATE {table} USING TTL ? SET state = ?, at = ? WHERE key = ? IF state = ? AND at = ?");
+
         Ok(Self {
             read: prepare(read, serial_read).await?,
             first: prepare(first, quorum).await?,
@@ -212,17 +247,25 @@ impl CqlStore {
 
     async fn find(&self, session: &Session, by: &Statements, key: &[u8]) -> Result<(RowState, i64)> {
         type Columns = (Option<Vec<u8>>, Option<i64>, CqlTimestamp);
+
         let rows = session.execute_unpaged(&by.read, (key,)).await;
         let rows = rows.map_err(|error| cql_error("acquire", error).of_read())?;
+
         let rows = rows.into_rows_result().map_err(corrupt)?;
         let Some((bytes, at, time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
-            let found = RowState { bytes: None, state: LimitState::default(), now: self.now(session).await? };
+            let found = RowState {
+                bytes: None,
+                state: LimitState::default(),
+                now: self.now(session).await?,
+            };
             return Ok((found, 0));
         };
+
         let state = match &bytes {
             None => LimitState::default(),
             Some(bytes) => encoding::decode(bytes).ok_or_else(|| corrupt("the state of a key is damaged"))?,
         };
+
         let at = at.unwrap_or_default();
         let now = self.time.as_ref().map_or(micros(time), |now| now());
         let now = now.max(u64::try_from(at).unwrap_or_default());
@@ -235,7 +278,9 @@ impl CqlStore {
             return Ok(now());
         }
 
-        let rows = session.query_unpaged("SELECT toTimestamp(now()) FROM system.local", ()).await;
+        let rows = session
+            .query_unpaged("SELECT toTimestamp(now()) FROM system.local", ())
+            .await;
         let rows = rows.map_err(|error| cql_error("acquire", error).of_read())?;
         let rows = rows.into_rows_result().map_err(corrupt)?;
         Ok(micros(rows.single_row::<(CqlTimestamp,)>().map_err(corrupt)?.0))
@@ -251,15 +296,23 @@ impl CqlStore {
         next: &LimitState,
     ) -> Result<bool> {
         let ttl = ttl(found.now, next.fresh_at());
-        let (bytes, now) = (encoding::encode(next), i64::try_from(found.now).unwrap_or(i64::MAX));
+        let bytes = encoding::encode(next);
+        let now = i64::try_from(found.now).unwrap_or(i64::MAX);
+
         let result = match &found.bytes {
             None => session.execute_unpaged(&by.first, (ttl, bytes, now, key)).await,
-            Some(before) => session.execute_unpaged(&by.update, (ttl, bytes, now, key, before, *at)).await,
+            Some(before) => {
+                session
+                    .execute_unpaged(&by.update, (ttl, bytes, now, key, before, *at))
+                    .await
+            }
         };
+
         was_applied("acquire", result)
     }
 
-    /// Changes the state of `key` by `change`, which may be called several times, each time with the latest state.
+    /// Changes the state of `key` by `change`, which may be called several times, each time with the latest
+    /// state.
     async fn change<T>(
         &self,
         key: &[u8],
@@ -292,10 +345,12 @@ impl CqlStore {
             let now = found.0.now;
             let mut next = found.0.state.clone();
             let result = limit.change_stored(&mut next, now, |state| change(state, now));
+
             if next == found.0.state || self.replace(&session, by, &own_key, &found, &next).await? {
                 return Ok(result);
             }
         }
+
         let message = format!("{ATTEMPTS} other decisions on the key came first");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "acquire", message))
     }
@@ -303,17 +358,23 @@ impl CqlStore {
 
 impl Store for CqlStore {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND).linearizable().server_clock().durable().rolling_updates()
+        Capability::new(BACKEND)
+            .linearizable()
+            .server_clock()
+            .durable()
+            .rolling_updates()
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
         check(key, ask.cost())?;
-        self.change(key, limit, |state, at| ask.answer(limit, state, at)).await
+        self.change(key, limit, |state, at| ask.answer(limit, state, at))
+            .await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         check(key, cost)?;
-        self.change(key, limit, |state, now| limit.refund(state, now, taken_at, cost)).await
+        self.change(key, limit, |state, now| limit.refund(state, now, taken_at, cost))
+            .await
     }
 
     async fn health(&self) -> Result<()> {
@@ -328,7 +389,11 @@ impl Store for CqlStore {
 
 /// The primary key of the state of `key` for the limit with this name. The name 0 stands for none.
 fn row_key(key: &[u8], name: u64) -> Vec<u8> {
-    if name == 0 { key.to_vec() } else { [key, &name.to_be_bytes()].concat() }
+    if name == 0 {
+        key.to_vec()
+    } else {
+        [key, &name.to_be_bytes()].concat()
+    }
 }
 
 fn check(key: &[u8], cost: u32) -> Result<()> {
@@ -341,10 +406,12 @@ fn check(key: &[u8], cost: u32) -> Result<()> {
     }
 }
 
-/// The TTL in seconds of a state that counts until `fresh_at`. It is 0, which means no expiry, if a server would refuse it.
+/// The TTL in seconds of a state that counts until `fresh_at`. It is 0, which means no expiry, if a server
+/// would refuse it.
 fn ttl(now: u64, fresh_at: u64) -> i32 {
     /// Twenty years, the maximum of all servers.
     const MAX_TTL: u64 = 630_720_000;
+
     /// Cassandra refuses an expiry after January 2038, unless its storage format was upgraded.
     const MAX_EXPIRY: u64 = i32::MAX as u64 - 86_400;
 
@@ -360,7 +427,12 @@ fn micros(time: CqlTimestamp) -> u64 {
 }
 
 fn corrupt(error: impl fmt::Display) -> Error {
-    Error::new(ErrorKind::Corrupt, BACKEND, "acquire", error.to_string().to_lowercase())
+    Error::new(
+        ErrorKind::Corrupt,
+        BACKEND,
+        "acquire",
+        error.to_string().to_lowercase(),
+    )
 }
 
 backends::impl_debug!(CqlStore { cql });

@@ -1,11 +1,12 @@
-//! The sliding window counter: the count of the current window, plus the part of the previous one that a trailing window would still cover
-//! if its requests were spread evenly.
+//! The sliding window counter: the count of the current window, plus the part of the previous one that a
+//! trailing window would still cover if its requests were spread evenly.
 //!
-//! Two numbers approximate the [log](crate::sliding_window_log). The weighting is Cloudflare's ("How we built rate limiting capable of
-//! scaling to millions of domains", 2017), here without rounding.
+//! Two numbers approximate the [log](crate::sliding_window_log). The weighting is Cloudflare's ("How we built
+//! rate limiting capable of scaling to millions of domains", 2017), here without rounding.
 //!
-//! **Bound.** Up to `2 * tokens` in a trailing window of one period, if all requests of the previous window came at its very end; at most
-//! `tokens` in each window of the clock. Greedy demand from an empty start gets all `tokens` in its first window.
+//! **Bound.** Up to `2 * tokens` in a trailing window of one period, if all requests of the previous window
+//! came at its very end; at most `tokens` in each window of the clock. Greedy demand from an empty start gets
+//! all `tokens` in its first window.
 
 use std::time::Duration;
 
@@ -45,22 +46,34 @@ const EXACT: u64 = 1 << 53;
 impl SlidingWindowCounter {
     /// Prepares `quota` for counting.
     ///
-    /// If `tokens * period` does not fit below 2^53, the tick is made coarser, which changes the period by at most 1 ppm.
+    /// If `tokens * period` does not fit below 2^53, the tick is made coarser, which changes the period by at
+    /// most 1 ppm.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::BurstInWindow`] if the burst differs from the tokens of a period, and [`QuotaError::Uncountable`] if no tick counts
-    /// the quota within 1 ppm.
+    /// [`QuotaError::BurstInWindow`] if the burst differs from the tokens of a period, and
+    /// [`QuotaError::Uncountable`] if no tick counts the quota within 1 ppm.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let (tokens, micros) = quota.window()?;
         let longest = EXACT / tokens;
-        let tick = if longest == 0 { u64::MAX } else { micros.div_ceil(longest) };
+        let tick = if longest == 0 {
+            u64::MAX
+        } else {
+            micros.div_ceil(longest)
+        };
+
         let period = micros / tick;
         let exact = u128::from(micros - period * tick) * 1_000_000 <= u128::from(micros);
         if period == 0 || !exact || u32::try_from(tokens).is_err() {
             return Err(QuotaError::Uncountable);
         }
-        Ok(Self { tokens, period, tick, window: Period::new(period * tick) })
+
+        Ok(Self {
+            tokens,
+            period,
+            tick,
+            window: Period::new(period * tick),
+        })
     }
 
     /// The numbers that the Lua script needs.
@@ -80,6 +93,7 @@ impl SlidingWindowCounter {
         let period = self.period_micros();
         let end = self.window.end(now);
         let period_log2 = (u64::BITS - (period - 1).leading_zeros()) as u8;
+
         let state = CounterState { period_log2, ..state };
         if now < state.end {
             // As in a fixed window: concurrent threads, or a clock that was set back.
@@ -87,15 +101,26 @@ impl SlidingWindowCounter {
             let end = if overtaken { state.end } else { end };
             return CounterState { end, ..state };
         }
+
         let before = if now - state.end < period { state.taken } else { 0 };
-        CounterState { end, before, taken: 0, ..state }
+        CounterState {
+            end,
+            before,
+            taken: 0,
+            ..state
+        }
     }
 
     /// Ticks until the end of the window, at most a period.
     #[inline]
     fn left(&self, current: CounterState, now: u64) -> u64 {
         let left = current.end - now;
-        if self.tick == 1 { left } else { left.div_ceil(self.tick) }.min(self.period)
+        if self.tick == 1 {
+            left
+        } else {
+            left.div_ceil(self.tick)
+        }
+        .min(self.period)
     }
 
     /// The taken tokens times the period. The previous window is weighted by the part that is still covered.
@@ -106,15 +131,24 @@ impl SlidingWindowCounter {
             0 => 0,
             before => u64::from(before).saturating_mul(self.left(current, now)),
         };
-        u64::from(current.taken).saturating_mul(self.period).saturating_add(before)
+
+        u64::from(current.taken)
+            .saturating_mul(self.period)
+            .saturating_add(before)
     }
 
-    /// The time until `cost` fits. The earlier window leaves the trailing one tick by tick, then the later one does.
+    /// The time until `cost` fits. The earlier window leaves the trailing one tick by tick, then the later
+    /// one does.
     fn until_fits(&self, current: CounterState, now: u64, cost: u64) -> Duration {
         // The maximum number of ticks of a window with `taken` tokens that may still be covered.
         let covered = |room: u64, taken: u32| {
-            if taken == 0 { self.period } else { room * self.period / u64::from(taken) }
+            if taken == 0 {
+                self.period
+            } else {
+                room * self.period / u64::from(taken)
+            }
         };
+
         let at = match self.tokens.checked_sub(u64::from(current.taken) + cost) {
             Some(room) => current.end - covered(room, current.before).min(self.period) * self.tick,
             None => {
@@ -122,6 +156,7 @@ impl SlidingWindowCounter {
                 next_end - covered(self.tokens - cost, current.taken).min(self.period) * self.tick
             }
         };
+
         Duration::from_micros(at.saturating_sub(now))
     }
 }
@@ -131,19 +166,28 @@ impl Rule for SlidingWindowCounter {
 
     #[inline]
     fn take(&self, state: &mut CounterState, now: u64, cost: u32) -> Decision {
-        let (now, wanted) = (now.min(LATEST), u64::from(cost));
+        let now = now.min(LATEST);
+        let wanted = u64::from(cost);
         if wanted > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
+
         let current = self.current(*state, now);
         let weighted = self.weighted(current, now);
         if weighted.saturating_add(wanted * self.period) > self.tokens * self.period {
             if current.end < state.end {
                 *state = current;
             }
-            return Decision::Denied { retry_after: self.until_fits(current, now, wanted) };
+            return Decision::Denied {
+                retry_after: self.until_fits(current, now, wanted),
+            };
         }
-        *state = CounterState { taken: current.taken + cost, ..current };
+
+        *state = CounterState {
+            taken: current.taken + cost,
+            ..current
+        };
+
         let remaining = (self.tokens * self.period - weighted) / self.period - wanted;
         let reset_after = Duration::from_micros(current.end + self.period_micros() - now);
         Decision::allowed(remaining, reset_after)
@@ -154,14 +198,20 @@ impl Rule for SlidingWindowCounter {
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         let state = CounterState::unpack(word);
         if now <= LATEST && state.end == self.window.end(now) {
-            let next = CounterState { taken: state.taken + 1, ..state };
+            let next = CounterState {
+                taken: state.taken + 1,
+                ..state
+            };
+
             if self.weighted(next, now) > self.tokens * self.period {
                 return Some((word, false));
             }
+
             if next.taken < 1 << COUNT_BITS {
                 return Some((word + 1, true));
             }
         }
+
         allow_unpacked(self, word, now)
     }
 
@@ -179,6 +229,7 @@ impl Rule for SlidingWindowCounter {
         } else if taken_at.saturating_add(self.period_micros()) >= start {
             current.before = current.before.saturating_sub(cost);
         }
+
         *state = current;
     }
 
@@ -204,7 +255,11 @@ const SECOND_LOG2: u8 = 20;
 impl State for CounterState {
     #[inline]
     fn fresh_at(&self) -> u64 {
-        if self.end == 0 { 0 } else { self.end.saturating_add(1 << self.period_log2) }
+        if self.end == 0 {
+            0
+        } else {
+            self.end.saturating_add(1 << self.period_log2)
+        }
     }
 
     /// 60 bits, of which at least one is zero.
@@ -212,11 +267,13 @@ impl State for CounterState {
     fn pack(&self) -> Option<u64> {
         let seconds = self.end / 1_000_000;
         let period = self.period_log2.wrapping_sub(SECOND_LOG2);
+
         let fits = self.end.is_multiple_of(1_000_000)
             && seconds < (1 << END_BITS) - 1
             && period < 1 << PERIOD_BITS
             && self.before < 1 << COUNT_BITS
             && self.taken < 1 << COUNT_BITS;
+
         fits.then(|| {
             let counts = u64::from(self.before << COUNT_BITS | self.taken);
             (seconds << PERIOD_BITS | u64::from(period)) << (2 * COUNT_BITS) | counts
@@ -227,6 +284,7 @@ impl State for CounterState {
     fn unpack(word: u64) -> Self {
         let count = |place: u32| (word >> (place * COUNT_BITS)) as u32 & ((1 << COUNT_BITS) - 1);
         let times = word >> (2 * COUNT_BITS);
+
         Self {
             end: (times >> PERIOD_BITS) * 1_000_000,
             before: count(1),

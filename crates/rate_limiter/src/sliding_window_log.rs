@@ -1,9 +1,10 @@
 //! The sliding window log: stores the time and cost of every request in a trailing window.
 //!
-//! This is the only rule that is exact for trailing windows, and the only one whose state grows with the quota: 8 bytes for each
-//! microsecond in which tokens were taken, for at most `tokens` of them per key.
+//! This is the only rule that is exact for trailing windows, and the only one whose state grows with the
+//! quota: 8 bytes for each microsecond in which tokens were taken, for at most `tokens` of them per key.
 //!
-//! **Bound.** At most `tokens` in every window of one period, wherever it begins. Greedy demand from an empty start gets all of them.
+//! **Bound.** At most `tokens` in every window of one period, wherever it begins. Greedy demand from an empty
+//! start gets all of them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -44,7 +45,8 @@ impl Entry {
     /// The maximum number of tokens in one entry. Larger costs take several entries.
     const MOST: u32 = 1 << Self::COST_BITS;
 
-    /// `cost` is from 1 to `MOST`. Microseconds from a clock with 64 bits of nanoseconds leave nine bits unused.
+    /// `cost` is from 1 to `MOST`. Microseconds from a clock with 64 bits of nanoseconds leave nine bits
+    /// unused.
     const fn new(at: u64, cost: u32) -> Self {
         Self(at << Self::COST_BITS | (cost - 1) as u64)
     }
@@ -75,8 +77,8 @@ impl SlidingWindowLog {
         [self.tokens, self.period]
     }
 
-    /// Whether the window that ends at `now` still covers an entry of time `at`. Entries more than a period ahead are from before the
-    /// clock was set back.
+    /// Whether the window that ends at `now` still covers an entry of time `at`. Entries more than a period
+    /// ahead are from before the clock was set back.
     fn covers(&self, at: u64, now: u64) -> bool {
         at + self.period > now
     }
@@ -92,7 +94,10 @@ impl SlidingWindowLog {
     }
 
     fn is_set_back(&self, state: &LogState, now: u64) -> bool {
-        state.entries.back().is_some_and(|entry| entry.at() > now + self.period)
+        state
+            .entries
+            .back()
+            .is_some_and(|entry| entry.at() > now + self.period)
     }
 
     /// After the clock was set back, counts all entries from `now` on.
@@ -107,7 +112,10 @@ impl SlidingWindowLog {
 
     /// The tokens in the window that ends at `now`.
     fn covered(&self, state: &LogState, now: u64) -> u64 {
-        let old = state.entries.iter().take_while(|entry| !self.covers(entry.at(), now));
+        let old = state
+            .entries
+            .iter()
+            .take_while(|entry| !self.covers(entry.at(), now));
         state.taken - old.map(|entry| u64::from(entry.cost())).sum::<u64>()
     }
 
@@ -121,7 +129,10 @@ impl SlidingWindowLog {
             leaves = entry.at() + self.period;
             excess = excess.saturating_sub(u64::from(entry.cost()));
         }
-        Decision::Denied { retry_after: Duration::from_micros(leaves - now) }
+
+        Decision::Denied {
+            retry_after: Duration::from_micros(leaves - now),
+        }
     }
 }
 
@@ -130,19 +141,31 @@ impl LogState {
     /// A log with these entries, oldest first. `None` if they are not valid.
     pub(crate) fn from_entries(fresh_at: u64, entries: Vec<(u64, u32)>) -> Option<Self> {
         let is_in_order = entries.is_sorted_by_key(|(at, _)| *at);
-        let is_sane = entries.iter().all(|(at, cost)| *at <= LATEST && (1..=Entry::MOST).contains(cost));
+        let is_sane = entries
+            .iter()
+            .all(|(at, cost)| *at <= LATEST && (1..=Entry::MOST).contains(cost));
+
         if !is_in_order || !is_sane {
             return None;
         }
 
         let taken = entries.iter().map(|(_, cost)| u64::from(*cost)).sum();
-        let entries = entries.into_iter().map(|(at, cost)| Entry::new(at, cost)).collect();
-        Some(Self { entries, taken, fresh_at })
+        let entries = entries
+            .into_iter()
+            .map(|(at, cost)| Entry::new(at, cost))
+            .collect();
+
+        Some(Self {
+            entries,
+            taken,
+            fresh_at,
+        })
     }
 }
 
 impl LogState {
-    /// The times at which tokens were taken, in microseconds on the clock of the store, and their number. Oldest first.
+    /// The times at which tokens were taken, in microseconds on the clock of the store, and their number.
+    /// Oldest first.
     pub fn entries(&self) -> impl Iterator<Item = (u64, u32)> {
         self.entries.iter().map(|entry| (entry.at(), entry.cost()))
     }
@@ -154,6 +177,7 @@ impl LogState {
             *last = Entry::new(at, last.cost() + more);
             cost -= more;
         }
+
         while cost > 0 {
             let part = cost.min(Entry::MOST);
             self.entries.push_back(Entry::new(at, part));
@@ -166,37 +190,52 @@ impl Rule for SlidingWindowLog {
     type State = LogState;
 
     fn take(&self, state: &mut LogState, now: u64, cost: u32) -> Decision {
-        let (now, wanted) = (now.min(LATEST), u64::from(cost));
+        let now = now.min(LATEST);
+        let wanted = u64::from(cost);
         if wanted > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
+
         self.set_back(state, now);
         self.forget_old(state, now);
+
         if state.taken + wanted > self.tokens {
             return self.refuse(state, state.taken, now, wanted);
         }
+
         state.taken += wanted;
-        // A concurrent thread that read the clock earlier but came later is counted with the last entry, so that the log stays in order.
+        // A concurrent thread that read the clock earlier but came later is counted with the last entry, so
+        // that the log stays in order.
         let at = state.entries.back().map_or(now, |last| now.max(last.at()));
         state.push(at, cost);
         state.fresh_at = at + self.period;
-        Decision::allowed(self.tokens - state.taken, Duration::from_micros(state.fresh_at - now))
+        Decision::allowed(
+            self.tokens - state.taken,
+            Duration::from_micros(state.fresh_at - now),
+        )
     }
 
     fn peek(&self, state: &LogState, now: u64, cost: u32) -> Decision {
-        let (now, wanted) = (now.min(LATEST), u64::from(cost));
+        let now = now.min(LATEST);
+        let wanted = u64::from(cost);
         if wanted > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
+
         if self.is_set_back(state, now) {
             return self.take(&mut state.clone(), now, cost);
         }
+
         let covered = self.covered(state, now);
         if covered + wanted > self.tokens {
             return self.refuse(state, covered, now, wanted);
         }
+
         let at = state.entries.back().map_or(now, |last| now.max(last.at()));
-        Decision::allowed(self.tokens - covered - wanted, Duration::from_micros(at + self.period - now))
+        Decision::allowed(
+            self.tokens - covered - wanted,
+            Duration::from_micros(at + self.period - now),
+        )
     }
 
     fn available(&self, state: &LogState, now: u64) -> u64 {
@@ -208,6 +247,7 @@ impl Rule for SlidingWindowLog {
         if !self.covers(taken_at.min(LATEST), now.min(LATEST)) {
             return;
         }
+
         // The tokens are in an entry of that time, or in later ones that they were counted with.
         let mut left = cost;
         let place = state.entries.partition_point(|entry| entry.at() < taken_at);
@@ -215,6 +255,7 @@ impl Rule for SlidingWindowLog {
             let given = left.min(entry.cost());
             left -= given;
             state.taken -= u64::from(given);
+
             if given < entry.cost() {
                 *entry = Entry::new(entry.at(), entry.cost() - given);
             } else {

@@ -12,9 +12,10 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// A key without requests has its full quota. A decision is atomic: concurrent requests on one key get the results of some serial order. A
-    /// denied request takes nothing. A key may be evicted once its quota is full again, never earlier. The quota of a limit may change from
-    /// call to call: the state of the key is kept, and no more than the new quota is admitted at once. Implementors run the cases of
+    /// A key without requests has its full quota. A decision is atomic: concurrent requests on one key get
+    /// the results of some serial order. A denied request takes nothing. A key may be evicted once its quota
+    /// is full again, never earlier. The quota of a limit may change from call to call: the state of the key
+    /// is kept, and no more than the new quota is admitted at once. Implementors run the cases of
     /// `rate_limiter::conformance` (feature `conformance`).
     pub trait Store: fmt::Debug + Send + Sync + 'static {
         /// Properties that differ between backends.
@@ -24,7 +25,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Invalid` if the cost is zero, `Closed` after [`close`](Store::close), otherwise the errors of the connection.
+        /// `Invalid` if the cost is zero, `Closed` after [`close`](Store::close), otherwise the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
@@ -66,8 +68,8 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every `Store` implements it, and an `Arc<dyn DynStore>` is
-/// a `Store` again.
+/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every `Store` implements it,
+/// and an `Arc<dyn DynStore>` is a `Store` again.
 pub trait DynStore: fmt::Debug + Send + Sync + 'static {
     Store!(declared);
 }
@@ -82,7 +84,8 @@ impl Store for Arc<dyn DynStore> {
 
 /// A store that answers many requests in one round trip.
 pub trait AskMany: Store {
-    /// Answers each of `asks` on its key under `limit`, in their order. Each one is a separate atomic decision.
+    /// Answers each of `asks` on its key under `limit`, in their order. Each one is a separate atomic
+    /// decision.
     ///
     /// # Errors
     ///
@@ -126,7 +129,12 @@ impl Ask {
             Self::Take(cost) => (limit.take(state, at, cost), cost),
             Self::TakeUpTo(most) => take_up_to(limit, state, at, most),
         };
-        Answer { decision, taken: if decision.is_allowed() { cost } else { 0 }, at }
+
+        Answer {
+            decision,
+            taken: if decision.is_allowed() { cost } else { 0 },
+            at,
+        }
     }
 }
 
@@ -161,7 +169,8 @@ backends::capability! {
         pub durable: bool = false,
         /// Releases with different limits of one [name](Limit::named) can run side by side.
         pub rolling_updates: bool = false,
-        /// How many keys an atomic decision may include. Requests on more keys are reserved one by one, and given back if one is refused.
+        /// How many keys an atomic decision may include. Requests on more keys are reserved one by one, and
+        /// given back if one is refused.
         pub keys_per_decision: usize = const 1,
         /// The maximum number of keys; `None` if it is limited only by memory.
         pub max_keys: Option<usize> = None,
@@ -177,5 +186,10 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
 /// The error for a request of cost 0.
 #[cold]
 pub(crate) fn no_cost(backend: &'static str) -> Error {
-    Error::new(ErrorKind::Invalid, backend, "acquire", "a request of cost 0; ask for at least 1")
+    Error::new(
+        ErrorKind::Invalid,
+        backend,
+        "acquire",
+        "a request of cost 0; ask for at least 1",
+    )
 }

@@ -1,8 +1,9 @@
 //! Metrics and spans, behind the features `metrics` and `tracing`.
 //!
-//! The counter `patterns.rate_limiter.decisions` and the span `patterns.rate_limiter.acquire` have the labels of [`backends::telemetry`].
-//! A fallback counts `patterns.rate_limiter.store_errors`, and `patterns.rate_limiter.decided_here` with its policy as an additional
-//! label; so does the tower layer the latter. Without the features, this module compiles to nothing.
+//! The counter `patterns.rate_limiter.decisions` and the span `patterns.rate_limiter.acquire` have the labels
+//! of [`backends::telemetry`]. A fallback counts `patterns.rate_limiter.store_errors`, and
+//! `patterns.rate_limiter.decided_here` with its policy as an additional label; so does the tower layer the
+//! latter. Without the features, this module compiles to nothing.
 
 use backends::Result;
 
@@ -21,15 +22,21 @@ impl Decisions {
         #[cfg(feature = "metrics")]
         {
             use backends::telemetry::kit::Counter;
+
             let counter = |outcome| Counter::new(DECISIONS, &labels(backend, limit, outcome));
-            let counters = self.counters.get_or_init(|| ["allowed", "denied", "never_fits"].map(counter));
+            let counters = self
+                .counters
+                .get_or_init(|| ["allowed", "denied", "never_fits"].map(counter));
+
             let which = match decision {
                 Decision::Allowed { .. } => 0,
                 Decision::Denied { .. } => 1,
                 Decision::NeverFits { .. } => 2,
             };
+
             counters[which].add(1);
         }
+
         let _ = (backend, limit, decision);
     }
 
@@ -53,7 +60,13 @@ const DECISIONS: &str = "patterns.rate_limiter.decisions";
 #[cfg(feature = "metrics")]
 fn labels<'a>(backend: &'a str, limit: &'a Limit, outcome: &'a str) -> [(&'static str, &'a str); 4] {
     use backends::telemetry::{BACKEND, NAME, OP, OUTCOME};
-    [(BACKEND, backend), (OP, "acquire"), (OUTCOME, outcome), (NAME, limit.label())]
+
+    [
+        (BACKEND, backend),
+        (OP, "acquire"),
+        (OUTCOME, outcome),
+        (NAME, limit.label()),
+    ]
 }
 
 /// Counts a request that was decided by `policy`, because the store on `backend` has failed.
@@ -65,6 +78,7 @@ pub(crate) fn decided_here(backend: &'static str, policy: &'static str) {
         let labels = [(BACKEND, backend), (OP, "acquire"), ("policy", policy)];
         metrics::counter!("patterns.rate_limiter.decided_here", &labels).increment(1);
     }
+
     let _ = (backend, policy);
 }
 
@@ -76,8 +90,13 @@ pub(crate) async fn observe(
     #[cfg(feature = "tracing")]
     let acquire = {
         use tracing::Instrument as _;
-        let span =
-            tracing::debug_span!("patterns.rate_limiter.acquire", backend, outcome = tracing::field::Empty);
+
+        let span = tracing::debug_span!(
+            "patterns.rate_limiter.acquire",
+            backend,
+            outcome = tracing::field::Empty
+        );
+
         async {
             let result = acquire.await;
             tracing::Span::current().record("outcome", outcome(&result));
@@ -85,6 +104,7 @@ pub(crate) async fn observe(
         }
         .instrument(span)
     };
+
     let _ = backend;
     acquire.await
 }

@@ -1,9 +1,11 @@
-//! The token bucket: tokens flow into a bucket at the rate, up to the burst. A request takes its cost or nothing.
+//! The token bucket: tokens flow into a bucket at the rate, up to the burst. A request takes its cost or
+//! nothing.
 //!
 //! J. Turner, "New directions in communications", IEEE Communications Magazine 24(10), 1986.
 //!
-//! **Bound.** While the clock does not go backwards, a key gets at most `burst + rate * t` tokens in any window of length t, so up to
-//! `2 * burst` in a trailing window of `burst / rate`. Starting with a full bucket, greedy demand gets at least `burst + rate * t - 1`.
+//! **Bound.** While the clock does not go backwards, a key gets at most `burst + rate * t` tokens in any
+//! window of length t, so up to `2 * burst` in a trailing window of `burst / rate`. Starting with a full
+//! bucket, greedy demand gets at least `burst + rate * t - 1`.
 
 use std::time::Duration;
 
@@ -35,7 +37,11 @@ impl TokenBucket {
             let retry_after = view.until_fits(cost);
             return (state, Decision::Denied { retry_after });
         }
-        (view.take(cost), Decision::allowed(view.tokens(), view.until_whole()))
+
+        (
+            view.take(cost),
+            Decision::allowed(view.tokens(), view.until_whole()),
+        )
     }
 
     /// The time until the bucket of `state` is full.
@@ -57,9 +63,11 @@ impl Rule for TokenBucket {
         if cost > self.0.burst {
             return Decision::NeverFits { burst: self.0.burst };
         }
+
         if let Some(decision) = self.0.take_simply(state, now, cost) {
             return decision;
         }
+
         let (next, decision) = self.take_generally(*state, now, cost);
         *state = next;
         decision
@@ -70,7 +78,9 @@ impl Rule for TokenBucket {
         if self.0.is_ahead(word, now) {
             return None;
         }
-        self.0.allow_simply(word, now).or_else(|| outcome(self.take_packed(word, now, 1)))
+        self.0
+            .allow_simply(word, now)
+            .or_else(|| outcome(self.take_packed(word, now, 1)))
     }
 
     fn available(&self, state: &BucketState, now: u64) -> u64 {
@@ -94,7 +104,9 @@ impl Rule for TokenBucket {
 /// Implements [`Rule`](crate::Rule) for a wrapper of [`TokenBucket`]. Only `take` may be replaced.
 macro_rules! as_token_bucket {
     ($rule:ty) => {
-        crate::token_bucket::as_token_bucket!($rule, |rule, state, now, cost| rule.0.take(state, now, cost));
+        crate::token_bucket::as_token_bucket!($rule, |rule, state, now, cost| rule
+            .0
+            .take(state, now, cost));
     };
     ($rule:ty, |$own:ident, $state:ident, $now:ident, $cost:ident| $take:expr) => {
         impl crate::Rule for $rule {

@@ -42,10 +42,11 @@
 //!
 //! # Keys
 //!
-//! A [`KeyFn`] or a closure returns the key of a request. [`ClientIp`] uses the address of the client, also behind listed proxies.
-//! [`cost`](RateLimitBuilder::cost) and [`tier_by`](RateLimitBuilder::tier_by) also depend on the request, and so does
-//! [`plan_by`](RateLimitBuilder::plan_by), for limits that are known only at run time. Clones of the layer, and all
-//! services that it creates, share the limiters, so the quota covers all connections of a server.
+//! A [`KeyFn`] or a closure returns the key of a request. [`ClientIp`] uses the address of the client, also
+//! behind listed proxies. [`cost`](RateLimitBuilder::cost) and [`tier_by`](RateLimitBuilder::tier_by) also
+//! depend on the request, and so does [`plan_by`](RateLimitBuilder::plan_by), for limits that are known only
+//! at run time. Clones of the layer, and all services that it creates, share the limiters, so the quota
+//! covers all connections of a server.
 //!
 //! # Responses
 //!
@@ -58,38 +59,45 @@
 //! | the store failed | from the service | | | [`OnStoreError`]: 503 |
 //! | costs nothing | from the service | | | |
 //!
-//! If the store fails, requests go ahead without a limit by default. The layer then logs a warning every 10 seconds, and counts them in
-//! [`Counts::store_failed`] and in the metric `patterns.rate_limiter.decided_here`.
+//! If the store fails, requests go ahead without a limit by default. The layer then logs a warning every 10
+//! seconds, and counts them in [`Counts::store_failed`] and in the metric
+//! `patterns.rate_limiter.decided_here`.
 //!
-//! The fields follow [`DRAFT`]: structured fields (RFC 9651), and problem details (RFC 9457) with the type `quota-exceeded`. Errors of the
-//! service pass unchanged.
+//! The fields follow [`DRAFT`]: structured fields (RFC 9651), and problem details (RFC 9457) with the type
+//! `quota-exceeded`. Errors of the service pass unchanged.
 //!
-//! - **`RateLimit-Policy`** has an item for each part of the limit: `q` tokens in `w` seconds. A period that is not a whole number of
-//!   seconds is rounded up, with the tokens that flow in during that time. The burst is not sent.
-//! - **`RateLimit`** describes the strictest part. `r` is the number of remaining tokens. `t` is the number of seconds in which that many
-//!   tokens flow in, rounded up, or the rest of the window if that is longer. A client that spreads `r` requests over `t` seconds is never
-//!   denied, as the draft wants the ratio capped. With several limits, each figure is the minimum of all. A store does not tell which part
-//!   it comes from, so the name is that of the part which explains the figures best.
-//! - **413 instead of 429** is sent for a cost that exceeds the burst: clients repeat a request after a 429, with or without
-//!   `Retry-After`.
+//! - **`RateLimit-Policy`** has an item for each part of the limit: `q` tokens in `w` seconds. A period that
+//!   is not a whole number of seconds is rounded up, with the tokens that flow in during that time. The burst
+//!   is not sent.
+//! - **`RateLimit`** describes the strictest part. `r` is the number of remaining tokens. `t` is the number
+//!   of seconds in which that many tokens flow in, rounded up, or the rest of the window if that is longer. A
+//!   client that spreads `r` requests over `t` seconds is never denied, as the draft wants the ratio capped.
+//!   With several limits, each figure is the minimum of all. A store does not tell which part it comes from,
+//!   so the name is that of the part which explains the figures best.
+//! - **413 instead of 429** is sent for a cost that exceeds the burst: clients repeat a request after a 429,
+//!   with or without `Retry-After`.
 //! - [`SendFields`] can restrict the fields to refused requests.
 //! - The parameter `pk` is not sent, because a key may be a secret.
-//! - In shadow mode every request is allowed, with `r=0` if it would have been denied; [`RateLimiter::shadow_denied`] counts these.
+//! - In shadow mode every request is allowed, with `r=0` if it would have been denied;
+//!   [`RateLimiter::shadow_denied`] counts these.
 //!
 //! # Asynchronous behaviour
 //!
-//! In memory, nothing is awaited: the future is that of the service plus two header values, without an allocation. Over another [`Store`],
-//! each request needs one boxed future. A leaky bucket as a queue tells when an admitted request may go ahead; the service is called after
-//! that delay, by a tokio timer, also in a boxed future.
+//! In memory, nothing is awaited: the future is that of the service plus two header values, without an
+//! allocation. Over another [`Store`], each request needs one boxed future. A leaky bucket as a queue tells
+//! when an admitted request may go ahead; the service is called after that delay, by a tokio timer, also in a
+//! boxed future.
 //!
-//! `poll_ready` is that of the service. A token is taken in `call`, never for a service that is not ready. If a request is refused, the
-//! service stays ready for the next one.
+//! `poll_ready` is that of the service. A token is taken in `call`, never for a service that is not ready. If
+//! a request is refused, the service stays ready for the next one.
 //!
-//! **Cancel safety.** If the future is dropped, its tokens stay taken; over another store they may not have been taken yet. The service
-//! may have done its work already, and clients that disconnect would otherwise not be limited. A request also keeps its place in a queue.
+//! **Cancel safety.** If the future is dropped, its tokens stay taken; over another store they may not have
+//! been taken yet. The service may have done its work already, and clients that disconnect would otherwise
+//! not be limited. A request also keeps its place in a queue.
 //!
-//! **Upgrades.** A WebSocket counts as one request: messages after the 101 response are not counted. The same applies to streams, and to
-//! bodies of any length. To limit these, let [`cost`](RateLimitBuilder::cost) return a number based on `Content-Length`.
+//! **Upgrades.** A WebSocket counts as one request: messages after the 101 response are not counted. The same
+//! applies to streams, and to bodies of any length. To limit these, let [`cost`](RateLimitBuilder::cost)
+//! return a number based on `Content-Length`.
 
 use std::{fmt, hash::Hash, sync::Arc};
 
@@ -153,8 +161,8 @@ pub enum SendFields {
     /// All of them.
     #[default]
     Always,
-    /// Only responses that the layer itself sends to refused requests. Writing both fields takes several times as long as everything else
-    /// that the layer does.
+    /// Only responses that the layer itself sends to refused requests. Writing both fields takes several
+    /// times as long as everything else that the layer does.
     WhenRefused,
 }
 
@@ -193,8 +201,8 @@ impl<K: Hash + Eq + Clone + Send + 'static, C: Clock, F> RateLimitLayer<RateLimi
 }
 
 impl<S: Store, F> RateLimitLayer<OverStore<S>, F> {
-    /// A layer with a limiter on any store, which is asked asynchronously. Keys are bytes or text: for the address of a client, use
-    /// [`ClientIp::into_text`].
+    /// A layer with a limiter on any store, which is asked asynchronously. Keys are bytes or text: for the
+    /// address of a client, use [`ClientIp::into_text`].
     pub fn over_store(limiter: impl Into<Arc<OverStore<S>>>, key: F) -> RateLimitBuilder<OverStore<S>, F> {
         RateLimitBuilder::new(limiter.into(), key)
     }
@@ -212,7 +220,10 @@ impl<L, F, R> Inner<L, F, R> {
     #[inline]
     fn tier(&self, name: Option<&str>) -> usize {
         let Some(name) = name else { return 0 };
-        self.tiers.iter().position(|tier| *tier.name == *name).unwrap_or(0)
+        self.tiers
+            .iter()
+            .position(|tier| *tier.name == *name)
+            .unwrap_or(0)
     }
 
     /// The policies of a request: those of its plan, or else of its tier.
@@ -226,13 +237,18 @@ impl<S, L, F, R> Layer<S> for RateLimitLayer<L, F, R> {
     type Service = RateLimit<S, L, F, R>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        RateLimit { inner, shared: Arc::clone(&self.shared) }
+        RateLimit {
+            inner,
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
 impl<L, F, R> Clone for RateLimitLayer<L, F, R> {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared) }
+        Self {
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 

@@ -27,16 +27,26 @@ impl WaitQueues {
         let mut queues = self.0.lock();
         let queue = match queues.get(key) {
             Some(queue) => Arc::clone(queue),
-            None => Arc::clone(queues.entry(key.to_vec()).or_insert_with(|| Arc::new(Semaphore::new(1)))),
+            None => Arc::clone(
+                queues
+                    .entry(key.to_vec())
+                    .or_insert_with(|| Arc::new(Semaphore::new(1))),
+            ),
         };
-        QueueTicket { queues: self, key, queue }
+
+        QueueTicket {
+            queues: self,
+            key,
+            queue,
+        }
     }
 }
 
 impl Drop for QueueTicket<'_> {
     fn drop(&mut self) {
         let mut queues = self.queues.0.lock();
-        // The two references are the map's and this one, so there are no other waiters, and none can come while the map is locked.
+        // The two references are the map's and this one, so there are no other waiters, and none can come
+        // while the map is locked.
         if Arc::strong_count(&self.queue) == 2 {
             queues.remove(self.key);
         }
@@ -46,9 +56,10 @@ impl Drop for QueueTicket<'_> {
 impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `at_most`.
     ///
-    /// Waiting requests for the same key are served in order within this limiter. Requests that do not wait may come in between. If the
-    /// wait would foreseeably exceed `at_most`, the request is denied at once; if the queue turns out to be too long, it is denied after
-    /// that time. Under a leaky bucket as a queue, the call returns when the request may go ahead.
+    /// Waiting requests for the same key are served in order within this limiter. Requests that do not wait
+    /// may come in between. If the wait would foreseeably exceed `at_most`, the request is denied at once; if
+    /// the queue turns out to be too long, it is denied after that time. Under a leaky bucket as a queue, the
+    /// call returns when the request may go ahead.
     ///
     /// # Errors
     ///
@@ -56,8 +67,8 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Cancel safety
     ///
-    /// A future that is dropped while it waits leaves the queue and has taken nothing. If a leaky bucket as a queue has admitted the
-    /// request already, its place stays taken.
+    /// A future that is dropped while it waits leaves the queue and has taken nothing. If a leaky bucket as a
+    /// queue has admitted the request already, its place stays taken.
     pub fn wait(
         &self,
         key: impl AsRef<[u8]> + Send,
@@ -67,6 +78,7 @@ impl<S: Store> RateLimiter<S> {
         async move {
             let key = key.as_ref();
             let ticket = self.queues().ticket(key);
+
             // `None` if the time is beyond the range of the clock.
             let deadline = Instant::now().checked_add(at_most);
             let is_in_time = |wait: Duration| match (Instant::now().checked_add(wait), deadline) {
@@ -74,31 +86,46 @@ impl<S: Store> RateLimiter<S> {
                 (None, Some(_)) => false,
                 (_, None) => true,
             };
+
             let turn = match deadline {
                 Some(deadline) => timeout_at(deadline, ticket.queue.acquire()).await.ok(),
                 None => Some(ticket.queue.acquire().await),
             };
+
             if turn.is_none() {
                 // The answer tells when to come back.
                 return Ok(match self.peek(key, cost).await? {
-                    Decision::Allowed { reset_after, .. } => Decision::Denied { retry_after: reset_after },
+                    Decision::Allowed { reset_after, .. } => Decision::Denied {
+                        retry_after: reset_after,
+                    },
                     refusal => refusal,
                 });
             }
+
             loop {
                 let answer = self.ask(key, Ask::Take(cost)).await?;
                 match self.overlook(answer.decision) {
                     Decision::Denied { retry_after } if is_in_time(retry_after) => sleep(retry_after).await,
-                    Decision::Allowed { delay, remaining, reset_after } if !delay.is_zero() => {
+                    Decision::Allowed {
+                        delay,
+                        remaining,
+                        reset_after,
+                    } if !delay.is_zero() => {
                         if !is_in_time(delay) {
                             self.store().refund(key, self.limit(), cost, answer.at).await?;
                             return Ok(Decision::Denied { retry_after: delay });
                         }
+
                         // The next requests in the queue can get their delay meanwhile.
                         drop(turn);
                         sleep(delay).await;
                         let reset_after = reset_after.saturating_sub(delay);
-                        return Ok(Decision::Allowed { delay: Duration::ZERO, remaining, reset_after });
+
+                        return Ok(Decision::Allowed {
+                            delay: Duration::ZERO,
+                            remaining,
+                            reset_after,
+                        });
                     }
                     decision => return Ok(decision),
                 }

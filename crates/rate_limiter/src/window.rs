@@ -2,12 +2,13 @@
 
 use crate::rule::LATEST;
 
-/// The period of a window. It finds the window of a time without a division, which takes longer than a whole decision.
+/// The period of a window. It finds the window of a time without a division, which takes longer than a whole
+/// decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Period {
     micros: u64,
-    /// `2^shift / micros`, rounded up. Multiplied by a time up to `LATEST` and shifted back, it gives the exact quotient (Granlund and
-    /// Montgomery, 1994).
+    /// `2^shift / micros`, rounded up. Multiplied by a time up to `LATEST` and shifted back, it gives the
+    /// exact quotient (Granlund and Montgomery, 1994).
     factor: u64,
     shift: u32,
 }
@@ -20,7 +21,12 @@ impl Period {
     pub(crate) const fn new(micros: u64) -> Self {
         let shift = Self::BITS + (u64::BITS - (micros - 1).leading_zeros());
         let factor = (1_u128 << shift).div_ceil(micros as u128) as u64;
-        Self { micros, factor, shift }
+
+        Self {
+            micros,
+            factor,
+            shift,
+        }
     }
 
     /// Microseconds.
@@ -46,17 +52,25 @@ mod tests {
         let mut random = 1_u64;
         let mut next = |bits: u32| {
             // Knuth's linear congruential generator.
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (random >> 1) % (1 << bits)
         };
+
         for bits in 0..55 {
             for _ in 0..2_000 {
                 let micros = next(bits) + 1;
                 let period = Period::new(micros);
                 let random = next(55);
+
                 let multiple = random - random % micros;
                 for now in [random, multiple, multiple.saturating_sub(1), 0, LATEST] {
-                    assert_eq!(period.end(now), now - now % micros + micros, "{now} in windows of {micros}");
+                    assert_eq!(
+                        period.end(now),
+                        now - now % micros + micros,
+                        "{now} in windows of {micros}"
+                    );
                 }
             }
         }

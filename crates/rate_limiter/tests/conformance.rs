@@ -46,19 +46,26 @@ fn redis() -> Setup<Case> {
 fn redis() -> Setup<Case> {
     use rate_limiter::redis::RedisStore;
 
-    let capability = rate_limiter::Capability::new("redis").server_clock().rolling_updates();
+    let capability = rate_limiter::Capability::new("redis")
+        .server_clock()
+        .rolling_updates();
+
     Setup::compiled(|case: &Case, url| {
         // Each case controls its own time: the scripts are the released ones, with another source of time.
         let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
         let config = backends::Config::parse(url)?;
         let time = clock.clone();
+
         block_on(async {
             let redis = backends::Redis::connect(&config).await?;
-            let store = RedisStore::builder().time(move || time.now().as_micros()).build(redis);
+            let store = RedisStore::builder()
+                .time(move || time.now().as_micros())
+                .build(redis);
             let fixture = Fixture::new(Arc::new(store), Arc::new(Manual(clock)), testkit::unique("limit"));
             case.run(fixture).await;
             Ok::<(), backends::Error>(())
         })??;
+
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&capability))
@@ -73,18 +80,24 @@ fn postgres() -> Setup<Case> {
 fn postgres() -> Setup<Case> {
     use rate_limiter::PostgresStore;
 
-    let capability = rate_limiter::Capability::new("postgres").server_clock().rolling_updates();
+    let capability = rate_limiter::Capability::new("postgres")
+        .server_clock()
+        .rolling_updates();
+
     Setup::compiled(|case: &Case, url| {
         let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
         let config = backends::Config::parse(url)?;
         let time = clock.clone();
+
         block_on(async {
             let postgres = backends::Postgres::connect(&config).await?;
             let store = PostgresStore::open(postgres, &testkit::unique("limits")).await?;
             let store = store.time(move || time.now().as_micros());
-            case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), "")).await;
+            case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), ""))
+                .await;
             Ok::<(), backends::Error>(())
         })??;
+
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&capability))
@@ -115,12 +128,19 @@ mod scylla {
 
     /// The cases are brief, unless the variable `LIMITER_CQL_FULL` is set.
     pub(super) fn setup() -> Setup<Case> {
-        let capability = Capability::new("scylla").linearizable().server_clock().durable().rolling_updates();
+        let capability = Capability::new("scylla")
+            .linearizable()
+            .server_clock()
+            .durable()
+            .rolling_updates();
+
         Setup::asynchronous(async |case: &Case, url| {
             let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
             let time = clock.clone();
             let cql = connect(&format!("{url}/{}", keyspace(url).await?)).await?;
-            let store = CqlStore::create(cql, TABLE).await?.time(move || time.now().as_micros());
+            let store = CqlStore::create(cql, TABLE)
+                .await?
+                .time(move || time.now().as_micros());
 
             let fixture = Fixture::new(Arc::new(store), Arc::new(Manual(clock)), unique("limit"));
             let is_full = env::var_os("LIMITER_CQL_FULL").is_some();
@@ -133,8 +153,13 @@ mod scylla {
     pub(super) fn drop_keyspaces() -> Result<(), Failed> {
         block_on(async {
             for (url, keyspace) in KEYSPACES.lock().await.iter() {
-                connect(url).await?.session()?.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
+                connect(url)
+                    .await?
+                    .session()?
+                    .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+                    .await?;
             }
+
             Ok(())
         })?
     }
@@ -158,6 +183,7 @@ mod scylla {
             "CREATE KEYSPACE {keyspace} WITH replication = \
              {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}"
         );
+
         connect(url).await?.session()?.query_unpaged(create, ()).await?;
         keyspaces.insert(url.to_owned(), keyspace.clone());
 
@@ -167,7 +193,10 @@ mod scylla {
 }
 
 fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {
-    Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(case))
+    Ok(tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?
+        .block_on(case))
 }
 
 struct Manual(ManualClock);

@@ -7,11 +7,13 @@ pub type StepResult = Result<(), Fail>;
 
 /// Why a step is not done.
 ///
-/// `?` converts an error that says that a request was [refused](backends::Error::is_refusal) to `Refused`: one of the kind `Invalid`, or a
-/// command that an aggregate refused. It converts any other error to `Unknown`, after which the step itself is undone, too.
+/// `?` converts an error that says that a request was [refused](backends::Error::is_refusal) to `Refused`:
+/// one of the kind `Invalid`, or a command that an aggregate refused. It converts any other error to
+/// `Unknown`, after which the step itself is undone, too.
 ///
-/// `?` also takes an `anyhow::Error` and a `Box<dyn Error>`. The outermost [`Error`](crate::Error) or refused command in it decides, behind
-/// any context. A `Box<dyn Error + Send + Sync>` needs `.map_err(Fail::from_boxed)?`.
+/// `?` also takes an `anyhow::Error` and a `Box<dyn Error>`. The outermost [`Error`](crate::Error) or refused
+/// command in it decides, behind any context. A `Box<dyn Error + Send + Sync>` needs
+/// `.map_err(Fail::from_boxed)?`.
 ///
 /// ```
 /// use anyhow::Context;
@@ -26,14 +28,14 @@ pub type StepResult = Result<(), Fail>;
 /// assert!(matches!(charge(Err(Error::later("no answer"))), Err(Fail::Unknown(_))));
 /// ```
 ///
-/// If a step makes several calls, a refusal of a later one does not take back the earlier ones. Return `Unknown` for it:
-/// `.map_err(Fail::unknown)?`.
+/// If a step makes several calls, a refusal of a later one does not take back the earlier ones. Return
+/// `Unknown` for it: `.map_err(Fail::unknown)?`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fail {
     /// The step refused, and promises that this call had no effect, so it needs no compensation.
     ///
-    /// The promise covers this call alone. If an earlier call of the step got no answer, or a crash may have interrupted one,
-    /// its effect may be the reason for the refusal, and the refusal counts as `Unknown`.
+    /// The promise covers this call alone. If an earlier call of the step got no answer, or a crash may have
+    /// interrupted one, its effect may be the reason for the refusal, and the refusal counts as `Unknown`.
     Refused(String),
     /// The step may or may not have had an effect, as after a time-out or a lost connection.
     Unknown(String),
@@ -52,7 +54,8 @@ impl Fail {
         Self::Unknown(text(&*error.into()))
     }
 
-    /// Converts this kind of box as `?` converts a `Box<dyn Error>`. Rust allows no type to convert from both it and every error.
+    /// Converts this kind of box as `?` converts a `Box<dyn Error>`. Rust allows no type to convert from both
+    /// it and every error.
     #[must_use]
     pub fn from_boxed(error: Box<dyn Error + Send + Sync + '_>) -> Self {
         let error: Box<dyn Error + '_> = error;
@@ -65,19 +68,24 @@ impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Fail {
         let error: Box<dyn Error + 'a> = error.into();
         let why = text(&*error);
 
-        // An error type of the service speaks for itself: it may report an effect, with a later refusal as its source.
+        // An error type of the service speaks for itself: it may report an effect, with a later refusal as
+        // its source.
         let is_refusal = if is_wrapper::<E>() {
             backends::Error::wraps_refusal(&*error)
         } else {
             backends::Error::is_refusal(&*error)
         };
 
-        if is_refusal { Self::Refused(why) } else { Self::Unknown(why) }
+        if is_refusal {
+            Self::Refused(why)
+        } else {
+            Self::Unknown(why)
+        }
     }
 }
 
-/// Whether `E` only carries errors of other types. A type that borrows has no `TypeId`, so its name has to tell. A wrapper that is not
-/// recognised becomes `Unknown`, which is safe.
+/// Whether `E` only carries errors of other types. A type that borrows has no `TypeId`, so its name has to
+/// tell. A wrapper that is not recognised becomes `Unknown`, which is safe.
 fn is_wrapper<E>() -> bool {
     let name = type_name::<E>();
     name == "anyhow::Error" || name == type_name::<Box<dyn Error>>()
@@ -92,13 +100,15 @@ fn text(error: &dyn Error) -> String {
         let _ = write!(why, ": {cause}");
         source = cause.source();
     }
+
     why
 }
 
 /// A step or a compensation: any `async fn(&mut T, &Call<S>) -> StepResult`.
 ///
-/// A function may be called more than once with the same [key](Call::key). A compensation may also be called if its step never
-/// ran, or is still running. A [`Barrier`](crate::Barrier) in the called service handles these cases.
+/// A function may be called more than once with the same [key](Call::key). A compensation may also be called
+/// if its step never ran, or is still running. A [`Barrier`](crate::Barrier) in the called service handles
+/// these cases.
 pub trait Action<'a, T: 'static, S: 'static>: Send + Sync + 'static {
     /// The future that the function returns.
     type Future: Future<Output = StepResult> + Send + 'a;

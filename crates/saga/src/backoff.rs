@@ -1,6 +1,7 @@
 use std::time::Duration;
 
-/// Limits the number of attempts, and sets the pauses between them. Each pause is twice as long as the previous one.
+/// Limits the number of attempts, and sets the pauses between them. Each pause is twice as long as the
+/// previous one.
 ///
 /// ```
 /// use std::time::Duration;
@@ -27,7 +28,11 @@ impl Backoff {
     #[must_use]
     pub const fn times(times: u32) -> Self {
         let times = if times == 0 { 1 } else { times };
-        Self { times, first: Duration::from_millis(100), most: Duration::from_secs(10) }
+        Self {
+            times,
+            first: Duration::from_millis(100),
+            most: Duration::from_secs(10),
+        }
     }
 
     /// Retries until an attempt succeeds.
@@ -61,7 +66,10 @@ fn pauses_double_up_to_the_longest_and_end() {
     let ms = Duration::from_millis;
     let backoff = Backoff::times(5).first(ms(10)).at_most(ms(35));
     let pauses: Vec<_> = (1..=5).map(|attempts| backoff.pause(attempts)).collect();
-    assert_eq!(pauses, [Some(ms(10)), Some(ms(20)), Some(ms(35)), Some(ms(35)), None]);
+    assert_eq!(
+        pauses,
+        [Some(ms(10)), Some(ms(20)), Some(ms(35)), Some(ms(35)), None]
+    );
     assert_eq!(Backoff::ONCE.pause(1), None);
     assert_eq!(Backoff::times(0), Backoff::ONCE);
     assert_eq!(Backoff::forever().pause(u32::MAX), Some(Duration::from_secs(10)));

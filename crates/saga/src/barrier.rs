@@ -26,8 +26,8 @@ pub enum Admission {
     Nothing,
 }
 
-/// The rule of a barrier, for participants that store the marks themselves. Store one mark per saga and step, and read and
-/// write it in the transaction of the effect.
+/// The rule of a barrier, for participants that store the marks themselves. Store one mark per saga and step,
+/// and read and write it in the transaction of the effect.
 ///
 /// ```
 /// use saga::{Admission, Mark, admit};
@@ -45,8 +45,8 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
     }
 }
 
-/// Guards the effects of a participant in this process: each is applied once and undone once, in whatever order and however
-/// often the calls arrive.
+/// Guards the effects of a participant in this process: each is applied once and undone once, in whatever
+/// order and however often the calls arrive.
 ///
 /// `R` is the answer of a step, such as the number of a payment. The compensation gets it.
 ///
@@ -84,20 +84,30 @@ impl<R: Clone> Barrier<R> {
         Self::remembering(1_000_000)
     }
 
-    /// Remembers the last `most` steps. A call that is delayed until its step is forgotten counts as the first one.
+    /// Remembers the last `most` steps. A call that is delayed until its step is forgotten counts as the
+    /// first one.
     #[must_use]
     pub fn remembering(most: usize) -> Self {
-        Self { marks: Mutex::new(StepResults { of: HashMap::new(), order: VecDeque::new() }), most }
+        Self {
+            marks: Mutex::new(StepResults {
+                of: HashMap::new(),
+                order: VecDeque::new(),
+            }),
+            most,
+        }
     }
 
-    /// Applies the effect of a step. If it was applied before, returns the same answer instead. `effect` runs under a lock,
-    /// which blocks the other calls.
+    /// Applies the effect of a step. If it was applied before, returns the same answer instead. `effect` runs
+    /// under a lock, which blocks the other calls.
     ///
     /// # Errors
     ///
-    /// The errors of `effect`, in which case the barrier stores nothing; a refusal if the step was undone before.
+    /// The errors of `effect`, in which case the barrier stores nothing; a refusal if the step was undone
+    /// before.
     pub fn act(&self, key: Key<'_>, effect: impl FnOnce() -> Result<R, Fail>) -> Result<R, Fail> {
-        let (marks, name) = (&mut *self.marks.lock(), name(key));
+        let marks = &mut *self.marks.lock();
+        let name = name(key);
+
         let kept = marks.of.get(&name);
         match (admit(kept.map(mark), false), kept) {
             (Admission::Repeat, Some(Some(answer))) => Ok(answer.clone()),
@@ -110,20 +120,23 @@ impl<R: Clone> Barrier<R> {
         }
     }
 
-    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the answer of the step, and runs
-    /// under a lock, which blocks the other calls.
+    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the answer of the
+    /// step, and runs under a lock, which blocks the other calls.
     ///
     /// # Errors
     ///
     /// The errors of `effect`, in which case the barrier stores nothing.
     pub fn undo(&self, key: Key<'_>, effect: impl FnOnce(&R) -> StepResult) -> StepResult {
-        let (marks, name) = (&mut *self.marks.lock(), name(key));
+        let marks = &mut *self.marks.lock();
+        let name = name(key);
+
         let kept = marks.of.get(&name);
         match (admit(kept.map(mark), true), kept) {
             (Admission::Run, Some(Some(answer))) => effect(answer)?,
             (Admission::Repeat, _) => return Ok(()),
             _ => {}
         }
+
         marks.keep(name, None, self.most);
         Ok(())
     }

@@ -4,8 +4,8 @@ use crate::{SagaId, plan::Plan};
 
 /// The second argument of a step: the services that it uses, and the identity of the call.
 ///
-/// It dereferences to the services that the [`Engine`](crate::Engine) was given: with `shop: &Call<Shop>`, `shop.stock` is the
-/// stock of the `Shop`. Compensations get one, too.
+/// It dereferences to the services that the [`Engine`](crate::Engine) was given: with `shop: &Call<Shop>`,
+/// `shop.stock` is the stock of the `Shop`. Compensations get one, too.
 pub struct Call<S = ()> {
     pub(crate) saga: SagaId,
     pub(crate) place: Arc<SagaContext<S>>,
@@ -24,7 +24,8 @@ pub(crate) struct SagaContext<S> {
 
 /// Identifies one effect. The key is the same for every attempt, also after a crash and in another process.
 ///
-/// Its text is `order-17/charge/do` or `order-17/charge/undo`. Use it as the idempotency key of a payment provider.
+/// Its text is `order-17/charge/do` or `order-17/charge/undo`. Use it as the idempotency key of a payment
+/// provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Key<'a> {
     /// The id of the saga.
@@ -36,8 +37,8 @@ pub struct Key<'a> {
 }
 
 impl<S> Call<S> {
-    /// A call before the first step. A saga that runs its steps one after the other reuses it, since cloning the shared data
-    /// costs more than the rest of a call.
+    /// A call before the first step. A saga that runs its steps one after the other reuses it, since cloning
+    /// the shared data costs more than the rest of a call.
     pub(crate) fn new(saga: &SagaId, place: &Arc<SagaContext<S>>) -> Self {
         Self {
             saga: saga.clone(),
@@ -51,13 +52,20 @@ impl<S> Call<S> {
 
     /// Moves on to the first attempt at a step or compensation.
     pub(crate) const fn begin(&mut self, step: usize, is_undo: bool, was_called: bool) {
-        (self.step, self.is_undo, self.attempt, self.was_called) = (step, is_undo, 1, was_called);
+        self.step = step;
+        self.is_undo = is_undo;
+        self.attempt = 1;
+        self.was_called = was_called;
     }
 
     /// The idempotency key of this effect.
     #[must_use]
     pub fn key(&self) -> Key<'_> {
-        Key { saga: self.saga.as_str(), step: self.place.plan.name(self.step), is_undo: self.is_undo }
+        Key {
+            saga: self.saga.as_str(),
+            step: self.place.plan.name(self.step),
+            is_undo: self.is_undo,
+        }
     }
 
     /// The id of the saga.
@@ -72,10 +80,11 @@ impl<S> Call<S> {
         self.attempt
     }
 
-    /// Whether this is the first attempt of all, also counting those of processes that have ended. So no earlier one can have had an
-    /// effect, and a [refusal](crate::Fail::refused) needs no compensation.
+    /// Whether this is the first attempt of all, also counting those of processes that have ended. So no
+    /// earlier one can have had an effect, and a [refusal](crate::Fail::refused) needs no compensation.
     ///
-    /// A step that finds the circuit of its service open refuses at once, and costs no refund. Later attempts are retried:
+    /// A step that finds the circuit of its service open refuses at once, and costs no refund. Later attempts
+    /// are retried:
     ///
     /// ```
     /// use saga::{Call, Fail};
@@ -113,18 +122,23 @@ impl<'a> Key<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (rest, direction) = text.rsplit_once('/')?;
         let (saga, step) = rest.rsplit_once('/')?;
+
         let is_undo = match direction {
             "do" => false,
             "undo" => true,
             _ => return None,
         };
+
         (!saga.is_empty() && !step.is_empty()).then_some(Self { saga, step, is_undo })
     }
 
     /// The key of the step itself. A compensation uses it to find what the step did.
     #[must_use]
     pub const fn of_step(self) -> Self {
-        Self { is_undo: false, ..self }
+        Self {
+            is_undo: false,
+            ..self
+        }
     }
 }
 
@@ -138,10 +152,24 @@ impl fmt::Display for Key<'_> {
 #[test]
 fn keys_are_read_back_whatever_the_saga_is_called() {
     for (saga, is_undo) in [("order-17", false), ("a/b", true), ("x/charge", false)] {
-        let key = Key { saga, step: "charge", is_undo };
+        let key = Key {
+            saga,
+            step: "charge",
+            is_undo,
+        };
         assert_eq!(Key::parse(&key.to_string()), Some(key));
     }
-    assert_eq!(Key { saga: "a", step: "b", is_undo: true }.to_string(), "a/b/undo");
+
+    assert_eq!(
+        Key {
+            saga: "a",
+            step: "b",
+            is_undo: true
+        }
+        .to_string(),
+        "a/b/undo"
+    );
+
     for text in ["", "a", "a/do", "/a/do", "a//do", "a/b/done"] {
         assert_eq!(Key::parse(text), None, "{text}");
     }

@@ -32,11 +32,13 @@ impl<'a> Reader<'a> {
             if shift == 63 && bits > 1 {
                 return None;
             }
+
             number |= bits << shift;
             if byte < 0x80 {
                 return Some(number);
             }
         }
+
         None
     }
 
@@ -65,6 +67,7 @@ fn numbers_come_back_and_what_is_cut_off_does_not() {
         assert_eq!(Reader(&bytes).number(), Some(number));
         assert_eq!(Reader(&bytes[..bytes.len() - 1]).number(), None);
     }
+
     assert_eq!(Reader(&[0xff; 10]).number(), None);
     assert_eq!(Reader(&[5, b'a']).bytes(), None);
 }

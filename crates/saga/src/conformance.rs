@@ -1,9 +1,12 @@
 //! The cases that every implementation of [`SagaLog`](crate::SagaLog) must pass.
 //!
-//! A case gets a [`Fixture`]: an empty log, a second handle on it, and a log of another name in the same place. It panics if
-//! the log breaks the [contract](crate::SagaLog).
+//! A case gets a [`Fixture`]: an empty log, a second handle on it, and a log of another name in the same
+//! place. It panics if the log breaks the [contract](crate::SagaLog).
 
-#![expect(clippy::unwrap_used, reason = "a case panics when the log breaks the contract")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "a case panics when the log breaks the contract"
+)]
 
 use std::sync::Arc;
 
@@ -28,7 +31,10 @@ backends::conformance_case!(Fixture, Capability);
 /// Returns all cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    [records::cases(), owners::cases(), lists::cases()].into_iter().flatten().collect()
+    [records::cases(), owners::cases(), lists::cases()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 impl Fixture {
@@ -40,7 +46,13 @@ impl Fixture {
     /// Begins a saga that the owner `one` holds until the time 100.
     async fn begin(&self, saga: &str) -> SagaId {
         let saga = saga.into();
-        assert!(self.log.begin(&saga, &lease("one", 100), b"first", 1).await.unwrap());
+        assert!(
+            self.log
+                .begin(&saga, &lease("one", 100), b"first", 1)
+                .await
+                .unwrap()
+        );
+
         saga
     }
 
@@ -54,17 +66,28 @@ impl Fixture {
 }
 
 fn lease(owner: &str, until: u64) -> Lease {
-    Lease { owner: owner.into(), until }
+    Lease {
+        owner: owner.into(),
+        until,
+    }
 }
 
 /// Appends a record in epoch 1, and changes nothing else.
 const fn record(place: u64, record: &[u8]) -> Append<'_> {
-    Append { epoch: 1, place, record: Some(record), phase: Phase::Running, until: None, at: 2 }
+    Append {
+        epoch: 1,
+        place,
+        record: Some(record),
+        phase: Phase::Running,
+        until: None,
+        at: 2,
+    }
 }
 
 /// Lists the ids of `which`, page by page.
 async fn ids(log: &Arc<dyn DynSagaLog>, which: Which, page: usize) -> Vec<String> {
-    let (mut ids, mut after) = (Vec::new(), None);
+    let mut ids = Vec::new();
+    let mut after = None;
     loop {
         let heads = log.list(which, after.as_ref(), page).await.unwrap();
         assert!(heads.len() <= page);

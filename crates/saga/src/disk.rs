@@ -53,7 +53,8 @@ const HEAD: &str =
 
 /// A log in a local folder. Acknowledged records survive `kill -9` and a power cut.
 ///
-/// Several processes may use the same folder. Concurrent writes share one synchronisation of the disk. Clones share the log.
+/// Several processes may use the same folder. Concurrent writes share one synchronisation of the disk. Clones
+/// share the log.
 #[derive(Clone)]
 pub struct DiskLog {
     disk: Disk,
@@ -71,7 +72,11 @@ impl DiskLog {
     /// `Unsupported` if a newer release has written the folder; the errors of [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         disk.migrate("saga", STEPS).await?;
-        Ok(Self { disk, name: name.into(), is_closed: Arc::default() })
+        Ok(Self {
+            disk,
+            name: name.into(),
+            is_closed: Arc::default(),
+        })
     }
 
     /// Returns the names of all logs in a folder that contain a saga.
@@ -109,18 +114,25 @@ impl SagaLog for DiskLog {
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        let (log, saga, lease, record) = (self.owned("begin")?, saga.clone(), lease.clone(), record.to_vec());
+        let log = self.owned("begin")?;
+        let saga = saga.clone();
+        let lease = lease.clone();
+        let record = record.to_vec();
+
         self.disk
             .write("begin", move |connection| {
                 let mut insert = connection.prepare_cached(
                     "INSERT INTO saga_heads (log, id, phase, epoch, length, owner, until, cancelled, changed)
                      VALUES (?1, ?2, 0, 1, 1, ?3, ?4, 0, ?5) ON CONFLICT DO NOTHING",
                 )?;
-                let (until, at) = (int(lease.until), int(at));
+                let until = int(lease.until);
+
+                let at = int(at);
                 if insert.execute(params![&*log, saga.as_str(), &*lease.owner, until, at])? == 1 {
                     add(connection, connection.last_insert_rowid(), 0, &record)?;
                     return Ok(true);
                 }
+
                 let mut first = connection.prepare_cached(
                     "SELECT record = ?3 FROM saga_records JOIN saga_heads ON saga = number
                      WHERE log = ?1 AND id = ?2 AND place = 0",
@@ -131,13 +143,28 @@ impl SagaLog for DiskLog {
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        let (log, id, record) = (self.owned("append")?, saga.clone(), append.record.map(<[u8]>::to_vec));
-        let Append { epoch, place, phase, until, at, .. } = append;
-        let (epoch, place, at) = (int(epoch), int(place), int(at));
+        let log = self.owned("append")?;
+        let id = saga.clone();
+        let record = append.record.map(<[u8]>::to_vec);
+
+        let Append {
+            epoch,
+            place,
+            phase,
+            until,
+            at,
+            ..
+        } = append;
+
+        let epoch = int(epoch);
+        let place = int(place);
+        let at = int(at);
+
         let appended = self.disk.write("append", move |connection| {
             let added = i64::from(record.is_some());
             let answer = |row: &Row<'_>| Ok((row.get::<_, i64>(0)?, row.get::<_, bool>(1)?));
             let mut found = None;
+
             // Most appends change neither the phase nor the lease, so this update touches no index.
             if phase == Phase::Running && until.is_none() {
                 let mut update = connection.prepare_cached(
@@ -145,9 +172,11 @@ impl SagaLog for DiskLog {
                      WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 AND phase = 0
                      RETURNING number, cancelled",
                 )?;
+
                 let values = params![&*log, id.as_str(), epoch, place, added, at];
                 found = update.query_row(values, answer).optional()?;
             }
+
             if found.is_none() {
                 let mut update = connection.prepare_cached(
                     "UPDATE saga_heads SET length = length + ?5, changed = ?6, until = coalesce(?8, until),
@@ -155,38 +184,50 @@ impl SagaLog for DiskLog {
                      WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 AND phase <> 2
                      RETURNING number, cancelled",
                 )?;
-                let (phase, until) = (phase.number(), until.map(int));
+
+                let phase = phase.number();
+let until = until.map(int);
                 let values = params![&*log, id.as_str(), epoch, place, added, at, phase, until];
                 found = update.query_row(values, answer).optional()?;
             }
+
             if let Some((number, cancelled)) = found {
                 if let Some(record) = record {
                     add(connection, number, place, &record)?;
                 }
                 return Ok(Some(cancelled));
             }
+
             if record.is_none() {
                 return Ok(None);
             }
+
             // A repeated append, whose answer was lost.
             let mut again = connection.prepare_cached(
                 "SELECT cancelled FROM saga_heads WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 + 1",
             )?;
             again.query_row(params![&*log, id.as_str(), epoch, place], |row| row.get(0)).optional()
         });
+
         appended.await?.ok_or_else(|| taken(BACKEND, saga))
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        let (log, head, lease) = (self.owned("claim")?, head.clone(), lease.clone());
+        let log = self.owned("claim")?;
+        let head = head.clone();
+        let lease = lease.clone();
+
         self.disk
             .write("claim", move |connection| {
                 let mut update = connection.prepare_cached(
                     "UPDATE saga_heads SET epoch = epoch + 1, owner = ?5, until = ?6
                      WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND until = ?4 AND phase <> 2",
                 )?;
-                let (epoch, was) = (int(head.epoch), int(head.lease.until));
-                let (owner, until) = (&*lease.owner, int(lease.until));
+                let epoch = int(head.epoch);
+                let was = int(head.lease.until);
+                let owner = &*lease.owner;
+                let until = int(lease.until);
+
                 let id = head.saga.as_str();
                 if update.execute(params![&*log, id, epoch, was, owner, until])? == 0 {
                     return Ok(None);
@@ -197,14 +238,19 @@ impl SagaLog for DiskLog {
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        let (log, saga) = (self.owned("load")?, saga.clone());
-        self.disk.read("load", move |connection| load(connection, &log, &saga)).await
+        let log = self.owned("load")?;
+        let saga = saga.clone();
+        self.disk
+            .read("load", move |connection| load(connection, &log, &saga))
+            .await
     }
 
     async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         // Ids are never empty, so an empty one comes before all of them.
-        let (log, after) = (self.owned("list")?, after.map_or("", SagaId::as_str).to_owned());
+        let log = self.owned("list")?;
+        let after = after.map_or("", SagaId::as_str).to_owned();
         let most = i64::try_from(most).unwrap_or(i64::MAX);
+
         self.disk
             .read("list", move |connection| {
                 let (which, until) = match which {
@@ -212,15 +258,20 @@ impl SagaLog for DiskLog {
                     Which::Parked => ("phase = 1 AND ?3 = 0", 0),
                     Which::All => ("?3 = 0", 0),
                 };
+
                 let query = format!("{HEAD} WHERE log = ?1 AND id > ?2 AND {which} ORDER BY id LIMIT ?4");
                 let mut heads = connection.prepare_cached(&query)?;
-                heads.query_map(params![&*log, after, until, most], head)?.collect()
+                heads
+                    .query_map(params![&*log, after, until, most], head)?
+                    .collect()
             })
             .await
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        let (log, saga) = (self.owned("cancel")?, saga.clone());
+        let log = self.owned("cancel")?;
+        let saga = saga.clone();
+
         self.disk
             .write("cancel", move |connection| {
                 let mut update = connection.prepare_cached(
@@ -234,6 +285,7 @@ impl SagaLog for DiskLog {
     async fn forget(&self, before: u64, most: usize) -> Result<usize> {
         let log = self.owned("forget")?;
         let most = i64::try_from(most).unwrap_or(i64::MAX);
+
         self.disk
             .write("forget", move |connection| {
                 let mut old = connection.prepare_cached(
@@ -243,11 +295,13 @@ impl SagaLog for DiskLog {
                 let old = old.query_map(params![&*log, int(before), most], |row| row.get::<_, i64>(0))?;
                 let old: Vec<i64> = old.collect::<rusqlite::Result<_>>()?;
                 let mut records = connection.prepare_cached("DELETE FROM saga_records WHERE saga = ?1")?;
+
                 let mut heads = connection.prepare_cached("DELETE FROM saga_heads WHERE number = ?1")?;
                 for number in &old {
                     records.execute([number])?;
                     heads.execute([number])?;
                 }
+
                 Ok(old.len())
             })
             .await
@@ -273,23 +327,36 @@ fn add(connection: &Connection, saga: i64, place: i64, record: &[u8]) -> rusqlit
 
 fn load(connection: &Connection, log: &str, saga: &SagaId) -> rusqlite::Result<Option<Stored>> {
     let mut heads = connection.prepare_cached(&format!("{HEAD} WHERE log = ?1 AND id = ?2"))?;
-    let found = heads.query_row(params![log, saga.as_str()], |row| Ok((head(row)?, row.get::<_, i64>(8)?)));
-    let Some((head, number)) = found.optional()? else { return Ok(None) };
+    let found = heads.query_row(params![log, saga.as_str()], |row| {
+        Ok((head(row)?, row.get::<_, i64>(8)?))
+    });
+
+    let Some((head, number)) = found.optional()? else {
+        return Ok(None);
+    };
+
     let mut records =
         connection.prepare_cached("SELECT record FROM saga_records WHERE saga = ?1 ORDER BY place")?;
-    let records = records.query_map([number], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?;
+    let records = records
+        .query_map([number], |row| row.get(0))?
+        .collect::<rusqlite::Result<_>>()?;
+
     Ok(Some(Stored { head, records }))
 }
 
 fn head(row: &Row<'_>) -> rusqlite::Result<Head> {
     let number = |place| row.get::<_, i64>(place).map(i64::cast_unsigned);
     let phase = row.get(1)?;
+
     Ok(Head {
         saga: row.get::<_, String>(0)?.into(),
         phase: Phase::from_number(phase).ok_or(rusqlite::Error::IntegralValueOutOfRange(1, phase))?,
         epoch: number(2)?,
         length: number(3)?,
-        lease: Lease { owner: row.get::<_, String>(4)?.into(), until: number(5)? },
+        lease: Lease {
+            owner: row.get::<_, String>(4)?.into(),
+            until: number(5)?,
+        },
         is_cancelled: row.get(6)?,
         changed: number(7)?,
     })

@@ -15,8 +15,8 @@ pub enum Ended<T> {
         /// Why the saga was undone.
         cause: Cause,
     },
-    /// A step or compensation still fails after all attempts. The saga is neither completed nor undone: it waits until an
-    /// [`Operator`](crate::Operator) retries or resolves the step, and continues from there.
+    /// A step or compensation still fails after all attempts. The saga is neither completed nor undone: it
+    /// waits until an [`Operator`](crate::Operator) retries or resolves the step, and continues from there.
     Parked {
         /// The value so far.
         value: T,
@@ -68,8 +68,8 @@ impl<T> Ended<T> {
 }
 
 impl Cause {
-    /// The reason in the words of the step that refused, such as `sold out`, for people who do not know the steps. For other causes it is
-    /// a general sentence; their errors are meant for operators.
+    /// The reason in the words of the step that refused, such as `sold out`, for people who do not know the
+    /// steps. For other causes it is a general sentence; their errors are meant for operators.
     #[must_use]
     pub fn reason(&self) -> &str {
         match self {
@@ -84,9 +84,17 @@ impl Cause {
     pub(crate) fn of(event: &Event<'_>, plan: &Plan) -> Option<Self> {
         let name = |step| plan.name(step).to_owned();
         match *event {
-            Event::Refused { step, why } => Some(Self::Refused { step: name(step), why: why.to_owned() }),
-            Event::Unknown { step, why } => Some(Self::Unknown { step: name(step), why: why.to_owned() }),
-            Event::Turned { is_overdue: false, .. } => Some(Self::Cancelled),
+            Event::Refused { step, why } => Some(Self::Refused {
+                step: name(step),
+                why: why.to_owned(),
+            }),
+            Event::Unknown { step, why } => Some(Self::Unknown {
+                step: name(step),
+                why: why.to_owned(),
+            }),
+            Event::Turned {
+                is_overdue: false, ..
+            } => Some(Self::Cancelled),
             Event::Turned { is_overdue: true, .. } => Some(Self::Overdue),
             _ => None,
         }

@@ -1,5 +1,5 @@
-// `async fn` does not work with an `Arc<dyn DynSagaLog>`: at the point where the future is spawned, the compiler no longer
-// knows the lifetimes that prove it `Send`. So each signature states it.
+// `async fn` does not work with an `Arc<dyn DynSagaLog>`: at the point where the future is spawned, the
+// compiler no longer knows the lifetimes that prove it `Send`. So each signature states it.
 #![expect(clippy::manual_async_fn, reason = "see above")]
 
 use std::{
@@ -43,8 +43,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Value for T {}
 
 /// Runs the sagas of one kind, and finishes those that another process left unfinished.
 ///
-/// Clones share the engine. `T` is the value that is passed from step to step, `S` the services that the steps use, `L` the
-/// [log](SagaLog).
+/// Clones share the engine. `T` is the value that is passed from step to step, `S` the services that the
+/// steps use, `L` the [log](SagaLog).
 pub struct Engine<T, S = (), L = Memory>(Arc<Inner<T, S, L>>);
 
 struct Inner<T, S, L> {
@@ -113,18 +113,20 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// Runs a saga to its end, and returns whether it was completed, undone or parked. If the id was used before, returns the
-    /// outcome of the first saga of this id, and runs nothing. An id is known until its saga is forgotten, by default a week after its end
-    /// ([`EngineBuilder::keep`]); after that, the saga runs again.
+    /// Runs a saga to its end, and returns whether it was completed, undone or parked. If the id was used
+    /// before, returns the outcome of the first saga of this id, and runs nothing. An id is known until its
+    /// saga is forgotten, by default a week after its end ([`EngineBuilder::keep`]); after that, the saga
+    /// runs again.
     ///
-    /// If the returned future is dropped, the saga continues in a task of its own. If the process ends, another process
-    /// [recovers](Self::recover) the saga. So put a time-out around the call: it limits only how long the caller waits, and
-    /// [`outcome`](Self::outcome) returns the result later.
+    /// If the returned future is dropped, the saga continues in a task of its own. If the process ends,
+    /// another process [recovers](Self::recover) the saga. So put a time-out around the call: it limits only
+    /// how long the caller waits, and [`outcome`](Self::outcome) returns the result later.
     ///
     /// # Errors
     ///
     /// - `Invalid` if the id or the value cannot be stored.
-    /// - `Conflict` if a saga of this id is in progress. [`execute_or_join`](Self::execute_or_join) waits for its end instead.
+    /// - `Conflict` if a saga of this id is in progress. [`execute_or_join`](Self::execute_or_join) waits for
+    ///   its end instead.
     /// - `Overloaded` if too many sagas are in progress.
     /// - `Closed` after [`close`](Self::close).
     /// - The errors of the log, after several attempts. The saga is then left to recovery, or never began.
@@ -140,19 +142,25 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             consume_budget().await;
             let run = drive::execute(Arc::clone(&self.0), id.into(), value);
             let backend = self.0.log.capability().backend;
+
             telemetry::execute(
                 backend,
                 &self.0.name,
-                DetachOnDrop { future: Some(Box::pin(run)), is_begun: false },
+                DetachOnDrop {
+                    future: Some(Box::pin(run)),
+                    is_begun: false,
+                },
             )
             .await
         }
     }
 
-    /// Requests that a running saga is undone, in whichever process it runs. `true` means that the saga will be undone, also
-    /// after a crash, unless its pivot is done or succeeds meanwhile. `false` means that the saga is not running.
+    /// Requests that a running saga is undone, in whichever process it runs. `true` means that the saga will
+    /// be undone, also after a crash, unless its pivot is done or succeeds meanwhile. `false` means that the
+    /// saga is not running.
     ///
-    /// An attempt in progress is not interrupted. Cancel safe: if the future is dropped, the cancel was requested or not.
+    /// An attempt in progress is not interrupted. Cancel safe: if the future is dropped, the cancel was
+    /// requested or not.
     ///
     /// # Errors
     ///
@@ -179,7 +187,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ) -> impl Future<Output = Result<Option<History>>> + Send {
         async move {
             let stored = self.0.log.load(&id.into()).await?;
-            stored.map(|stored| History::read(&stored, self.0.log.capability().backend)).transpose()
+            stored
+                .map(|stored| History::read(&stored, self.0.log.capability().backend))
+                .transpose()
         }
     }
 
@@ -208,13 +218,25 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// `Timeout` if sagas are still in progress. They continue while the process runs, and are recovered afterwards.
+    /// `Timeout` if sagas are still in progress. They continue while the process runs, and are recovered
+    /// afterwards.
     pub async fn close(&self) -> Result<()> {
         if self.0.count.close(self.0.drain).await {
             return Ok(());
         }
-        let message = format!("{} sagas were still running after {:?}", self.running(), self.0.drain);
-        Err(Error::new(ErrorKind::Timeout, self.0.log.capability().backend, "close", message))
+
+        let message = format!(
+            "{} sagas were still running after {:?}",
+            self.running(),
+            self.0.drain
+        );
+
+        Err(Error::new(
+            ErrorKind::Timeout,
+            self.0.log.capability().backend,
+            "close",
+            message,
+        ))
     }
 }
 
@@ -222,33 +244,45 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     /// Names this kind of saga in metrics, as the label `name`, and in logs. There is no name by default.
     #[must_use]
     pub fn name(self, name: &str) -> Self {
-        Self { name: name.into(), ..self }
+        Self {
+            name: name.into(),
+            ..self
+        }
     }
 
     /// Sets the clock. All engines and operators of a log need clocks with the same origin.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
-        Self { clock: Arc::new(clock), ..self }
+        Self {
+            clock: Arc::new(clock),
+            ..self
+        }
     }
 
     /// Sets the name of this engine in the log, which must be unique. The default is random.
     #[must_use]
     pub fn owner(self, owner: impl Into<String>) -> Self {
-        Self { owner: Some(owner.into()), ..self }
+        Self {
+            owner: Some(owner.into()),
+            ..self
+        }
     }
 
-    /// Sets the lease: other engines claim a saga this long after its owner last renewed it. The default is 10 s, the
-    /// minimum 1 s.
+    /// Sets the lease: other engines claim a saga this long after its owner last renewed it. The default is
+    /// 10 s, the minimum 1 s.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
 
-    /// Sets how many steps of recovered sagas are called at the same time, not counting calls that take longer than 100 ms.
-    /// This protects the services from a burst after a crash. The default is 256.
+    /// Sets how many steps of recovered sagas are called at the same time, not counting calls that take
+    /// longer than 100 ms. This protects the services from a burst after a crash. The default is 256.
     #[must_use]
     pub fn recovering(self, recovering: usize) -> Self {
-        Self { recovering: recovering.clamp(1, Semaphore::MAX_PERMITS), ..self }
+        Self {
+            recovering: recovering.clamp(1, Semaphore::MAX_PERMITS),
+            ..self
+        }
     }
 
     /// Sets how many sagas may be in progress in this process. The default is 100,000.
@@ -277,18 +311,26 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     pub fn build(self) -> Result<Engine<T, S, L>> {
         let backend = self.log.capability().backend;
         if self.lease < Duration::from_secs(1) {
-            let message = format!("a lease of {:?} ends before it is renewed: use at least 1 s", self.lease);
+            let message = format!(
+                "a lease of {:?} ends before it is renewed: use at least 1 s",
+                self.lease
+            );
             return Err(Error::new(ErrorKind::Config, backend, "build", message));
         }
+
         let plan = self.saga.plan(backend)?;
         // `RandomState` is seeded by the operating system.
         let name = || format!("{:016x}", RandomState::new().build_hasher().finish());
         telemetry::begin(backend, &self.name);
+
         Ok(Engine(Arc::new(Inner {
             name: self.name,
             parallel: self.saga.beside(&plan),
             saga: self.saga,
-            context: Arc::new(SagaContext { plan, services: Arc::new(self.services) }),
+            context: Arc::new(SagaContext {
+                plan,
+                services: Arc::new(self.services),
+            }),
             log: self.log,
             clock: self.clock,
             owner: self.owner.unwrap_or_else(name).into(),
@@ -311,7 +353,8 @@ impl<T, S, L> Inner<T, S, L> {
 }
 
 fn micros(duration: Duration) -> u64 {
-    /// 142 years. Added to the present time, this is still earlier than the limit that counts as later than any lease.
+    /// 142 years. Added to the present time, this is still earlier than the limit that counts as later than
+    /// any lease.
     const LONGEST: u64 = 1 << 52;
     u64::try_from(duration.as_micros()).map_or(LONGEST, |micros| micros.min(LONGEST))
 }
@@ -333,7 +376,10 @@ where
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         self.is_begun = true;
-        let Some(future) = &mut self.future else { return Poll::Pending };
+        let Some(future) = &mut self.future else {
+            return Poll::Pending;
+        };
+
         let polled = future.as_mut().poll(cx);
         if polled.is_ready() {
             self.future = None;

@@ -1,24 +1,40 @@
 //! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
 
-#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+#![allow(
+    clippy::missing_panics_doc,
+    reason = "each function panics if its property is broken"
+)]
 
 use crate::{Cause, codec::Reader, plan::Plan, record::Event, rule::State};
 
 /// The records of a saga, each after its length, are refused or lead to a state that has a next action.
 pub fn log(bytes: &[u8]) {
     let mut records = Reader(bytes);
-    let Some(Event::Begun { plan, .. }) = records.bytes().and_then(read) else { return };
+    let Some(Event::Begun { plan, .. }) = records.bytes().and_then(read) else {
+        return;
+    };
+
     let Some(plan) = Plan::read(plan) else { return };
-    assert_eq!(Plan::read(&plan.bytes).map(|again| again.bytes), Some(plan.bytes.clone()));
+    assert_eq!(
+        Plan::read(&plan.bytes).map(|again| again.bytes),
+        Some(plan.bytes.clone())
+    );
 
     let mut state = State::new(&plan);
     while let Some(event) = records.bytes().and_then(read) {
-        if event.change().is_none_or(|change| state.apply(&plan, change).is_err()) {
+        if event
+            .change()
+            .is_none_or(|change| state.apply(&plan, change).is_err())
+        {
             return;
         }
+
         let _ = Cause::of(&event, &plan);
         let _ = state.next(&plan, 0);
-        assert_eq!((state.started | state.done | state.undone | state.stuck) & !plan.all(), 0);
+        assert_eq!(
+            (state.started | state.done | state.undone | state.stuck) & !plan.all(),
+            0
+        );
     }
 }
 
@@ -32,6 +48,7 @@ fn read(record: &[u8]) -> Option<Event<'_>> {
         event.write(at, &mut written);
         assert_eq!(Event::read(&written), Ok((at, event)));
     }
+
     Some(event)
 }
 
@@ -47,8 +64,14 @@ mod tests {
             has_undo: true,
             is_forward: false,
         });
+
         let plan = Plan::new(steps.into()).unwrap();
-        let begun = Event::Begun { run: 1, deadline: Some(9), plan: &plan.bytes, value: b"{}" };
+        let begun = Event::Begun {
+            run: 1,
+            deadline: Some(9),
+            plan: &plan.bytes,
+            value: b"{}",
+        };
 
         let mut bytes = Vec::new();
         let mut record = Vec::new();
@@ -56,18 +79,41 @@ mod tests {
             event.write(5, &mut record);
             put_bytes(&mut bytes, &record);
         }
+
         bytes
     }
 
     #[test]
     fn any_log_is_refused_or_leads_to_a_state() {
-        let done = Event::Done { step: 0, value: Some(b"1") };
+        let done = Event::Done {
+            step: 0,
+            value: Some(b"1"),
+        };
         let stuck = Event::Stuck { step: 1, why: "down" };
+
         let samples = [
-            sample(&[done, Event::Refused { step: 1, why: "no" }, Event::Undone { step: 2, value: None }]),
-            sample(&[done, Event::Turned { is_overdue: true, called: 3 }, stuck, Event::Retried]),
-            sample(&[done, Event::Unknown { step: 1, why: "" }, stuck, Event::Settled { step: 1, why: "" }]),
+            sample(&[
+                done,
+                Event::Refused { step: 1, why: "no" },
+                Event::Undone { step: 2, value: None },
+            ]),
+            sample(&[
+                done,
+                Event::Turned {
+                    is_overdue: true,
+                    called: 3,
+                },
+                stuck,
+                Event::Retried,
+            ]),
+            sample(&[
+                done,
+                Event::Unknown { step: 1, why: "" },
+                stuck,
+                Event::Settled { step: 1, why: "" },
+            ]),
         ];
+
         testkit::check_mutations(&samples, log);
     }
 }

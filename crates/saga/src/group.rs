@@ -11,8 +11,8 @@ use crate::{
 /// One branch of [`parallel`]. See [`branch`].
 pub struct Branch<T, S = ()>(Steps<T, S>);
 
-/// Runs `branches` at the same time. The next step begins when all of them are done. If one fails, the saga waits for the
-/// others, and then undoes what had an effect, again in parallel.
+/// Runs `branches` at the same time. The next step begins when all of them are done. If one fails, the saga
+/// waits for the others, and then undoes what had an effect, again in parallel.
 ///
 /// ```
 /// # use saga::{Call, Saga, StepResult, branch, no_undo, parallel, step};
@@ -44,9 +44,9 @@ pub fn parallel<T, S>(branches: impl IntoIterator<Item = Branch<T, S>>) -> Step<
     Step(steps)
 }
 
-/// One or more steps that run one after the other, for [`parallel`]. They read the whole value, but only their changes to
-/// `part` are kept. Each branch needs a part of its own: [`execute`](crate::Engine::execute) rejects a value in which two parts
-/// overlap.
+/// One or more steps that run one after the other, for [`parallel`]. They read the whole value, but only
+/// their changes to `part` are kept. Each branch needs a part of its own: [`execute`](crate::Engine::execute)
+/// rejects a value in which two parts overlap.
 pub fn branch<T: 'static, P: 'static, S>(
     part: fn(&mut T) -> &mut P,
     steps: impl IntoIterator<Item = Step<T, S>>,
@@ -56,6 +56,7 @@ pub fn branch<T: 'static, P: 'static, S>(
     for Step(step) in steps {
         branch.then(step);
     }
+
     for step in &mut branch.all {
         step.keep.get_or_insert_with(|| Arc::clone(&keep));
     }
@@ -68,8 +69,8 @@ pub fn nothing<T>(_: &mut T) -> &mut () {
     Box::leak(Box::new(()))
 }
 
-/// A saga as a step of another one, on a `part` of its value. Its steps are named `name.step`. Its deadline is ignored. It must
-/// not have a pivot.
+/// A saga as a step of another one, on a `part` of its value. Its steps are named `name.step`. Its deadline
+/// is ignored. It must not have a pivot.
 pub fn sub<T: 'static, P: 'static, S: 'static>(
     name: &str,
     part: fn(&mut T) -> &mut P,
@@ -87,10 +88,16 @@ pub fn sub<T: 'static, P: 'static, S: 'static>(
             timeout: step.timeout,
             backoff: step.backoff,
             undo_backoff: step.undo_backoff,
-            keep: step.keep.map(|keep| Arc::new(NestedPart { part, keep }) as Arc<dyn MergeChanges<T>>),
+            keep: step
+                .keep
+                .map(|keep| Arc::new(NestedPart { part, keep }) as Arc<dyn MergeChanges<T>>),
         }
     };
-    Step(Steps { all: all.into_iter().map(within).collect(), last })
+
+    Step(Steps {
+        all: all.into_iter().map(within).collect(),
+        last,
+    })
 }
 
 /// Copies what a step has changed from its own copy of the value.
@@ -143,6 +150,8 @@ impl<T, P: 'static, S> DynAction<T, S> for PartAction<T, P, S> {
 
 impl<T, S> fmt::Debug for Branch<T, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.all.iter().map(|step| &step.name)).finish()
+        f.debug_list()
+            .entries(self.0.all.iter().map(|step| &step.name))
+            .finish()
     }
 }

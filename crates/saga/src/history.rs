@@ -8,7 +8,8 @@ use crate::{
     rule::State,
 };
 
-/// The history of a saga. It is read from the log alone, and needs neither the steps nor the type of the value.
+/// The history of a saga. It is read from the log alone, and needs neither the steps nor the type of the
+/// value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct History {
@@ -22,7 +23,8 @@ pub struct History {
     pub value: String,
     /// Why the saga was turned back, if it was.
     pub cause: Option<Cause>,
-    /// The time by which the saga must have reached its pivot or its end, in microseconds since the Unix epoch.
+    /// The time by which the saga must have reached its pivot or its end, in microseconds since the Unix
+    /// epoch.
     pub deadline: Option<u64>,
 }
 
@@ -89,15 +91,29 @@ impl History {
     ///
     /// # Errors
     ///
-    /// `Unsupported` if a newer release wrote it, `Corrupt` if it is damaged. `backend` is the name that the error carries.
+    /// `Unsupported` if a newer release wrote it, `Corrupt` if it is damaged. `backend` is the name that the
+    /// error carries.
     pub fn read(stored: &Stored, backend: &'static str) -> Result<Self> {
         let mut entries = Vec::with_capacity(stored.records.len());
-        let replay = Replay::of(stored, backend, |at, event, plan| entries.push(Entry::of(at, event, plan)))?;
-        let Replay { plan, state, value, cause, deadline, .. } = replay;
+        let replay = Replay::of(stored, backend, |at, event, plan| {
+            entries.push(Entry::of(at, event, plan));
+        })?;
+
+        let Replay {
+            plan,
+            state,
+            value,
+            cause,
+            deadline,
+            ..
+        } = replay;
+
         let names = plan.steps().iter().enumerate();
         Ok(Self {
             head: stored.head.clone(),
-            steps: names.map(|(place, step)| (step.name.to_string(), StepState::of(&state, place))).collect(),
+            steps: names
+                .map(|(place, step)| (step.name.to_string(), StepState::of(&state, place)))
+                .collect(),
             entries,
             value: String::from_utf8_lossy(&value).into_owned(),
             cause,
@@ -126,13 +142,21 @@ impl Entry {
             Event::Refused { step, why } => (What::Refused, Some(step), why),
             Event::Unknown { step, why } => (What::Unknown, Some(step), why),
             Event::Undone { step, .. } => (What::Undone, Some(step), ""),
-            Event::Turned { is_overdue: false, .. } => (What::Cancelled, None, ""),
+            Event::Turned {
+                is_overdue: false, ..
+            } => (What::Cancelled, None, ""),
             Event::Turned { is_overdue: true, .. } => (What::Overdue, None, ""),
             Event::Stuck { step, why } => (What::Parked, Some(step), why),
             Event::Retried => (What::Retried, None, ""),
             Event::Settled { step, why } => (What::Resolved, Some(step), why),
         };
-        Self { at, what, step: step.map(|step| plan.name(step).to_owned()), why: why.to_owned() }
+
+        Self {
+            at,
+            what,
+            step: step.map(|step| plan.name(step).to_owned()),
+            why: why.to_owned(),
+        }
     }
 }
 

@@ -1,18 +1,19 @@
 //! A log on Kafka. Feature `kafka`.
 //!
-//! Kafka cannot update a state, but it gives all readers the same order of records. So a record is a command, not a result:
-//! every process reads all commands, and applies them in order by the same pure rule, with the same outcome. Every process
-//! rejects the commands of an earlier owner, however late they arrive. A caller gets the answer to its command once its own
-//! process has applied it. A read first asks for the end of the topic, and waits until its process has applied all records
-//! before it.
+//! Kafka cannot update a state, but it gives all readers the same order of records. So a record is a command,
+//! not a result: every process reads all commands, and applies them in order by the same pure rule, with the
+//! same outcome. Every process rejects the commands of an earlier owner, however late they arrive. A caller
+//! gets the answer to its command once its own process has applied it. A read first asks for the end of the
+//! topic, and waits until its process has applied all records before it.
 //!
-//! The log `NAME` is the topic `saga.NAME`, with one partition. More partitions would not help: every process applies all
-//! records anyway, and a broker stores the requests of a connection one after the other, so the requests would only be smaller.
+//! The log `NAME` is the topic `saga.NAME`, with one partition. More partitions would not help: every process
+//! applies all records anyway, and a broker stores the requests of a connection one after the other, so the
+//! requests would only be smaller.
 //!
 //! # Format
 //!
-//! These are the parts of a record of version 1. Numbers are LEB128. A string follows its length. A lease is the name of the
-//! owner and the end of the lease. A phase is a byte: 0 running, 1 parked, 2 ended.
+//! These are the parts of a record of version 1. Numbers are LEB128. A string follows its length. A lease is
+//! the name of the owner and the end of the lease. A phase is a byte: 0 running, 1 parked, 2 ended.
 //!
 //! | part | holds |
 //! |---|---|
@@ -33,26 +34,28 @@
 //! | 7, part | offset of a mark, and sagas in their state at the mark: see `copy.rs` |
 //! | 8, whole | offset of a mark, and the number of sagas in all its parts |
 //!
-//! The rule is part of the format, since processes of different releases must come to the same result. A release that changes
-//! the rule needs a new version of the records.
+//! The rule is part of the format, since processes of different releases must come to the same result. A
+//! release that changes the rule needs a new version of the records.
 //!
 //! # Compaction
 //!
-//! Forgotten sagas still take space in the topic. When they take most of it, the process that forgets sagas compacts the topic.
-//! It writes a mark, then a copy of all sagas at the mark, in parts, and then a record that the copy is complete. After that,
-//! it deletes all records before the mark. Other processes write meanwhile.
+//! Forgotten sagas still take space in the topic. When they take most of it, the process that forgets sagas
+//! compacts the topic. It writes a mark, then a copy of all sagas at the mark, in parts, and then a record
+//! that the copy is complete. After that, it deletes all records before the mark. Other processes write
+//! meanwhile.
 //!
-//! A reader that starts at the mark gets the same state as all others. Let S(n) be the state after all records before the
-//! offset n, and m the mark. The copy is S(m), since its writer took it after applying exactly these records. The reader finds
-//! the complete copy, since nothing is deleted before the copy is complete. Until then it sets other records aside; afterwards
-//! it applies those behind the mark, in order. Marks and copies do not change the state. So the reader has S(n) for every n
-//! from there on.
+//! A reader that starts at the mark gets the same state as all others. Let S(n) be the state after all
+//! records before the offset n, and m the mark. The copy is S(m), since its writer took it after applying
+//! exactly these records. The reader finds the complete copy, since nothing is deleted before the copy is
+//! complete. Until then it sets other records aside; afterwards it applies those behind the mark, in order.
+//! Marks and copies do not change the state. So the reader has S(n) for every n from there on.
 //!
-//! A copy describes the past, so no later command can invalidate it, and it is never rejected. An incomplete copy is ignored,
-//! and nothing was deleted for it. A reader that is overtaken by a deletion starts again behind the gap. Brokers that are
-//! killed may forget how far they had deleted, and keep some of the older files. So the topic may start with any record: the
-//! reader skips those before a mark, and may find several marks, whose copies were made at the same time. If no copy is
-//! complete, something else has deleted records, which is an error.
+//! A copy describes the past, so no later command can invalidate it, and it is never rejected. An incomplete
+//! copy is ignored, and nothing was deleted for it. A reader that is overtaken by a deletion starts again
+//! behind the gap. Brokers that are killed may forget how far they had deleted, and keep some of the older
+//! files. So the topic may start with any record: the reader skips those before a mark, and may find several
+//! marks, whose copies were made at the same time. If no copy is complete, something else has deleted
+//! records, which is an error.
 
 use std::sync::Arc;
 
@@ -88,8 +91,8 @@ const FORGOTTEN: usize = 1_000;
 
 /// A log on Apache Kafka, shared by all processes that connect to it. Clones share the log.
 ///
-/// Every process keeps all sagas in memory until they are [forgotten](SagaLog::forget), including those that have ended. Each
-/// takes about 300 bytes, and up to twice the length of its records.
+/// Every process keeps all sagas in memory until they are [forgotten](SagaLog::forget), including those that
+/// have ended. Each takes about 300 bytes, and up to twice the length of its records.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -111,15 +114,16 @@ impl Drop for Handle {
 }
 
 impl KafkaLog {
-    /// Opens the log `name`. Use a log of its own for each kind of saga. Creates the topic if it does not exist, with the
-    /// default number of replicas of the brokers. Reads the whole topic, however long that takes. Needs a Tokio runtime with
-    /// timers.
+    /// Opens the log `name`. Use a log of its own for each kind of saga. Creates the topic if it does not
+    /// exist, with the default number of replicas of the brokers. Reads the whole topic, however long that
+    /// takes. Needs a Tokio runtime with timers.
     ///
     /// # Errors
     ///
-    /// - `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters, digits, dots,
-    ///   dashes and underscores.
-    /// - `Config` if the topic exists with more than one partition, or with settings by which it loses or rejects records.
+    /// - `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters,
+    ///   digits, dots, dashes and underscores.
+    /// - `Config` if the topic exists with more than one partition, or with settings by which it loses or
+    ///   rejects records.
     /// - `Corrupt` for records of another origin, `Unsupported` for records of a later release.
     /// - `Timeout` if no record arrives for the request time-out.
     /// - The errors of the brokers.
@@ -131,13 +135,22 @@ impl KafkaLog {
         let kafka = kafka.into();
         let invalid = |text: String| Error::new(ErrorKind::Invalid, BACKEND, "open", text);
         check_name("a log", name).map_err(invalid)?;
+
         if name.contains(':') {
             return Err(invalid(format!(
                 "{name:?} is not a valid name of a log on Kafka, whose topics have no colons"
             )));
         }
+
         let topic = format!("saga.{name}");
-        Topic { kafka: &kafka, op: "open", name: &topic }.open_log("sagas", MESSAGE).await?;
+        Topic {
+            kafka: &kafka,
+            op: "open",
+            name: &topic,
+        }
+        .open_log("sagas", MESSAGE)
+        .await?;
+
         let (shared, reached) = TopicLog::new(kafka, name, topic)?;
         let log = Self(Arc::new(Handle(shared)));
         log.0.0.read_all(reached).await?;
@@ -150,8 +163,8 @@ impl KafkaLog {
         &self.0.0.name
     }
 
-    /// Writes a copy of all sagas to the topic, and deletes the records before it. [`forget`](SagaLog::forget) does this itself
-    /// when it frees more space than it takes.
+    /// Writes a copy of all sagas to the topic, and deletes the records before it.
+    /// [`forget`](SagaLog::forget) does this itself when it frees more space than it takes.
     ///
     /// # Errors
     ///
@@ -164,8 +177,8 @@ impl KafkaLog {
         self.0.0.compact("compact").await
     }
 
-    /// Deletes the log with all its sagas, including running sagas, and closes it. Other processes that have it open get errors
-    /// from then on.
+    /// Deletes the log with all its sagas, including running sagas, and closes it. Other processes that have
+    /// it open get errors from then on.
     ///
     /// # Errors
     ///
@@ -177,7 +190,15 @@ impl KafkaLog {
     pub async fn remove(&self) -> Result<()> {
         let shared = &self.0.0;
         shared.check_open("remove")?;
-        Topic { kafka: &shared.kafka, op: "remove", name: &shared.topic }.remove().await?;
+
+        Topic {
+            kafka: &shared.kafka,
+            op: "remove",
+            name: &shared.topic,
+        }
+        .remove()
+        .await?;
+
         // Calls in progress cannot succeed any more.
         shared.stop(Instant::now());
         Ok(())
@@ -192,14 +213,24 @@ impl SagaLog for KafkaLog {
     /// Returns `Invalid` for a record of more than 1,100,000 bytes.
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
         check_length("begin", record)?;
-        let command = Command::Begin { saga: saga.clone(), lease: lease.clone(), at, record };
+
+        let command = Command::Begin {
+            saga: saga.clone(),
+            lease: lease.clone(),
+            at,
+            record,
+        };
         self.whether("begin", command).await
     }
 
     /// Returns `Invalid` for a record of more than 1,100,000 bytes.
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
         check_length("append", append.record.unwrap_or_default())?;
-        let command = Command::Append { saga: saga.clone(), append };
+        let command = Command::Append {
+            saga: saga.clone(),
+            append,
+        };
+
         match self.0.0.send("append", command).await? {
             Answer::Appended(is_cancelled) => is_cancelled.ok_or_else(|| taken(BACKEND, saga)),
             _ => Err(Error::unlike(BACKEND, "append")),
@@ -207,9 +238,20 @@ impl SagaLog for KafkaLog {
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        let Head { saga, epoch, lease: Lease { until, .. }, .. } = head;
-        let command =
-            Command::Claim { saga: saga.clone(), epoch: *epoch, until: *until, lease: lease.clone() };
+        let Head {
+            saga,
+            epoch,
+            lease: Lease { until, .. },
+            ..
+        } = head;
+
+        let command = Command::Claim {
+            saga: saga.clone(),
+            epoch: *epoch,
+            until: *until,
+            lease: lease.clone(),
+        };
+
         match self.0.0.send("claim", command).await? {
             Answer::Claimed(kept) => Ok(kept.map(|kept| kept.stored())),
             _ => Err(Error::unlike(BACKEND, "claim")),
@@ -230,25 +272,34 @@ impl SagaLog for KafkaLog {
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        self.whether("cancel", Command::Cancel { saga: saga.clone() }).await
+        self.whether("cancel", Command::Cancel { saga: saga.clone() })
+            .await
     }
 
-    /// If forgotten sagas take most of the topic, this also [compacts](Self::compact) it. Such a call takes longer, and needs
-    /// the right to delete records. The sagas are forgotten even if the compaction fails.
+    /// If forgotten sagas take most of the topic, this also [compacts](Self::compact) it. Such a call takes
+    /// longer, and needs the right to delete records. The sagas are forgotten even if the compaction fails.
     async fn forget(&self, before: u64, most: usize) -> Result<usize> {
         let shared = &self.0.0;
         shared.catch_up("forget").await?;
+
         let mut forgotten = 0;
         while forgotten < most {
-            let sagas = shared.state.lock().sagas().oldest(before, (most - forgotten).min(FORGOTTEN));
+            let sagas = shared
+                .state
+                .lock()
+                .sagas()
+                .oldest(before, (most - forgotten).min(FORGOTTEN));
+
             if sagas.is_empty() {
                 break;
             }
+
             match shared.send("forget", Command::Forget { before, sagas }).await? {
                 Answer::Forgotten(sagas) => forgotten += sagas,
                 _ => return Err(Error::unlike(BACKEND, "forget")),
             }
         }
+
         let is_wasteful = shared.state.lock().is_wasteful();
         if is_wasteful {
             shared.compact("forget").await?;
@@ -260,10 +311,13 @@ impl SagaLog for KafkaLog {
         self.0.0.catch_up("health").await
     }
 
-    /// Waits for calls in progress, at most for the request time-out. The connection stays open for its other users.
+    /// Waits for calls in progress, at most for the request time-out. The connection stays open for its other
+    /// users.
     async fn close(&self) -> Result<()> {
         let shared = &self.0.0;
-        shared.close(Instant::now() + shared.kafka.request_deadline()).await
+        shared
+            .close(Instant::now() + shared.kafka.request_deadline())
+            .await
     }
 }
 
@@ -284,7 +338,10 @@ fn check_length(op: &'static str, record: &[u8]) -> Result<()> {
     Err(Error::new(ErrorKind::Invalid, BACKEND, op, text))
 }
 
-backends::impl_debug!(KafkaLog { name: 0.0.name, kafka: 0.0.kafka });
+backends::impl_debug!(KafkaLog {
+    name: 0.0.name,
+    kafka: 0.0.kafka
+});
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
-// How a saga travels: `Engine::execute` writes the first record to the `SagaLog`, asks the pure functions of `rule.rs` for the next steps, calls
-// them, and appends each result before it asks again. If the process ends, another engine claims the saga and continues from the records.
-// The examples in the README need these features.
+// How a saga travels: `Engine::execute` writes the first record to the `SagaLog`, asks the pure functions of
+// `rule.rs` for the next steps, calls them, and appends each result before it asks again. If the process
+// ends, another engine claims the saga and continues from the records. The examples in the README need these
+// features.
 #![cfg_attr(any(not(doctest), all(feature = "disk", feature = "redis")), doc = include_str!("../README.md"))]
 
 mod action;

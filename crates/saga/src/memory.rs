@@ -51,7 +51,8 @@ impl Memory {
         Self::keeping(100_000)
     }
 
-    /// An empty log that keeps about `ended` sagas that have ended, with their outcome. Their ids stay in use until then.
+    /// An empty log that keeps about `ended` sagas that have ended, with their outcome. Their ids stay in use
+    /// until then.
     #[must_use]
     pub fn keeping(ended: usize) -> Self {
         Self(Arc::new(Inner {
@@ -75,7 +76,11 @@ impl Memory {
     }
 
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.0.is_closed.load(Ordering::Relaxed) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.0.is_closed.load(Ordering::Relaxed) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -99,7 +104,10 @@ impl SagaLog for Memory {
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
         self.at("begin", saga, |shard, hash| {
             let is_it = |kept: &StoredSaga| kept.head().saga == *saga;
-            match shard.sagas.entry(hash, is_it, |kept| self.hash(&kept.head().saga)) {
+            match shard
+                .sagas
+                .entry(hash, is_it, |kept| self.hash(&kept.head().saga))
+            {
                 Slot::Occupied(slot) => slot.get().began_with(record),
                 Slot::Vacant(slot) => {
                     slot.insert(StoredSaga::begin(saga, lease, record, at));
@@ -114,6 +122,7 @@ impl SagaLog for Memory {
             let kept = shard.find(hash, saga).ok_or_else(|| taken(BACKEND, saga))?;
             let had_ended = kept.head().phase == Phase::Ended;
             let is_cancelled = kept.append(append).ok_or_else(|| taken(BACKEND, saga))?;
+
             if kept.head().phase == Phase::Ended && !had_ended {
                 shard.ended.push_back(saga.clone());
                 if shard.ended.len() > self.0.keep
@@ -122,6 +131,7 @@ impl SagaLog for Memory {
                     shard.remove(self.hash(&oldest), &oldest);
                 }
             }
+
             Ok(is_cancelled)
         })?
     }
@@ -129,17 +139,21 @@ impl SagaLog for Memory {
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
         self.at("claim", &head.saga, |shard, hash| {
             let kept = shard.find(hash, &head.saga)?;
-            kept.claim(head.epoch, head.lease.until, lease).then(|| kept.stored())
+            kept.claim(head.epoch, head.lease.until, lease)
+                .then(|| kept.stored())
         })
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        self.at("load", saga, |shard, hash| shard.find(hash, saga).map(|kept| kept.stored()))
+        self.at("load", saga, |shard, hash| {
+            shard.find(hash, saga).map(|kept| kept.stored())
+        })
     }
 
     async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         self.check("list")?;
         let mut heads: Vec<Head> = Vec::new();
+
         // The greatest id that can still be in the result.
         let mut last: Option<SagaId> = None;
         for shard in &self.0.shards {
@@ -150,26 +164,40 @@ impl SagaLog for Memory {
                     Which::Parked => head.phase == Phase::Parked,
                     Which::All => true,
                 };
+
                 is_wanted
                     && after.is_none_or(|after| head.saga > *after)
                     && last.as_ref().is_none_or(|last| head.saga < *last)
             };
+
             let shard = shard.lock();
-            heads.extend(shard.sagas.iter().map(StoredSaga::head).filter(|head| is_listed(head)).cloned());
+            heads.extend(
+                shard
+                    .sagas
+                    .iter()
+                    .map(StoredSaga::head)
+                    .filter(|head| is_listed(head))
+                    .cloned(),
+            );
+
             drop(shard);
+
             if most > 0 && heads.len() >= 2 * most {
                 let (_, greatest, _) = heads.select_nth_unstable_by(most - 1, |a, b| a.saga.cmp(&b.saga));
                 last = Some(greatest.saga.clone());
                 heads.truncate(most);
             }
         }
+
         heads.sort_unstable_by(|a, b| a.saga.cmp(&b.saga));
         heads.truncate(most);
         Ok(heads)
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        self.at("cancel", saga, |shard, hash| shard.find(hash, saga).is_some_and(StoredSaga::cancel))
+        self.at("cancel", saga, |shard, hash| {
+            shard.find(hash, saga).is_some_and(StoredSaga::cancel)
+        })
     }
 
     async fn forget(&self, before: u64, most: usize) -> Result<usize> {
@@ -181,13 +209,16 @@ impl SagaLog for Memory {
             while forgotten < most
                 && let Some(oldest) = shard.ended.front().cloned()
                 && let hash = self.hash(&oldest)
-                && shard.find(hash, &oldest).is_none_or(|kept| kept.head().changed < before)
+                && shard
+                    .find(hash, &oldest)
+                    .is_none_or(|kept| kept.head().changed < before)
             {
                 shard.ended.pop_front();
                 shard.remove(hash, &oldest);
                 forgotten += 1;
             }
         }
+
         Ok(forgotten)
     }
 
@@ -209,6 +240,8 @@ impl Default for Memory {
 
 impl fmt::Debug for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Memory").field("keep", &(self.0.keep * SHARDS)).finish_non_exhaustive()
+        f.debug_struct("Memory")
+            .field("keep", &(self.0.keep * SHARDS))
+            .finish_non_exhaustive()
     }
 }

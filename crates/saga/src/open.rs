@@ -14,11 +14,11 @@ use crate::PostgresLog;
 use crate::RedisLog;
 use crate::{DynSagaLog, Memory};
 
-/// Opens the log `name` where `backend` says: in memory, in a folder, on Redis, Kafka, ScyllaDB, Cassandra or PostgreSQL. Use a log of its
-/// own for each kind of saga.
+/// Opens the log `name` where `backend` says: in memory, in a folder, on Redis, Kafka, ScyllaDB, Cassandra or
+/// PostgreSQL. Use a log of its own for each kind of saga.
 ///
-/// The log is the one that `DiskLog::open`, `RedisLog::open` and the others open under this name, or under its
-/// [substitute](Name::or_substitute) if they refuse the name.
+/// The log is the one that `DiskLog::open`, `RedisLog::open` and the others open under this name, or under
+/// its [substitute](Name::or_substitute) if they refuse the name.
 ///
 /// ```
 /// use saga::{Ended, Engine, Saga, StepResult, no_undo, step};
@@ -41,8 +41,8 @@ use crate::{DynSagaLog, Memory};
 ///
 /// # Errors
 ///
-/// `Unsupported` for a storage whose feature of this crate is not enabled; `Invalid` for a name that is no valid [`Name`]; the
-/// errors of the storage.
+/// `Unsupported` for a storage whose feature of this crate is not enabled; `Invalid` for a name that is no
+/// valid [`Name`]; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -57,7 +57,11 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSagaLog>> {
-    let storage = backend.choose("sagas", &["memory", "disk", "redis", "kafka", "scylla", "postgres"])?;
+    let storage = backend.choose(
+        "sagas",
+        &["memory", "disk", "redis", "kafka", "scylla", "postgres"],
+    )?;
+
     let name = match (Name::new(name), storage) {
         // Earlier releases accepted any name in a folder.
         #[cfg(feature = "disk")]
@@ -70,7 +74,9 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
     Ok(match storage {
         Storage::Memory => {
             let health = async |log: Arc<dyn DynSagaLog>| log.as_ref().health().await;
-            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
+            backend
+                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
+                .await?
         }
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(DiskLog::open(disk.clone(), name.as_str()).await?),

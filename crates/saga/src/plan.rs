@@ -1,5 +1,5 @@
-//! The steps of a saga and their order. A saga keeps the plan that it began with in its first record, so that a later release
-//! finishes it by the same steps.
+//! The steps of a saga and their order. A saga keeps the plan that it began with in its first record, so that
+//! a later release finishes it by the same steps.
 
 use std::iter;
 
@@ -62,7 +62,9 @@ impl Plan {
         if !(1..=MOST_STEPS).contains(&count) {
             return Err(format!("a saga of {count} steps: use 1 to {MOST_STEPS}"));
         }
-        let (mut undoable, mut forward) = (0, 0);
+
+        let mut undoable = 0;
+        let mut forward = 0;
         for (place, step) in steps.iter().enumerate() {
             let name = &step.name;
             if !(1..=LONGEST).contains(&name.len()) || name.contains(|c: char| c == '/' || c.is_control()) {
@@ -70,26 +72,33 @@ impl Plan {
                     "{name:?} is not a valid name of a step: use 1 to {LONGEST} bytes without / and control characters"
                 ));
             }
+
             if steps[..place].iter().any(|other| other.name == *name) {
                 return Err(format!("two steps are named {name}"));
             }
+
             if step.after >= one(place) {
                 return Err(format!("{name} comes before a step that it waits for"));
             }
+
             if forward != 0 && !step.is_forward {
                 return Err(format!("{name} can be undone, but comes after the pivot"));
             }
+
             undoable |= if step.has_undo { one(place) } else { 0 };
             forward |= if step.is_forward { one(place) } else { 0 };
         }
+
         let mut later = vec![0; count].into_boxed_slice();
         for place in (0..count).rev() {
             for before in each(steps[place].after) {
                 later[before] |= one(place) | later[place];
             }
         }
+
         let mut bytes = Vec::new();
         put(&mut bytes, count as u64);
+
         for step in &steps {
             let flags =
                 if step.has_undo { HAS_UNDO } else { 0 } | if step.is_forward { IS_FORWARD } else { 0 };
@@ -97,12 +106,20 @@ impl Plan {
             put(&mut bytes, step.after);
             put_bytes(&mut bytes, step.name.as_bytes());
         }
-        Ok(Self { steps: steps.into(), later, undoable, forward, bytes: bytes.into() })
+
+        Ok(Self {
+            steps: steps.into(),
+            later,
+            undoable,
+            forward,
+            bytes: bytes.into(),
+        })
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         let count = reader.step().filter(|count| *count <= MOST_STEPS)?;
+
         let mut steps = Vec::with_capacity(count);
         for _ in 0..count {
             let flags = reader.byte()?;
@@ -113,6 +130,7 @@ impl Plan {
                 is_forward: flags & IS_FORWARD != 0,
             });
         }
+
         Self::new(steps).ok()
     }
 
@@ -137,7 +155,11 @@ impl Plan {
     /// The steps whose predecessors are all in `done`.
     pub(crate) fn ready(&self, done: StepSet) -> StepSet {
         let is_ready = |(_, step): &(usize, &PlannedStep)| step.after & !done == 0;
-        self.steps.iter().enumerate().filter(is_ready).fold(0, |set, (place, _)| set | one(place))
+        self.steps
+            .iter()
+            .enumerate()
+            .filter(is_ready)
+            .fold(0, |set, (place, _)| set | one(place))
     }
 
     pub(crate) fn all(&self) -> StepSet {

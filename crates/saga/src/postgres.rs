@@ -30,8 +30,9 @@ const BACKEND: &str = "postgres";
 /// The tables and functions. Released entries never change.
 const STEPS: &[&str] = &[include_str!("postgres/log1.sql")];
 
-/// A log in PostgreSQL, shared by all processes that connect to it. Acknowledged records survive `kill -9` and a power cut, unless the
-/// server has `synchronous_commit` or `fsync` switched off. Each call is one round trip. Clones share the log.
+/// A log in PostgreSQL, shared by all processes that connect to it. Acknowledged records survive `kill -9`
+/// and a power cut, unless the server has `synchronous_commit` or `fsync` switched off. Each call is one
+/// round trip. Clones share the log.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -48,19 +49,25 @@ pub struct PostgresLog {
 }
 
 impl PostgresLog {
-    /// Opens the log `name` in the database of the connection. Use a log of its own for each kind of saga. The call sends no
-    /// request, so the server may be down. The first request creates the tables if they do not exist.
+    /// Opens the log `name` in the database of the connection. Use a log of its own for each kind of saga.
+    /// The call sends no request, so the server may be down. The first request creates the tables if they do
+    /// not exist.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters, digits, dots,
-    /// dashes, colons and underscores.
+    /// `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters,
+    /// digits, dots, dashes, colons and underscores.
     pub fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a log", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
-        Ok(Self { postgres, name: name.into(), is_closed: Arc::default() })
+        Ok(Self {
+            postgres,
+            name: name.into(),
+            is_closed: Arc::default(),
+        })
     }
 
-    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own migrations.
+    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own
+    /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "saga", STEPS)
@@ -72,7 +79,8 @@ impl PostgresLog {
         &self.name
     }
 
-    /// Deletes all sagas of the log for all its users, including running sagas. The tables remain, since other logs use them.
+    /// Deletes all sagas of the log for all its users, including running sagas. The tables remain, since
+    /// other logs use them.
     ///
     /// # Errors
     ///
@@ -84,7 +92,9 @@ impl PostgresLog {
     pub async fn remove(&self) -> Result<()> {
         let delete = "WITH heads AS (DELETE FROM patterns.saga_heads1 WHERE log = $1)
              DELETE FROM patterns.saga_records1 WHERE log = $1";
-        self.query("remove", delete, &[(&&*self.name, Type::TEXT)]).await.map(drop)
+        self.query("remove", delete, &[(&&*self.name, Type::TEXT)])
+            .await
+            .map(drop)
     }
 
     async fn query(&self, op: &'static str, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
@@ -110,8 +120,14 @@ impl SagaLog for PostgresLog {
             (&record, Type::BYTEA),
             (&int(at), Type::INT8),
         ];
-        let rows =
-            self.query("begin", "SELECT patterns.saga_begin1($1, $2, $3, $4, $5, $6)", &values).await?;
+
+        let rows = self
+            .query(
+                "begin",
+                "SELECT patterns.saga_begin1($1, $2, $3, $4, $5, $6)",
+                &values,
+            )
+            .await?;
         column("begin", one("begin", &rows)?, 0)
     }
 
@@ -126,6 +142,7 @@ impl SagaLog for PostgresLog {
             (&append.until.map(int), Type::INT8),
             (&int(append.at), Type::INT8),
         ];
+
         let sql = "SELECT patterns.saga_append1($1, $2, $3, $4, $5, $6, $7, $8)";
         let rows = self.query("append", sql, &values).await?;
         let is_cancelled: Option<bool> = column("append", one("append", &rows)?, 0)?;
@@ -141,6 +158,7 @@ impl SagaLog for PostgresLog {
             (&&*lease.owner, Type::TEXT),
             (&int(lease.until), Type::INT8),
         ];
+
         let sql = "SELECT * FROM patterns.saga_claim1($1, $2, $3, $4, $5, $6)";
         let rows = self.query("claim", sql, &values).await?;
         rows.first().map(|row| stored("claim", row)).transpose()
@@ -148,8 +166,13 @@ impl SagaLog for PostgresLog {
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
         let values: [Value<'_>; 2] = [(&&*self.name, Type::TEXT), (&saga.as_str(), Type::TEXT)];
-        let rows = self.query("load", "SELECT * FROM patterns.saga_load1($1, $2)", &values).await;
-        rows.map_err(Error::of_read)?.first().map(|row| stored("load", row)).transpose()
+        let rows = self
+            .query("load", "SELECT * FROM patterns.saga_load1($1, $2)", &values)
+            .await;
+        rows.map_err(Error::of_read)?
+            .first()
+            .map(|row| stored("load", row))
+            .transpose()
     }
 
     async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
@@ -160,16 +183,19 @@ impl SagaLog for PostgresLog {
             Which::Parked => ("phase = 1 AND $3 = 0", 0),
             Which::All => ("$3 = 0", 0),
         };
+
         let sql = format!(
             "SELECT id, phase, epoch, length, owner, until, cancelled, changed FROM patterns.saga_heads1
              WHERE log = $1 AND id > $2 AND {which} ORDER BY id LIMIT $4"
         );
+
         let values: [Value<'_>; 4] = [
             (&&*self.name, Type::TEXT),
             (&after, Type::TEXT),
             (&until, Type::INT8),
             (&i64::try_from(most).unwrap_or(i64::MAX), Type::INT8),
         ];
+
         let rows = self.query("list", &sql, &values).await.map_err(Error::of_read)?;
         rows.iter().map(|row| head("list", row)).collect()
     }
@@ -187,17 +213,22 @@ impl SagaLog for PostgresLog {
                 )) RETURNING id
             ), records AS (DELETE FROM patterns.saga_records1 WHERE log = $1 AND id IN (SELECT id FROM old))
             SELECT count(*) FROM old";
+
         let values: [Value<'_>; 3] = [
             (&&*self.name, Type::TEXT),
             (&int(before), Type::INT8),
             (&i64::try_from(most).unwrap_or(i64::MAX), Type::INT8),
         ];
+
         let rows = self.query("forget", delete, &values).await?;
         Ok(usize::try_from(column::<i64>("forget", one("forget", &rows)?, 0)?).unwrap_or(0))
     }
 
     async fn health(&self) -> Result<()> {
-        self.query("health", "SELECT 1", &[]).await.map(drop).map_err(Error::of_read)
+        self.query("health", "SELECT 1", &[])
+            .await
+            .map(drop)
+            .map_err(Error::of_read)
     }
 
     /// The connection stays open for its other users.
@@ -212,7 +243,10 @@ fn one<'a>(op: &'static str, rows: &'a [Row]) -> Result<&'a Row> {
 }
 
 fn stored(op: &'static str, row: &Row) -> Result<Stored> {
-    Ok(Stored { head: head(op, row)?, records: column(op, row, 8)? })
+    Ok(Stored {
+        head: head(op, row)?,
+        records: column(op, row, 8)?,
+    })
 }
 
 fn head(op: &'static str, row: &Row) -> Result<Head> {
@@ -222,7 +256,10 @@ fn head(op: &'static str, row: &Row) -> Result<Head> {
         phase: Phase::from_number(column::<i16>(op, row, 1)?).ok_or_else(|| Error::unlike(BACKEND, op))?,
         epoch: number(2)?,
         length: number(3)?,
-        lease: Lease { owner: column::<&str>(op, row, 4)?.into(), until: number(5)? },
+        lease: Lease {
+            owner: column::<&str>(op, row, 4)?.into(),
+            until: number(5)?,
+        },
         is_cancelled: column(op, row, 6)?,
         changed: number(7)?,
     })

@@ -1,4 +1,5 @@
-//! The format of the records of a saga: a byte for the version, a byte for the kind, the time, and the fields of that kind.
+//! The format of the records of a saga: a byte for the version, a byte for the kind, the time, and the fields
+//! of that kind.
 
 use crate::{
     codec::{Reader, put, put_bytes},
@@ -65,6 +66,7 @@ impl<'a> Event<'a> {
     pub(crate) fn write(&self, at: u64, out: &mut Vec<u8>) {
         out.clear();
         out.push(VERSION);
+
         let kind = match self {
             Self::Begun { .. } => 0,
             Self::Done { .. } => 1,
@@ -76,10 +78,17 @@ impl<'a> Event<'a> {
             Self::Retried => 7,
             Self::Settled { .. } => 8,
         };
+
         out.push(kind);
         put(out, at);
+
         match *self {
-            Self::Begun { run, deadline, plan, value } => {
+            Self::Begun {
+                run,
+                deadline,
+                plan,
+                value,
+            } => {
                 put(out, run);
                 // Zero stands for no deadline.
                 put(out, deadline.unwrap_or(0));
@@ -116,8 +125,10 @@ impl<'a> Event<'a> {
     }
 
     fn parse(mut rest: Reader<'a>) -> Option<(u64, Self)> {
-        let (kind, at) = (rest.byte()?, rest.number()?);
+        let kind = rest.byte()?;
+        let at = rest.number()?;
         let some = |value: &'a [u8]| (!value.is_empty()).then_some(value);
+
         let event = match kind {
             0 => Self::Begun {
                 run: rest.number()?,
@@ -125,16 +136,38 @@ impl<'a> Event<'a> {
                 plan: rest.bytes()?,
                 value: rest.bytes()?,
             },
-            1 => Self::Done { step: rest.step()?, value: some(rest.bytes()?) },
-            2 => Self::Refused { step: rest.step()?, why: rest.text()? },
-            3 => Self::Unknown { step: rest.step()?, why: rest.text()? },
-            4 => Self::Undone { step: rest.step()?, value: some(rest.bytes()?) },
-            5 => Self::Turned { is_overdue: rest.byte()? != 0, called: rest.number()? },
-            6 => Self::Stuck { step: rest.step()?, why: rest.text()? },
+            1 => Self::Done {
+                step: rest.step()?,
+                value: some(rest.bytes()?),
+            },
+            2 => Self::Refused {
+                step: rest.step()?,
+                why: rest.text()?,
+            },
+            3 => Self::Unknown {
+                step: rest.step()?,
+                why: rest.text()?,
+            },
+            4 => Self::Undone {
+                step: rest.step()?,
+                value: some(rest.bytes()?),
+            },
+            5 => Self::Turned {
+                is_overdue: rest.byte()? != 0,
+                called: rest.number()?,
+            },
+            6 => Self::Stuck {
+                step: rest.step()?,
+                why: rest.text()?,
+            },
             7 => Self::Retried,
-            8 => Self::Settled { step: rest.step()?, why: rest.text()? },
+            8 => Self::Settled {
+                step: rest.step()?,
+                why: rest.text()?,
+            },
             _ => return None,
         };
+
         rest.0.is_empty().then_some((at, event))
     }
 
@@ -175,28 +208,71 @@ fn cut(text: &str) -> &str {
 fn records_come_back_and_damaged_ones_are_found() {
     let long = "ü".repeat(900);
     let events = [
-        Event::Begun { run: 7, deadline: None, plan: b"plan", value: b"{}" },
-        Event::Begun { run: u64::MAX, deadline: Some(5), plan: b"", value: b"1" },
-        Event::Done { step: 63, value: None },
-        Event::Undone { step: 0, value: Some(b"[1]") },
-        Event::Refused { step: 1, why: "sold out" },
+        Event::Begun {
+            run: 7,
+            deadline: None,
+            plan: b"plan",
+            value: b"{}",
+        },
+        Event::Begun {
+            run: u64::MAX,
+            deadline: Some(5),
+            plan: b"",
+            value: b"1",
+        },
+        Event::Done {
+            step: 63,
+            value: None,
+        },
+        Event::Undone {
+            step: 0,
+            value: Some(b"[1]"),
+        },
+        Event::Refused {
+            step: 1,
+            why: "sold out",
+        },
         Event::Unknown { step: 2, why: "" },
-        Event::Turned { is_overdue: true, called: u64::MAX },
-        Event::Stuck { step: 3, why: "no answer" },
-        Event::Settled { step: 3, why: "paid by hand" },
+        Event::Turned {
+            is_overdue: true,
+            called: u64::MAX,
+        },
+        Event::Stuck {
+            step: 3,
+            why: "no answer",
+        },
+        Event::Settled {
+            step: 3,
+            why: "paid by hand",
+        },
         Event::Retried,
     ];
+
     let mut record = Vec::new();
     for event in events {
         event.write(1_700_000_000_000_000, &mut record);
         assert_eq!(Event::read(&record), Ok((1_700_000_000_000_000, event)));
+
         for end in 0..record.len() {
-            assert_eq!(Event::read(&record[..end]), Err(Unreadable::Damaged), "{event:?} cut at {end}");
+            assert_eq!(
+                Event::read(&record[..end]),
+                Err(Unreadable::Damaged),
+                "{event:?} cut at {end}"
+            );
         }
+
         record[0] = 9;
         assert_eq!(Event::read(&record), Err(Unreadable::Newer(9)));
     }
+
     Event::Refused { step: 0, why: &long }.write(1, &mut record);
     let (_, event) = Event::read(&record).unwrap();
-    assert_eq!(event, Event::Refused { step: 0, why: &long[..LONGEST] });
+
+    assert_eq!(
+        event,
+        Event::Refused {
+            step: 0,
+            why: &long[..LONGEST]
+        }
+    );
 }

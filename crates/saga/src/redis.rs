@@ -1,7 +1,7 @@
 //! A log on Redis and Valkey, single servers and clusters. Feature `redis`.
 //!
-//! A hash of its id assigns each saga to one of 16 partitions. All keys of a partition are in the same slot, so that each call
-//! is one atomic script. These are the keys of partition 3 of the log `name`:
+//! A hash of its id assigns each saga to one of 16 partitions. All keys of a partition are in the same slot,
+//! so that each call is one atomic script. These are the keys of partition 3 of the log `name`:
 //!
 //! | key | holds |
 //! |---|---|
@@ -48,7 +48,8 @@ const FORGOTTEN: usize = 100;
 
 /// A log on Redis or Valkey, shared by all processes that connect to it. Clones share the log.
 ///
-/// Acknowledged records are as durable as the server makes them: see the documentation of this crate for its settings.
+/// Acknowledged records are as durable as the server makes them: see the documentation of this crate for its
+/// settings.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -79,16 +80,18 @@ struct Scripts {
 }
 
 impl RedisLog {
-    /// Opens the log `name`. Use a log of its own for each kind of saga. The call sends no request, so the server may be down.
+    /// Opens the log `name`. Use a log of its own for each kind of saga. The call sends no request, so the
+    /// server may be down.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters, digits, dots,
-    /// dashes, colons and underscores.
+    /// `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters,
+    /// digits, dots, dashes, colons and underscores.
     pub fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         let redis = redis.into();
         check_name("a log", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, redis.backend(), "open", text))?;
+
         Ok(Self(Arc::new(Inner {
             redis,
             name: name.into(),
@@ -124,7 +127,10 @@ impl RedisLog {
     pub async fn remove(&self) -> Result<()> {
         let shared = &*self.0;
         shared.check("remove")?;
-        shared.take("remove", usize::MAX, "1", |keys| keys.everywhere().to_vec()).await.map(drop)
+        shared
+            .take("remove", usize::MAX, "1", |keys| keys.everywhere().to_vec())
+            .await
+            .map(drop)
     }
 }
 
@@ -134,7 +140,11 @@ impl Inner {
     }
 
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Relaxed) { Err(closed(self.backend(), op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Relaxed) {
+            Err(closed(self.backend(), op))
+        } else {
+            Ok(())
+        }
     }
 
     /// The keys of the partition of a saga.
@@ -153,17 +163,21 @@ impl Inner {
         if reply == Value::Nil {
             return Ok(None);
         }
+
         let stored = reply::stored(saga, reply).ok_or_else(|| self.unlike(op))?;
-        let (has, length) = (stored.records.len(), stored.head.length);
+        let has = stored.records.len();
+
+        let length = stored.head.length;
         if has as u64 != length {
             let text = format!("saga {saga} has {has} of its {length} records: does the server evict keys?");
             return Err(Error::new(ErrorKind::Corrupt, self.backend(), op, text));
         }
+
         Ok(Some(stored))
     }
 
-    /// Removes at most `most` sagas, each completely, and returns their number. Chooses them from the first set that `sets`
-    /// returns for each partition, by a score below `below`.
+    /// Removes at most `most` sagas, each completely, and returns their number. Chooses them from the first
+    /// set that `sets` returns for each partition, by a score below `below`.
     async fn take<'a>(
         &'a self,
         op: &'static str,
@@ -178,28 +192,45 @@ impl Inner {
             let share = |place| (left / open.len() + usize::from(place < left % open.len())).min(FORGOTTEN);
             let shares: Vec<_> = (0..open.len()).map(share).collect();
             let asked = open.iter().zip(&shares).filter(|(_, share)| **share > 0);
+
             let arguments = |(keys, share): (&&'a Keys, &usize)| {
                 (
                     sets(keys),
-                    vec![keys.heads.clone(), keys.records.clone(), below.to_owned(), share.to_string()],
+                    vec![
+                        keys.heads.clone(),
+                        keys.records.clone(),
+                        below.to_owned(),
+                        share.to_string(),
+                    ],
                 )
             };
+
             let calls: Vec<_> = asked.map(arguments).collect();
-            let mut replies = run_each(&self.redis, op, &self.scripts.forget, &calls).await?.into_iter();
+            let mut replies = run_each(&self.redis, op, &self.scripts.forget, &calls)
+                .await?
+                .into_iter();
+
             let mut still = Vec::with_capacity(open.len());
             for (keys, share) in open.into_iter().zip(shares) {
-                let removed = match if share > 0 { replies.next() } else { Some(Value::Int(0)) } {
+                let removed = match if share > 0 {
+                    replies.next()
+                } else {
+                    Some(Value::Int(0))
+                } {
                     Some(Value::Int(removed @ 0..)) => removed as usize,
                     _ => return Err(self.unlike(op)),
                 };
+
                 taken += removed;
                 // A partition that removed fewer than requested has no more.
                 if removed >= share {
                     still.push(keys);
                 }
             }
+
             open = still;
         }
+
         Ok(taken)
     }
 }
@@ -214,11 +245,24 @@ impl SagaLog for RedisLog {
         shared.check("begin")?;
         let keys = shared.keys(saga);
         let (head, records) = keys.of(saga);
-        let (until, at) = (lease.until.to_string(), at.to_string());
-        let arguments: [&[u8]; 5] =
-            [saga.as_str().as_bytes(), record, lease.owner.as_bytes(), until.as_bytes(), at.as_bytes()];
+        let until = lease.until.to_string();
+        let at = at.to_string();
+
+        let arguments: [&[u8]; 5] = [
+            saga.as_str().as_bytes(),
+            record,
+            lease.owner.as_bytes(),
+            until.as_bytes(),
+            at.as_bytes(),
+        ];
+
         let keys = [&head, &records, &keys.all, &keys.running, &keys.leases];
-        match shared.scripts.begin.run(&shared.redis, &keys, &&arguments[..]).await? {
+        match shared
+            .scripts
+            .begin
+            .run(&shared.redis, &keys, &&arguments[..])
+            .await?
+        {
             Value::Int(begun @ 0..=1) => Ok(begun == 1),
             _ => Err(shared.unlike("begin")),
         }
@@ -234,8 +278,22 @@ impl SagaLog for RedisLog {
         let phase = append.phase.number().to_string();
         let words = [saga.as_str(), &epoch, &place, &phase, &until, &at].map(str::as_bytes);
         let arguments: Vec<&[u8]> = words.into_iter().chain(append.record).collect();
-        let keys = [&head, &records, &keys.running, &keys.leases, &keys.parked, &keys.ended];
-        match shared.scripts.append.run(&shared.redis, &keys, &arguments).await? {
+
+        let keys = [
+            &head,
+            &records,
+            &keys.running,
+            &keys.leases,
+            &keys.parked,
+            &keys.ended,
+        ];
+
+        match shared
+            .scripts
+            .append
+            .run(&shared.redis, &keys, &arguments)
+            .await?
+        {
             Value::Int(cancelled @ 0..=1) => Ok(cancelled == 1),
             Value::Int(-1) => Err(taken(shared.backend(), saga)),
             _ => Err(shared.unlike("append")),
@@ -251,7 +309,12 @@ impl SagaLog for RedisLog {
         let arguments = [head.saga.as_str(), &epoch, &was, &lease.owner, &until];
         let (key, records) = keys.of(&head.saga);
         let keys = [&key, &records, &keys.leases];
-        let claimed = shared.scripts.claim.run(&shared.redis, &keys, &&arguments[..]).await?;
+
+        let claimed = shared
+            .scripts
+            .claim
+            .run(&shared.redis, &keys, &&arguments[..])
+            .await?;
         shared.stored("claim", &head.saga, claimed)
     }
 
@@ -259,18 +322,26 @@ impl SagaLog for RedisLog {
         let shared = &*self.0;
         shared.check("load")?;
         let (head, records) = shared.keys(saga).of(saga);
-        let loaded = shared.scripts.load.run(&shared.redis, &[&head, &records], &NONE).await;
+
+        let loaded = shared
+            .scripts
+            .load
+            .run(&shared.redis, &[&head, &records], &NONE)
+            .await;
         shared.stored("load", saga, loaded.map_err(Error::of_read)?)
     }
 
     async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         self.0.check("list")?;
-        pages::list(&self.0, which, after, most).await.map_err(Error::of_read)
+        pages::list(&self.0, which, after, most)
+            .await
+            .map_err(Error::of_read)
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
         let shared = &*self.0;
         shared.check("cancel")?;
+
         let (head, _) = shared.keys(saga).of(saga);
         match shared.scripts.cancel.run(&shared.redis, &[&head], &NONE).await? {
             Value::Int(asked @ 0..=1) => Ok(asked == 1),
@@ -280,7 +351,11 @@ impl SagaLog for RedisLog {
 
     async fn forget(&self, before: u64, most: usize) -> Result<usize> {
         self.0.check("forget")?;
-        self.0.take("forget", most, &before.to_string(), |keys| vec![&keys.ended, &keys.all]).await
+        self.0
+            .take("forget", most, &before.to_string(), |keys| {
+                vec![&keys.ended, &keys.all]
+            })
+            .await
     }
 
     async fn health(&self) -> Result<()> {
@@ -295,4 +370,7 @@ impl SagaLog for RedisLog {
     }
 }
 
-backends::impl_debug!(RedisLog { name: 0.name, redis: 0.redis });
+backends::impl_debug!(RedisLog {
+    name: 0.name,
+    redis: 0.redis
+});

@@ -36,11 +36,28 @@ impl Replay {
             let (at, event) =
                 Event::read(record).map_err(|why| unreadable(backend, &stored.head.saga, place, why))?;
             let replay = match (&mut so_far, event) {
-                (none @ None, Event::Begun { deadline, plan, value, .. }) => {
+                (
+                    none @ None,
+                    Event::Begun {
+                        deadline,
+                        plan,
+                        value,
+                        ..
+                    },
+                ) => {
                     let plan = Plan::read(plan).ok_or_else(damaged)?;
                     let state = State::new(&plan);
-                    let (value, stuck) = (value.to_vec(), Vec::new());
-                    none.insert(Self { plan, state, value, deadline, cause: None, stuck })
+                    let value = value.to_vec();
+                    let stuck = Vec::new();
+
+                    none.insert(Self {
+                        plan,
+                        state,
+                        value,
+                        deadline,
+                        cause: None,
+                        stuck,
+                    })
                 }
                 (Some(replay), event) => {
                     replay.add(&event).ok_or_else(damaged)?;
@@ -48,8 +65,10 @@ impl Replay {
                 }
                 (None, _) => return Err(damaged()),
             };
+
             seen(at, &event, &replay.plan);
         }
+
         so_far.ok_or_else(|| unreadable(backend, &stored.head.saga, 0, Unreadable::Damaged))
     }
 
@@ -60,15 +79,18 @@ impl Replay {
             self.value.clear();
             self.value.extend_from_slice(value);
         }
+
         if let Some(cause) = Cause::of(event, &self.plan) {
             self.cause.get_or_insert(cause);
         }
+
         match *event {
             Event::Stuck { step, why } => self.stuck.push((step, why.to_owned())),
             Event::Retried => self.stuck.clear(),
             Event::Settled { step, .. } => self.stuck.retain(|(stuck, _)| *stuck != step),
             _ => {}
         }
+
         Some(())
     }
 }
@@ -76,10 +98,17 @@ impl Replay {
 #[cold]
 fn unreadable(backend: &'static str, saga: &SagaId, place: usize, why: Unreadable) -> Error {
     let (kind, why) = match why {
-        Unreadable::Newer(version) => {
-            (ErrorKind::Unsupported, format!("was written by a newer release, in format {version}"))
-        }
+        Unreadable::Newer(version) => (
+            ErrorKind::Unsupported,
+            format!("was written by a newer release, in format {version}"),
+        ),
         Unreadable::Damaged => (ErrorKind::Corrupt, "is damaged".to_owned()),
     };
-    Error::new(kind, backend, "read", format!("record {place} of saga {saga} {why}"))
+
+    Error::new(
+        kind,
+        backend,
+        "read",
+        format!("record {place} of saga {saga} {why}"),
+    )
 }

@@ -1,4 +1,5 @@
-//! Decides what a saga does next: a pure function of its records. Engines, recovery, operators and the crash tests all use it.
+//! Decides what a saga does next: a pure function of its records. Engines, recovery, operators and the crash
+//! tests all use it.
 
 use crate::{
     Phase,
@@ -8,8 +9,8 @@ use crate::{
 /// The progress of a saga.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
-    /// Steps that may have had an effect. The log records a start before the step is called, so some may never have been
-    /// called.
+    /// Steps that may have had an effect. The log records a start before the step is called, so some may
+    /// never have been called.
     pub(crate) started: StepSet,
     pub(crate) done: StepSet,
     /// Steps that answered that they had no effect.
@@ -29,8 +30,8 @@ pub(crate) enum Change {
     /// The step may or may not have had an effect.
     Unknown(usize),
     Undone(usize),
-    /// The saga turned back because of a cancel or its deadline. Of the started steps, only the ones in the set were ever
-    /// called.
+    /// The saga turned back because of a cancel or its deadline. Of the started steps, only the ones in the
+    /// set were ever called.
     Turned(StepSet),
     Stuck(usize),
     Retried,
@@ -83,8 +84,8 @@ pub(crate) enum Refusal {
 }
 
 impl Kind {
-    /// A refusal promises that the refused call had no effect. An earlier call without an answer may have had one, which may
-    /// even be the reason for the refusal.
+    /// A refusal promises that the refused call had no effect. An earlier call without an answer may have had
+    /// one, which may even be the reason for the refusal.
     pub(crate) const fn refusal(self, is_repeated: bool) -> Refusal {
         match (self, is_repeated) {
             (Self::Step | Self::Pivot, false) => Refusal::Refused,
@@ -102,7 +103,10 @@ pub(crate) struct Illegal;
 impl State {
     /// The first record also starts the first steps.
     pub(crate) fn new(plan: &Plan) -> Self {
-        Self { started: plan.ready(0), ..Self::default() }
+        Self {
+            started: plan.ready(0),
+            ..Self::default()
+        }
     }
 
     /// What to do while the steps in `busy` are in progress.
@@ -110,7 +114,10 @@ impl State {
         if self.is_back {
             let open = self.open(plan);
             let is_last = |step: &usize| plan.later(*step) & (open | busy) == 0;
-            let todo = each(open & !busy & !self.stuck).filter(is_last).fold(0, |set, step| set | one(step));
+            let todo = each(open & !busy & !self.stuck)
+                .filter(is_last)
+                .fold(0, |set, step| set | one(step));
+
             return match (todo, busy, open) {
                 (0, 0, 0) => Next::Undone,
                 (0, 0, _) => Next::Parked,
@@ -118,6 +125,7 @@ impl State {
                 _ => Next::Undo(todo),
             };
         }
+
         let todo = self.started & !self.done & !self.stuck & !busy;
         match (todo, busy) {
             (0, 0) if self.done == plan.all() => Next::Completed,
@@ -127,7 +135,8 @@ impl State {
         }
     }
 
-    /// Whether a cancel or the deadline can still turn the saga back, if only the steps in `called` were ever called.
+    /// Whether a cancel or the deadline can still turn the saga back, if only the steps in `called` were ever
+    /// called.
     pub(crate) const fn can_turn(&self, plan: &Plan, called: StepSet) -> bool {
         !self.is_back && (self.started & called | self.done) & plan.forward == 0
     }
@@ -156,9 +165,11 @@ impl State {
             Change::Retried => self.stuck != 0,
             Change::Settled(step) => self.stuck & one(step) != 0,
         };
+
         if !legal {
             return Err(Illegal);
         }
+
         match change {
             Change::Done(step) => self.finish(plan, step),
             Change::Refused(step) => {
@@ -182,6 +193,7 @@ impl State {
                 }
             }
         }
+
         Ok(())
     }
 

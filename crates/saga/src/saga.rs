@@ -23,23 +23,31 @@ impl<T, S> Saga<T, S> {
         for Step(step) in steps {
             all.then(step);
         }
-        Self { steps: all, deadline: None }
+
+        Self {
+            steps: all,
+            deadline: None,
+        }
     }
 
-    /// Adds steps at the end that cannot be undone. The first of them is the pivot: once it is done, the saga can no longer
-    /// turn back, and the steps behind it are retried until they are done, or the saga is parked. If the first call of the
-    /// pivot refuses, the steps before it are undone. If a call of the pivot may have had an effect, the pivot is retried, even
-    /// if a later call refuses.
+    /// Adds steps at the end that cannot be undone. The first of them is the pivot: once it is done, the saga
+    /// can no longer turn back, and the steps behind it are retried until they are done, or the saga is
+    /// parked. If the first call of the pivot refuses, the steps before it are undone. If a call of the pivot
+    /// may have had an effect, the pivot is retried, even if a later call refuses.
     #[must_use]
     pub fn pivot(mut self, steps: impl IntoIterator<Item = Forward<T, S>>) -> Self {
         for Forward(step) in steps {
-            self.steps.then(Steps { all: vec![step], last: one(0) });
+            self.steps.then(Steps {
+                all: vec![step],
+                last: one(0),
+            });
         }
+
         self
     }
 
-    /// Undoes the saga if it has not reached its pivot, or its end, this long after it began. An attempt at a step before the
-    /// pivot is cut off at the deadline.
+    /// Undoes the saga if it has not reached its pivot, or its end, this long after it began. An attempt at a
+    /// step before the pivot is cut off at the deadline.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
@@ -71,19 +79,30 @@ impl<T: Value> Saga<T> {
     ///
     /// `Config` if the steps are not valid, `Invalid` if the value cannot be stored as JSON.
     pub async fn execute(&self, value: T) -> Result<Ended<T>> {
-        Engine::new(self.clone(), (), Memory::new())?.execute("once", value).await
+        Engine::new(self.clone(), (), Memory::new())?
+            .execute("once", value)
+            .await
     }
 }
 
 impl<T, S> Clone for Saga<T, S> {
     fn clone(&self) -> Self {
-        Self { steps: Steps { all: self.steps.all.clone(), last: self.steps.last }, deadline: self.deadline }
+        Self {
+            steps: Steps {
+                all: self.steps.all.clone(),
+                last: self.steps.last,
+            },
+            deadline: self.deadline,
+        }
     }
 }
 
 impl<T, S> fmt::Debug for Saga<T, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = self.steps.all.iter().map(|step| &step.name).collect();
-        f.debug_struct("Saga").field("steps", &names).field("deadline", &self.deadline).finish()
+        f.debug_struct("Saga")
+            .field("steps", &names)
+            .field("deadline", &self.deadline)
+            .finish()
     }
 }

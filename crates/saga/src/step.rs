@@ -13,7 +13,8 @@ use crate::{
     plan::{PlannedStep, StepSet, one, shift},
 };
 
-/// One step of a [`Saga`](crate::Saga), or a group of steps. See [`step`], [`parallel`](crate::parallel), [`sub`](crate::sub).
+/// One step of a [`Saga`](crate::Saga), or a group of steps. See [`step`], [`parallel`](crate::parallel),
+/// [`sub`](crate::sub).
 pub struct Step<T, S = ()>(pub(crate) Steps<T, S>);
 
 /// The pivot of a saga, or a step behind it. See [`forward`].
@@ -68,7 +69,10 @@ where
     let has_undo = type_of(&undo) != type_of(&no_undo::<T, S>);
     let mut defined = StepDefinition::new(name, action);
     defined.undo = has_undo.then(|| Arc::new(Function(undo)) as Arc<dyn DynAction<T, S>>);
-    Step(Steps { all: vec![defined], last: one(0) })
+    Step(Steps {
+        all: vec![defined],
+        last: one(0),
+    })
 }
 
 /// Stands in for a compensation if the step has no effect to undo.
@@ -106,8 +110,8 @@ fn type_of<F: 'static>(_: &F) -> TypeId {
 }
 
 impl<T, S> Step<T, S> {
-    /// Limits how long an attempt may take. After a time-out, it is unknown whether the step had an effect. In a group, the
-    /// limit applies to each step. It applies to compensations, too.
+    /// Limits how long an attempt may take. After a time-out, it is unknown whether the step had an effect.
+    /// In a group, the limit applies to each step. It applies to compensations, too.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.each(|step| step.timeout = Some(timeout))
@@ -119,8 +123,9 @@ impl<T, S> Step<T, S> {
         self.each(|step| step.backoff = backoff)
     }
 
-    /// Sets how often the compensation is tried before the saga is parked. The default is [`PATIENT`](Backoff::PATIENT). Use
-    /// [`Backoff::forever`] for compensations that must not be left undone, such as refunds.
+    /// Sets how often the compensation is tried before the saga is parked. The default is
+    /// [`PATIENT`](Backoff::PATIENT). Use [`Backoff::forever`] for compensations that must not be left
+    /// undone, such as refunds.
     #[must_use]
     pub fn retry_undo(self, backoff: Backoff) -> Self {
         self.each(|step| step.undo_backoff = backoff)
@@ -140,7 +145,8 @@ impl<T, S> Forward<T, S> {
         self
     }
 
-    /// Sets how often the step is tried before the saga is parked. The default is [`PATIENT`](Backoff::PATIENT).
+    /// Sets how often the step is tried before the saga is parked. The default is
+    /// [`PATIENT`](Backoff::PATIENT).
     #[must_use]
     pub fn retry(mut self, backoff: Backoff) -> Self {
         self.0.backoff = backoff;
@@ -177,7 +183,10 @@ impl<T, S> StepDefinition<T, S> {
 
 impl<T, S> Steps<T, S> {
     pub(crate) const fn none() -> Self {
-        Self { all: Vec::new(), last: 0 }
+        Self {
+            all: Vec::new(),
+            last: 0,
+        }
     }
 
     /// Adds `next` after all of these steps.
@@ -198,8 +207,13 @@ impl<T, S> Steps<T, S> {
     fn add(&mut self, next: Self, before: StepSet) {
         let by = self.all.len();
         self.last |= shift(next.last, by);
+
         self.all.extend(next.all.into_iter().map(|step| {
-            let after = if step.after == 0 { before } else { shift(step.after, by) };
+            let after = if step.after == 0 {
+                before
+            } else {
+                shift(step.after, by)
+            };
             StepDefinition { after, ..step }
         }));
     }
@@ -219,7 +233,9 @@ impl<T, S> Clone for StepDefinition<T, S> {
 
 impl<T, S> fmt::Debug for Step<T, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.all.iter().map(|step| &step.name)).finish()
+        f.debug_list()
+            .entries(self.0.all.iter().map(|step| &step.name))
+            .finish()
     }
 }
 

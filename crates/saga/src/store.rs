@@ -8,15 +8,17 @@ use crate::SagaId;
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
-    /// The contract of a backend: it stores the records of each saga in order, and decides which engine may append to them.
+    /// The contract of a backend: it stores the records of each saga in order, and decides which engine may
+    /// append to them.
     ///
     /// # Contract
     ///
-    /// - A saga has one owner at a time, identified by its epoch. Each [`claim`](Self::claim) starts the next epoch. From then on,
-    ///   the log rejects every append of an earlier epoch, however late it arrives.
+    /// - A saga has one owner at a time, identified by its epoch. Each [`claim`](Self::claim) starts the next
+    ///   epoch. From then on, the log rejects every append of an earlier epoch, however late it arrives.
     /// - A call that is repeated because its answer was lost changes nothing, and returns the same answer.
     /// - A call about a single saga should take one round trip.
-    /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not read a clock.
+    /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not
+    ///   read a clock.
     /// - Logs of different names in one place are separate.
     ///
     /// Implementors run the cases of `saga::conformance` (feature `conformance`).
@@ -24,7 +26,8 @@ backends::contract! {
         /// How this backend differs from the others.
         fn capability(&self) -> Capability;
 
-        /// Begins a saga in epoch 1 with its first record. Returns `false` if the id is in use by a saga with another first record.
+        /// Begins a saga in epoch 1 with its first record. Returns `false` if the id is in use by a saga with
+        /// another first record.
         ///
         /// # Errors
         ///
@@ -41,22 +44,25 @@ backends::contract! {
             at: u64,
         ) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Appends a record, or changes only the phase and the lease. Returns whether a [cancel](Self::cancel) was requested.
+        /// Appends a record, or changes only the phase and the lease. Returns whether a
+        /// [cancel](Self::cancel) was requested.
         ///
-        /// After a cancel request, an append with a record cannot end the saga: it stays running, because its owner may have to
-        /// turn back. The owner then ends it by an append without a record.
+        /// After a cancel request, an append with a record cannot end the saga: it stays running, because its
+        /// owner may have to turn back. The owner then ends it by an append without a record.
         ///
         /// # Errors
         ///
-        /// `Conflict`, which must not be retried, if the epoch is no longer the current one; the errors of [`begin`](Self::begin).
+        /// `Conflict`, which must not be retried, if the epoch is no longer the current one; the errors of
+        /// [`begin`](Self::begin).
         ///
         /// # Cancel safety
         ///
         /// If the future is dropped, the record was appended or not.
         fn append(&self, saga: &SagaId, append: Append<'_>) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Makes the owner of `lease` the owner of the saga, in the next epoch, and returns all records. Returns `None` and changes
-        /// nothing if the saga has ended, or if its epoch or the end of its lease differs from `head`.
+        /// Makes the owner of `lease` the owner of the saga, in the next epoch, and returns all records.
+        /// Returns `None` and changes nothing if the saga has ended, or if its epoch or the end of its lease
+        /// differs from `head`.
         ///
         /// # Errors
         ///
@@ -74,8 +80,8 @@ backends::contract! {
         /// The errors of [`begin`](Self::begin).
         fn load(&self, saga: &SagaId) -> impl Future<Output = Result<Option<Stored>>> + Send;
 
-        /// Returns at most `most` sagas whose ids are greater than `after`, in the order of their ids. A saga that exists
-        /// throughout the listing appears exactly once. Cancel safe.
+        /// Returns at most `most` sagas whose ids are greater than `after`, in the order of their ids. A saga
+        /// that exists throughout the listing appears exactly once. Cancel safe.
         ///
         /// # Errors
         ///
@@ -87,7 +93,8 @@ backends::contract! {
             most: usize,
         ) -> impl Future<Output = Result<Vec<Head>>> + Send;
 
-        /// Requests a cancel from the current or next owner of the saga. Returns `false` if the saga is not running.
+        /// Requests a cancel from the current or next owner of the saga. Returns `false` if the saga is not
+        /// running.
         ///
         /// # Errors
         ///
@@ -125,8 +132,8 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`SagaLog`], for a backend that is chosen at run time. Every `SagaLog` implements it, and an
-/// `Arc<dyn DynSagaLog>` is a `SagaLog`.
+/// The object-safe twin of [`SagaLog`], for a backend that is chosen at run time. Every `SagaLog` implements
+/// it, and an `Arc<dyn DynSagaLog>` is a `SagaLog`.
 pub trait DynSagaLog: fmt::Debug + Send + Sync + 'static {
     SagaLog!(declared);
 }
@@ -227,7 +234,13 @@ backends::capability! {
     }
 }
 
-#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "scylla", feature = "postgres"))]
+#[cfg(any(
+    feature = "disk",
+    feature = "redis",
+    feature = "kafka",
+    feature = "scylla",
+    feature = "postgres"
+))]
 impl Phase {
     /// The number that all logs store for this phase. It must not change.
     pub(crate) const fn number(self) -> u8 {

@@ -1,11 +1,12 @@
-//! Metrics and traces of an engine, behind the features `metrics` and `tracing`. Without them, this compiles to nothing.
+//! Metrics and traces of an engine, behind the features `metrics` and `tracing`. Without them, this compiles
+//! to nothing.
 //!
-//! The counter `patterns.saga.ended` counts sagas by their outcome: `completed`, `undone`, `parked`, or the kind of the error
-//! that left them to recovery. The span `patterns.saga.execute` covers a call of that name. All carry the labels of
-//! [`backends::telemetry`].
+//! The counter `patterns.saga.ended` counts sagas by their outcome: `completed`, `undone`, `parked`, or the
+//! kind of the error that left them to recovery. The span `patterns.saga.execute` covers a call of that name.
+//! All carry the labels of [`backends::telemetry`].
 //!
-//! Failures are events: `warn` for each failed attempt, `error` for a step that is given up or parked. They contain the saga,
-//! the step and the reason that the step gave, and nothing of the value.
+//! Failures are events: `warn` for each failed attempt, `error` for a step that is given up or parked. They
+//! contain the saga, the step and the reason that the step gave, and nothing of the value.
 
 use backends::{Error, ErrorKind, Result};
 
@@ -15,8 +16,11 @@ use crate::{Call, Ended, SagaId};
 pub(crate) fn begin(backend: &'static str, name: &str) {
     #[cfg(feature = "metrics")]
     for op in ["execute", "recover"] {
-        ["completed", "undone", "parked"].iter().for_each(|outcome| add(backend, name, op, outcome, 0));
+        ["completed", "undone", "parked"]
+            .iter()
+            .for_each(|outcome| add(backend, name, op, outcome, 0));
     }
+
     let _ = (backend, name);
 }
 
@@ -31,6 +35,7 @@ pub(crate) async fn execute<T>(
         use tracing::Instrument as _;
         call.instrument(tracing::debug_span!("patterns.saga.execute", backend, name))
     };
+
     let ended = call.await;
     count(backend, name, "execute", ended.as_ref().map(Some));
     ended
@@ -46,9 +51,13 @@ pub(crate) fn recovered(backend: &'static str, name: &str, ended: &Result<Option
 pub(crate) fn failed<S>(call: &Call<S>, why: &str) {
     #[cfg(feature = "tracing")]
     {
-        let (saga, step, undo, attempt) = (call.saga(), call.key().step, call.key().is_undo, call.attempt());
+        let saga = call.saga();
+        let step = call.key().step;
+        let undo = call.key().is_undo;
+        let attempt = call.attempt();
         tracing::warn!(%saga, step, undo, attempt, why, "an attempt failed");
     }
+
     let _ = (call, why);
 }
 
@@ -61,6 +70,7 @@ pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, park
     } else {
         tracing::error!(%saga, step, undo, attempt, why, "a step was given up, and is undone");
     }
+
     let _ = (saga, step, undo, attempt, parks, why);
 }
 
@@ -73,6 +83,7 @@ pub(crate) fn left(saga: &SagaId, error: &Error) {
     } else {
         tracing::error!(%saga, %error, "a saga was left to recovery");
     }
+
     let _ = (saga, error, ErrorKind::Conflict);
 }
 
@@ -112,8 +123,10 @@ fn count<T>(backend: &'static str, name: &str, op: &'static str, ended: Result<O
             Ok(None) => "taken",
             Err(error) => error.kind().as_str(),
         };
+
         add(backend, name, op, outcome, 1);
     }
+
     let _ = (backend, name, op, ended);
 }
 

@@ -26,6 +26,7 @@ fn main() -> ExitCode {
         .on(Backend::ScyllaCluster, cql())
         .on_postgres("", postgres)
         .main();
+
     #[cfg(feature = "scylla")]
     keyspace::tidy();
     code
@@ -34,7 +35,13 @@ fn main() -> ExitCode {
 fn memory() -> Setup<Case> {
     Setup::asynchronous(async |case: &Case, _url: &str| {
         let log = Memory::new();
-        case.run(Fixture::new(Arc::new(log.clone()), Arc::new(log), Arc::new(Memory::new()))).await;
+        case.run(Fixture::new(
+            Arc::new(log.clone()),
+            Arc::new(log),
+            Arc::new(Memory::new()),
+        ))
+        .await;
+
         Ok(())
     })
     .gated_by(|case| (case.needs)(&Memory::new().capability()))
@@ -54,10 +61,18 @@ fn disk() -> Setup<Case> {
     let capability = saga::Capability::new("disk").durable().shared();
     Setup::asynchronous(async |case: &Case, _url: &str| {
         let scratch = testkit::Scratch::new()?;
-        let (one, two) = (Disk::open(scratch.path()).await?, Disk::open(scratch.path()).await?);
+        let one = Disk::open(scratch.path()).await?;
+        let two = Disk::open(scratch.path()).await?;
         let log = Arc::new(DiskLog::open(one.clone(), "orders").await?);
         let other = Arc::new(DiskLog::open(two.clone(), "orders").await?);
-        case.run(Fixture::new(log, other, Arc::new(DiskLog::open(one.clone(), "trips").await?))).await;
+
+        case.run(Fixture::new(
+            log,
+            other,
+            Arc::new(DiskLog::open(one.clone(), "trips").await?),
+        ))
+        .await;
+
         one.close().await;
         two.close().await;
         Ok(())
@@ -81,10 +96,14 @@ fn redis() -> Setup<Case> {
         let config = Config::parse(url)?;
         let name = testkit::unique("saga");
         let open = async |name: &str| RedisLog::open(Redis::connect(&config).await?, name);
-        let (log, other, apart) =
-            (open(&name).await?, open(&name).await?, open(&format!("{name}.apart")).await?);
+        let log = open(&name).await?;
+        let other = open(&name).await?;
+        let apart = open(&format!("{name}.apart")).await?;
         let ours = [open(&name).await?, apart.clone()];
-        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart))).await;
+
+        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart)))
+            .await;
+
         for log in ours {
             log.remove().await?;
         }
@@ -113,7 +132,9 @@ fn kafka() -> Setup<Case> {
         let (log, apart) = tokio::try_join!(open(&name), open(&beside))?;
         let other = open(&name).await?;
         let ours = (other.clone(), apart.clone());
-        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart))).await;
+
+        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart)))
+            .await;
         tokio::try_join!(ours.0.remove(), ours.1.remove())?;
         Ok(())
     })
@@ -134,11 +155,15 @@ fn cql() -> Setup<Case> {
     Setup::asynchronous(async |case: &Case, url: &str| {
         let url = keyspace::shared(url).await?;
         let name = testkit::unique("saga");
+
         let open =
             async |name: &str| Ok::<_, testkit::Failed>(CqlLog::open(keyspace::connect(&url).await?, name)?);
-        let (log, other, apart) =
-            (open(&name).await?, open(&name).await?, open(&format!("{name}.apart")).await?);
-        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart))).await;
+
+        let log = open(&name).await?;
+        let other = open(&name).await?;
+        let apart = open(&format!("{name}.apart")).await?;
+        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart)))
+            .await;
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&capability))
@@ -160,9 +185,14 @@ fn postgres() -> Setup<Case> {
         let config = Config::parse(url)?;
         let name = testkit::unique("saga");
         let open = |name: &str| PostgresLog::open(Postgres::connect_later(&config)?, name);
-        let (log, other, apart) = (open(&name)?, open(&name)?, open(&format!("{name}.apart"))?);
+        let log = open(&name)?;
+        let other = open(&name)?;
+        let apart = open(&format!("{name}.apart"))?;
         let ours = [open(&name)?, open(apart.name())?];
-        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart))).await;
+
+        case.run(Fixture::new(Arc::new(log), Arc::new(other), Arc::new(apart)))
+            .await;
+
         for log in ours {
             log.remove().await?;
         }

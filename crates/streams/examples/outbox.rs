@@ -14,6 +14,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [database, target] = &arguments[..] else {
         return Err("usage: outbox DATABASE TARGET".into());
     };
+
     let postgres = Postgres::connect(&Config::parse(database)?).await?;
     let outbox = PostgresStream::open(postgres.clone(), "orders").await?;
     let mut connection = postgres.connection().await?;
@@ -22,7 +23,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .await?;
 
     let tx = connection.transaction().await?;
-    let row = tx.query_one("INSERT INTO example_orders (cents) VALUES (500) RETURNING id", &[]).await?;
+    let row = tx
+        .query_one(
+            "INSERT INTO example_orders (cents) VALUES (500) RETURNING id",
+            &[],
+        )
+        .await?;
+
     let order: i64 = row.get(0);
     let record = Record::new(r#"{"cents": 500}"#).with_key(format!("order-{order}"));
     outbox.append_in(&tx, &[record]).await?;

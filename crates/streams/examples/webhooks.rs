@@ -23,9 +23,16 @@ async fn main() -> anyhow::Result<()> {
     let webhooks = streams::open(&backend, "webhooks").await?;
 
     if let Some(url) = env::args().nth(2) {
-        let webhook = Webhook { id: "order-7-paid".into(), url: url.clone(), body: "paid".into() };
+        let webhook = Webhook {
+            id: "order-7-paid".into(),
+            url: url.clone(),
+            body: "paid".into(),
+        };
+
         // With the URL as the key, each endpoint gets its webhooks in order, and delays no other.
-        webhooks.append_one(Record::from_json(&webhook)?.with_key(url)).await?;
+        webhooks
+            .append_one(Record::from_json(&webhook)?.with_key(url))
+            .await?;
     }
 
     let options = Options::new()
@@ -34,17 +41,29 @@ async fn main() -> anyhow::Result<()> {
         .pauses(Duration::from_secs(5), DAY)
         .drain(Duration::from_secs(15))
         .dead_letters(streams::open(&backend, "webhooks.dead").await?);
+
     let sender = Consumer::join(&webhooks, "senders", options).await?;
 
     let client = Client::builder().timeout(Duration::from_secs(10)).build()?;
-    Ok(sender.run_until(tokio::signal::ctrl_c(), |delivery| send(&client, delivery)).await?)
+    Ok(sender
+        .run_until(tokio::signal::ctrl_c(), |delivery| send(&client, delivery))
+        .await?)
 }
 
 async fn send(client: &Client, delivery: Delivery) -> anyhow::Result<()> {
     let Webhook { id, url, body } = delivery.json()?;
-    let response = client.post(url).header("webhook-id", id).body(body).send().await?;
+    let response = client
+        .post(url)
+        .header("webhook-id", id)
+        .body(body)
+        .send()
+        .await?;
 
-    let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let retry_after = response
+        .headers()
+        .get(RETRY_AFTER)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
+
     match (response.status(), retry_after) {
         (status, _) if status.is_success() => Ok(()),
         // To the dead letters at once.

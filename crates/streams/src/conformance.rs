@@ -1,6 +1,7 @@
 //! The cases that every backend of this crate must pass. Run them if you implement one.
 //!
-//! A case gets a [`Fixture`] of streams that have no other users. It panics if they break the [contract](crate::Stream).
+//! A case gets a [`Fixture`] of streams that have no other users. It panics if they break the
+//! [contract](crate::Stream).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -31,10 +32,16 @@ backends::conformance_case!(Fixture, Capability);
 /// Every case.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    [entries::cases(), failures::cases(), deaths::cases(), restarts::cases(), letters::cases()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        entries::cases(),
+        failures::cases(),
+        deaths::cases(),
+        restarts::cases(),
+        letters::cases(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 impl Fixture {
@@ -105,7 +112,8 @@ async fn expect_nothing(consumer: &Consumer) {
 
 /// Takes and acknowledges `count` entries. Returns the payloads of each key in their order.
 async fn handle(consumer: &Consumer, count: usize) -> BTreeMap<String, Vec<usize>> {
-    let (mut seen, mut left) = (BTreeMap::<String, Vec<usize>>::new(), count);
+    let mut seen = BTreeMap::<String, Vec<usize>>::new();
+    let mut left = count;
     while left > 0 {
         let taken = take(consumer, left).await;
         left -= taken.len();
@@ -114,18 +122,25 @@ async fn handle(consumer: &Consumer, count: usize) -> BTreeMap<String, Vec<usize
         }
         assert_eq!(consumer.ack_all(&taken), taken.len());
     }
+
     seen
 }
 
 fn key(delivery: &Delivery) -> String {
-    delivery.key().map_or_else(String::new, |key| String::from_utf8_lossy(key).into_owned())
+    delivery
+        .key()
+        .map_or_else(String::new, |key| String::from_utf8_lossy(key).into_owned())
 }
 
 fn number(delivery: &Delivery) -> usize {
-    String::from_utf8_lossy(delivery.payload()).parse().unwrap_or(usize::MAX)
+    String::from_utf8_lossy(delivery.payload())
+        .parse()
+        .unwrap_or(usize::MAX)
 }
 
 /// The result of [`handle`] for the records of [`keys`].
 fn expected(count: usize, keys: usize) -> BTreeMap<String, Vec<usize>> {
-    (0..keys).map(|key| (format!("k{key}"), (key..count).step_by(keys).collect())).collect()
+    (0..keys)
+        .map(|key| (format!("k{key}"), (key..count).step_by(keys).collect()))
+        .collect()
 }

@@ -29,15 +29,16 @@ use crate::{
 
 /// A member of a consumer group: takes entries and acknowledges them.
 ///
-/// A service calls [`run`](Self::run) with a function that handles an entry. [`take`](Self::take), [`ack`](Self::ack) and
-/// [`fail`](Self::fail), with [`reject`](Self::reject) and [`retry_after`](Self::retry_after), are for loops that differ from it.
+/// A service calls [`run`](Self::run) with a function that handles an entry. [`take`](Self::take),
+/// [`ack`](Self::ack) and [`fail`](Self::fail), with [`reject`](Self::reject) and
+/// [`retry_after`](Self::retry_after), are for loops that differ from it.
 ///
-/// One entry of each key is delivered at a time, in order. To handle many at once, set [`Options::parallel`], call `take` from several
-/// tasks, or handle the entries that it returns concurrently. Dropping the consumer leaves the group at once; other members receive the entries that are
-/// not acknowledged.
+/// One entry of each key is delivered at a time, in order. To handle many at once, set [`Options::parallel`],
+/// call `take` from several tasks, or handle the entries that it returns concurrently. Dropping the consumer
+/// leaves the group at once; other members receive the entries that are not acknowledged.
 ///
-/// Each entry may be handled for as long as [`Options::handling`] says. Of the entries that one call returned, only the current one uses
-/// up time: the limit restarts with each answer.
+/// Each entry may be handled for as long as [`Options::handling`] says. Of the entries that one call
+/// returned, only the current one uses up time: the limit restarts with each answer.
 ///
 /// ```
 /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -77,7 +78,8 @@ pub struct Stats {
     pub late: u64,
     /// Entries that went to the dead letters.
     pub dead: u64,
-    /// Entries that were deleted before they were handled, by another program or by the retention of a Kafka topic.
+    /// Entries that were deleted before they were handled, by another program or by the retention of a Kafka
+    /// topic.
     pub lost: u64,
     /// Calls of the backend that failed.
     pub troubles: u64,
@@ -138,12 +140,13 @@ pub(crate) struct Counts {
 const ACKS: usize = 256;
 
 impl Consumer {
-    /// Joins a group of `stream`. Needs a Tokio runtime with time, on which a background task keeps the membership.
+    /// Joins a group of `stream`. Needs a Tokio runtime with time, on which a background task keeps the
+    /// membership.
     ///
     /// # Errors
     ///
-    /// The errors of [`Stream::join`]; `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and
-    /// underscores.
+    /// The errors of [`Stream::join`]; `Invalid` if the name has characters other than letters, digits, dots,
+    /// dashes, colons and underscores.
     ///
     /// # Cancel safety
     ///
@@ -152,6 +155,7 @@ impl Consumer {
         let backend = stream.capability().backend;
         crate::dead::check_name(backend, "group", group)?;
         let member = stream.join(group, options.lease).await?;
+
         let shared = Arc::new(ConsumerState {
             backend,
             has_leases: stream.capability().leases,
@@ -170,6 +174,7 @@ impl Consumer {
             telemetry: Telemetry::new(backend, stream.name(), group),
             origin: Instant::now(),
         });
+
         let driver = Driver::new(Arc::clone(&shared), member, stream.name(), options);
         let driver = tokio::spawn(driver.run()).abort_handle();
         Ok(Self { shared, driver })
@@ -190,7 +195,14 @@ impl Consumer {
 
     /// The same with another time limit. Cancel safe.
     pub(crate) async fn take_for(&self, most: usize, handling: Duration) -> Result<Vec<Delivery>> {
-        self.take_with(most, TakeMode { handling, is_in_order: true }).await
+        self.take_with(
+            most,
+            TakeMode {
+                handling,
+                is_in_order: true,
+            },
+        )
+        .await
     }
 
     /// The same for any way of handling the entries. Cancel safe.
@@ -200,11 +212,14 @@ impl Consumer {
             if !taken.is_empty() {
                 return Ok(taken);
             }
+
             let mut ready = pin!(self.shared.ready.notified());
             ready.as_mut().enable();
+
             if self.shared.is_over() {
                 return Err(self.closed("take"));
             }
+
             if !self.shared.queue.lock().is_ready() {
                 ready.await;
             }
@@ -213,7 +228,13 @@ impl Consumer {
 
     /// Takes up to `most` entries, without waiting.
     pub fn try_take(&self, most: usize) -> Vec<Delivery> {
-        self.try_take_with(most, TakeMode { handling: self.shared.handling, is_in_order: true })
+        self.try_take_with(
+            most,
+            TakeMode {
+                handling: self.shared.handling,
+                is_in_order: true,
+            },
+        )
     }
 
     fn try_take_with(&self, most: usize, mode: TakeMode) -> Vec<Delivery> {
@@ -221,26 +242,32 @@ impl Consumer {
         if !queue.is_ready() {
             return Vec::new();
         }
+
         let taken = queue.take(self.shared.now(), most, mode);
         let has_work = queue.room() > 0 || queue.can_start_retries();
         drop(queue);
+
         if has_work {
             self.shared.work.notify_one();
         }
+
         let counts = &self.shared.counts;
         counts.delivered.fetch_add(taken.len() as u64, Ordering::Relaxed);
         let again = taken.iter().filter(|delivery| delivery.attempt > 1).count() as u64;
         counts.again.fetch_add(again, Ordering::Relaxed);
-        self.shared.telemetry.count(EntryOutcome::Delivered, taken.len() as u64);
+        self.shared
+            .telemetry
+            .count(EntryOutcome::Delivered, taken.len() as u64);
         taken
     }
 
-    /// Acknowledges an entry: it is not delivered to this group again. Returns at once; [`flush`](Self::flush) waits until
-    /// acknowledgements are stored.
+    /// Acknowledges an entry: it is not delivered to this group again. Returns at once;
+    /// [`flush`](Self::flush) waits until acknowledgements are stored.
     ///
-    /// Returns `false` if the acknowledgement is too late: the entry was handled for longer than [`Options::handling`] says, or its
-    /// partition moved to another consumer. The entry is then handled again, here or there. [`Stats::late`] counts these, and
-    /// [`try_ack`](Self::try_ack) returns an error for them.
+    /// Returns `false` if the acknowledgement is too late: the entry was handled for longer than
+    /// [`Options::handling`] says, or its partition moved to another consumer. The entry is then handled
+    /// again, here or there. [`Stats::late`] counts these, and [`try_ack`](Self::try_ack) returns an error
+    /// for them.
     pub fn ack(&self, delivery: &Delivery) -> bool {
         self.ack_all([delivery]) == 1
     }
@@ -254,6 +281,7 @@ impl Consumer {
         if self.ack(delivery) {
             return Ok(());
         }
+
         let text = format!(
             "the entry {} of the group {} is handled again: it took longer than {:?}, or its partition has another consumer",
             delivery.place, self.shared.group, self.shared.handling
@@ -266,7 +294,9 @@ impl Consumer {
         let mut queue = self.shared.queue.lock();
         let had_done = queue.has_done();
         let before = queue.unsettled();
-        let (mut count, mut late) = (0, 0);
+        let mut count = 0;
+
+        let mut late = 0;
         for delivery in deliveries {
             if queue.ack(delivery.ticket) {
                 count += 1;
@@ -274,18 +304,28 @@ impl Consumer {
                 late += 1;
             }
         }
-        let (is_ready, unsettled) = (queue.is_ready(), queue.unsettled());
+
+        let is_ready = queue.is_ready();
+        let unsettled = queue.unsettled();
         let has_retries = queue.can_start_retries();
         drop(queue);
-        // The driver stores all acknowledgements that have come by the time it wakes up, so it is not woken for each.
+
+        // The driver stores all acknowledgements that have come by the time it wakes up, so it is not woken
+        // for each.
         if !had_done || has_retries || unsettled / ACKS > before / ACKS {
             self.shared.work.notify_one();
         }
+
         if is_ready {
             self.shared.ready.notify_waiters();
         }
-        self.shared.counts.acked.fetch_add(count as u64, Ordering::Relaxed);
+
+        self.shared
+            .counts
+            .acked
+            .fetch_add(count as u64, Ordering::Relaxed);
         self.shared.telemetry.count(EntryOutcome::Acked, count as u64);
+
         if late > 0 {
             self.shared.counts.late.fetch_add(late, Ordering::Relaxed);
             self.shared.telemetry.late(late);
@@ -293,50 +333,65 @@ impl Consumer {
         count
     }
 
-    /// Reports that an entry could not be handled. It is delivered again after a pause, while others of its key wait, or goes to the dead
-    /// letters with the first 1,000 bytes of `reason`.
+    /// Reports that an entry could not be handled. It is delivered again after a pause, while others of its
+    /// key wait, or goes to the dead letters with the first 1,000 bytes of `reason`.
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn fail(&self, delivery: &Delivery, reason: &str) -> bool {
         self.end_attempt(delivery, Outcome::Failed, reason)
     }
 
-    /// Reports that no attempt can succeed: the entry goes to the dead letters at once. Without a stream for them, this is the same as
-    /// [`fail`](Self::fail), so that the entry is not lost.
+    /// Reports that no attempt can succeed: the entry goes to the dead letters at once. Without a stream for
+    /// them, this is the same as [`fail`](Self::fail), so that the entry is not lost.
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn reject(&self, delivery: &Delivery, reason: &str) -> bool {
         self.end_attempt(delivery, Outcome::Rejected, reason)
     }
 
-    /// Delivers an entry again after `delay`, also across restarts, without using one of its attempts. Others of its key wait. This suits
-    /// `Retry-After` and open circuits.
+    /// Delivers an entry again after `delay`, also across restarts, without using one of its attempts. Others
+    /// of its key wait. This suits `Retry-After` and open circuits.
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn retry_after(&self, delivery: &Delivery, delay: Duration) -> bool {
         // Without any delay, a handler that always postpones would keep a processor busy.
-        self.end_attempt(delivery, Outcome::Postponed(delay.max(Duration::from_millis(1))), "")
+        self.end_attempt(
+            delivery,
+            Outcome::Postponed(delay.max(Duration::from_millis(1))),
+            "",
+        )
     }
 
     fn end_attempt(&self, delivery: &Delivery, outcome: Outcome, reason: &str) -> bool {
         let reason = shorten(reason);
-        let is_held =
-            self.shared.queue.lock().fail(delivery.ticket, self.shared.now(), outcome, reason).is_some();
+        let is_held = self
+            .shared
+            .queue
+            .lock()
+            .fail(delivery.ticket, self.shared.now(), outcome, reason)
+            .is_some();
+
         self.shared.work.notify_one();
 
         if is_held && !matches!(outcome, Outcome::Postponed(_)) {
             self.shared.counts.failed.fetch_add(1, Ordering::Relaxed);
-            self.shared.telemetry.failed(delivery.place, delivery.attempt, reason);
+            self.shared
+                .telemetry
+                .failed(delivery.place, delivery.attempt, reason);
         }
+
         is_held
     }
 
-    /// Restarts the time limit of an entry, as a heartbeat of its handler: it may be handled for another [`Options::handling`]. The
-    /// entries that were taken with it wait meanwhile.
+    /// Restarts the time limit of an entry, as a heartbeat of its handler: it may be handled for another
+    /// [`Options::handling`]. The entries that were taken with it wait meanwhile.
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn extend(&self, delivery: &Delivery) -> bool {
-        self.shared.queue.lock().extend(delivery.ticket, self.shared.now())
+        self.shared
+            .queue
+            .lock()
+            .extend(delivery.ticket, self.shared.now())
     }
 
     /// Starts the time limit of these entries.
@@ -357,12 +412,15 @@ impl Consumer {
     pub async fn flush(&self) -> Result<()> {
         let wanted = self.shared.flushes_requested.fetch_add(1, Ordering::AcqRel) + 1;
         self.shared.work.notify_one();
+
         loop {
             let mut settled = pin!(self.shared.settled.notified());
             settled.as_mut().enable();
+
             if self.shared.flushes_done.load(Ordering::Acquire) >= wanted {
                 return Ok(());
             }
+
             if matches!(*self.shared.lifecycle.lock(), Lifecycle::Closed(_)) {
                 return Err(self.closed("flush"));
             }
@@ -374,7 +432,17 @@ impl Consumer {
     #[must_use]
     pub fn stats(&self) -> Stats {
         let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let Counts { delivered, again, acked, failed, late, dead, lost, troubles } = &self.shared.counts;
+        let Counts {
+            delivered,
+            again,
+            acked,
+            failed,
+            late,
+            dead,
+            lost,
+            troubles,
+        } = &self.shared.counts;
+
         Stats {
             delivered: get(delivered),
             again: get(again),
@@ -387,25 +455,29 @@ impl Consumer {
         }
     }
 
-    /// Stops taking entries, waits for those that are being handled, for up to [`Options::drain`], and leaves the group. Entries that were
-    /// only fetched go back to it without using an attempt.
+    /// Stops taking entries, waits for those that are being handled, for up to [`Options::drain`], and leaves
+    /// the group. Entries that were only fetched go back to it without using an attempt.
     ///
     /// # Errors
     ///
-    /// `Timeout` if entries were still being handled, or acknowledgements could not be stored. Other members receive these entries again.
-    /// `Closed` if the consumer had ended before, because its stream was closed or its group removed.
+    /// `Timeout` if entries were still being handled, or acknowledgements could not be stored. Other members
+    /// receive these entries again. `Closed` if the consumer had ended before, because its stream was closed
+    /// or its group removed.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: the consumer closes nevertheless.
     pub async fn close(&self) -> Result<()> {
         self.shared.stop(false);
+
         loop {
             let mut settled = pin!(self.shared.settled.notified());
             settled.as_mut().enable();
+
             if let Lifecycle::Closed(result) = &*self.shared.lifecycle.lock() {
                 return result.as_ref().copied().map_err(Error::for_another);
             }
+
             // The driver's task may have been aborted, for example with its runtime.
             let look = Instant::now() + Duration::from_secs(1);
             if timeout_at(look, settled).await.is_err() && self.driver.is_finished() {
@@ -425,7 +497,12 @@ impl Consumer {
     }
 
     fn closed(&self, op: &'static str) -> Error {
-        Error::new(ErrorKind::Closed, self.shared.backend, op, "the consumer was closed")
+        Error::new(
+            ErrorKind::Closed,
+            self.shared.backend,
+            op,
+            "the consumer was closed",
+        )
     }
 }
 
@@ -454,9 +531,12 @@ impl ConsumerState {
         let mut lifecycle = self.lifecycle.lock();
         match &mut *lifecycle {
             Lifecycle::Running => *lifecycle = Lifecycle::Closing { is_dropped },
-            Lifecycle::Closing { is_dropped: was_dropped } => *was_dropped |= is_dropped,
+            Lifecycle::Closing {
+                is_dropped: was_dropped,
+            } => *was_dropped |= is_dropped,
             Lifecycle::Closed(_) => return,
         }
+
         drop(lifecycle);
 
         self.work.notify_one();
@@ -469,6 +549,7 @@ impl ConsumerState {
         if !matches!(*lifecycle, Lifecycle::Closed(_)) {
             *lifecycle = Lifecycle::Closed(result);
         }
+
         drop(lifecycle);
 
         self.queue.lock().end();
@@ -494,4 +575,7 @@ impl ConsumerState {
     }
 }
 
-backends::impl_debug!(Consumer { group: shared.group, queue: shared.queue.lock() });
+backends::impl_debug!(Consumer {
+    group: shared.group,
+    queue: shared.queue.lock()
+});

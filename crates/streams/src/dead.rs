@@ -49,7 +49,12 @@ impl Origin {
     /// The origin of a dead letter; `None` for any other record.
     #[must_use]
     pub fn of(record: &Record) -> Option<Self> {
-        let text = |name| record.header(name).map(|value| String::from_utf8_lossy(value).into_owned());
+        let text = |name| {
+            record
+                .header(name)
+                .map(|value| String::from_utf8_lossy(value).into_owned())
+        };
+
         Some(Self {
             stream: text(STREAM)?,
             group: text(FAILED_GROUP)?,
@@ -60,7 +65,8 @@ impl Origin {
     }
 }
 
-/// The beginning of a reason. An error may quote large input, and a letter with all of it might exceed the limit of its stream.
+/// The beginning of a reason. An error may quote large input, and a letter with all of it might exceed the
+/// limit of its stream.
 pub(crate) fn shorten(reason: &str) -> &str {
     let mut end = reason.len().min(LONGEST_REASON);
     while !reason.is_char_boundary(end) {
@@ -89,9 +95,14 @@ fn addressed_to(record: Record, origin: &Origin) -> Record {
 /// The record as a group receives it; `None` if it was sent back to another group.
 #[inline]
 pub(crate) fn for_group(record: Record, stream: &str, group: &str) -> Option<Record> {
-    let Some(recipient) = record.header(RECIPIENT) else { return Some(record) };
+    let Some(recipient) = record.header(RECIPIENT) else {
+        return Some(record);
+    };
+
     // A copy in another stream is for all groups of that stream.
-    let recipient = recipient.strip_prefix(stream.as_bytes()).and_then(|rest| rest.strip_prefix(b"/"));
+    let recipient = recipient
+        .strip_prefix(stream.as_bytes())
+        .and_then(|rest| rest.strip_prefix(b"/"));
     let is_ours = recipient.is_none_or(|recipient| recipient == group.as_bytes());
     is_ours.then(|| record.without_headers(RECIPIENT))
 }
@@ -107,7 +118,11 @@ impl DeadLetterWriter {
     pub(crate) fn new(stream: Arc<dyn DynStream>) -> Self {
         // Servers without leases keep records for a time, not for groups.
         let has_group = !stream.capability().leases;
-        Self { stream, has_group, next_write: Instant::now() }
+        Self {
+            stream,
+            has_group,
+            next_write: Instant::now(),
+        }
     }
 
     /// Whether the pause after a refused letter is over.
@@ -115,7 +130,8 @@ impl DeadLetterWriter {
         Instant::now() >= self.next_write
     }
 
-    /// Creates the group that keeps the letters. Without it, they would be deleted as soon as any other group has read them.
+    /// Creates the group that keeps the letters. Without it, they would be deleted as soon as any other group
+    /// has read them.
     pub(crate) async fn create_group(&mut self) -> Result<()> {
         if !self.has_group {
             self.stream.join(GROUP, WRITE_BACKOFF).await?.leave().await?;

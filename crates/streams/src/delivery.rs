@@ -2,8 +2,8 @@ use std::{ops::Deref, sync::Arc};
 
 use crate::{Place, Record};
 
-/// An entry for a consumer to handle. It dereferences to its [`Record`]. Acknowledge it, or report its failure, to the
-/// [`Consumer`](crate::Consumer) that returned it.
+/// An entry for a consumer to handle. It dereferences to its [`Record`]. Acknowledge it, or report its
+/// failure, to the [`Consumer`](crate::Consumer) that returned it.
 #[derive(Clone, Debug)]
 #[must_use = "a delivery that is not acknowledged is repeated"]
 pub struct Delivery {
@@ -35,8 +35,9 @@ impl Delivery {
         self.place
     }
 
-    /// The number of this attempt, from 1. It continues across restarts. A consumer that crashed after it had fetched the entry counts as an
-    /// attempt, and a [postponed](crate::Consumer::retry_after) attempt does not.
+    /// The number of this attempt, from 1. It continues across restarts. A consumer that crashed after it had
+    /// fetched the entry counts as an attempt, and a [postponed](crate::Consumer::retry_after) attempt does
+    /// not.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.attempt

@@ -1,5 +1,5 @@
-//! The background task of a consumer. Each turn renews the lease if that is due, writes dead letters, stores acknowledgements and attempts,
-//! fetches entries, and hands over partitions that other members should have.
+//! The background task of a consumer. Each turn renews the lease if that is due, writes dead letters, stores
+//! acknowledgements and attempts, fetches entries, and hands over partitions that other members should have.
 
 use std::{
     collections::HashSet,
@@ -102,6 +102,7 @@ impl Driver {
 
         let was_running = self.close_deadline.is_none();
         let is_clean = self.leave().await;
+
         self.shared.ended(match closed {
             Some(error) if was_running || !is_clean => Err(error),
             _ if is_clean => Ok(()),
@@ -122,13 +123,17 @@ impl Driver {
 
     /// Whether the consumer was asked to close, and has nothing more to wait for.
     fn is_time_to_leave(&mut self) -> bool {
-        let Lifecycle::Closing { is_dropped } = *self.shared.lifecycle.lock() else { return false };
+        let Lifecycle::Closing { is_dropped } = *self.shared.lifecycle.lock() else {
+            return false;
+        };
+
         let now = Instant::now();
         let mut queue = self.shared.queue.lock();
 
         if self.close_deadline.is_none() {
             queue.keep(&[]);
         }
+
         let deadline = *self.close_deadline.get_or_insert(now + self.options.drain);
 
         // Dead letters that their stream refuses are left to the next consumer.
@@ -138,8 +143,8 @@ impl Driver {
         now >= deadline || is_stored && (is_dropped || queue.is_idle())
     }
 
-    /// Stores what is known about each entry that reached a handler, and leaves the group. Returns whether all of them were answered, and
-    /// all is stored.
+    /// Stores what is known about each entry that reached a handler, and leaves the group. Returns whether
+    /// all of them were answered, and all is stored.
     async fn leave(&mut self) -> bool {
         let (was_interrupted, changes) = {
             let mut queue = self.shared.queue.lock();
@@ -147,22 +152,34 @@ impl Driver {
             let was_interrupted = queue.interrupt(|_| true);
             let changes = queue.take_changes();
             self.request.done.append(&mut queue.take_done());
+
             // Later acknowledgements can no longer be stored.
             queue.end();
             (was_interrupted, changes)
         };
+
         self.shared.interrupted.notify_waiters();
         self.save_attempts(changes);
 
-        let mut last = Ask { done: mem::take(&mut self.request.done), flush: true, ..Ask::default() };
+        let mut last = Ask {
+            done: mem::take(&mut self.request.done),
+            flush: true,
+            ..Ask::default()
+        };
+
         if !last.done.is_empty()
             && self.backoff.is_none()
             && let Ok(fetched) = self.member.exchange(&last).await
         {
             last.done = fetched.unsettled;
         }
+
         // These entries come again, and must not look as if no handler had seen them.
-        self.save_attempts(last.done.iter().map(|place| (*place, Attempts::from_deliveries(1))));
+        self.save_attempts(
+            last.done
+                .iter()
+                .map(|place| (*place, Attempts::from_deliveries(1))),
+        );
 
         let left = self.member.leave().await;
         left.is_ok() && !was_interrupted && last.done.is_empty()
@@ -180,21 +197,26 @@ impl Driver {
                 self.shared.queue.lock().pause(true);
             }
         })?;
+
         self.released.clear();
         self.lease_end = now + self.options.lease;
         self.next_heartbeat = now + self.options.lease / 4;
+
         if assignment.partitions.is_empty() && !self.shared.has_leases {
             self.next_heartbeat = self.next_heartbeat.min(now + ASSIGNMENT_POLL);
         }
 
-        // A revoked partition is given up even if the backend no longer asks for it: its fetched entries were dropped, and only a new
-        // owner fetches them again.
-        self.revoked.retain(|(partition, _)| assignment.partitions.contains(partition));
+        // A revoked partition is given up even if the backend no longer asks for it: its fetched entries were
+        // dropped, and only a new owner fetches them again.
+        self.revoked
+            .retain(|(partition, _)| assignment.partitions.contains(partition));
+
         for partition in assignment.leaving {
             if !self.revoked.iter().any(|(revoked, _)| *revoked == partition) {
                 self.revoked.push((partition, now + self.options.drain));
             }
         }
+
         self.request.leaving = self.revoked.iter().map(|(partition, _)| *partition).collect();
 
         let mut queue = self.shared.queue.lock();
@@ -203,9 +225,11 @@ impl Driver {
             kept.retain(|partition| !self.request.leaving.contains(partition));
             queue.keep(&kept);
         }
+
         if queue.lose_others(&assignment.partitions) {
             self.shared.interrupted.notify_waiters();
         }
+
         if queue.pause(false) && queue.is_ready() {
             self.shared.ready.notify_waiters();
         }
@@ -224,6 +248,7 @@ impl Driver {
         if is_ready {
             self.shared.ready.notify_waiters();
         }
+
         self.shared.counts.failed.fetch_add(count, Ordering::Relaxed);
         for (place, attempt) in timed_out {
             self.shared.telemetry.failed(place, attempt, LATE);
@@ -232,7 +257,10 @@ impl Driver {
 
     /// Moves entries to the dead letters. If that fails, the entries stay, and block only their own keys.
     async fn write_dead_letters(&mut self) {
-        let Some(writer) = &mut self.dead_letters else { return };
+        let Some(writer) = &mut self.dead_letters else {
+            return;
+        };
+
         let entries = self.shared.queue.lock().dead();
         if entries.is_empty() || !writer.is_ready() {
             return;
@@ -241,6 +269,7 @@ impl Driver {
         if let Err(error) = writer.create_group().await {
             self.shared.report_trouble(&error);
         }
+
         let results = writer.write(&entries, &self.stream, &self.shared.group).await;
         let are_written: Vec<bool> = results.iter().map(Result::is_ok).collect();
 
@@ -250,22 +279,33 @@ impl Driver {
         drop(queue);
         self.shared.ready.notify_waiters();
 
-        for (entry, _) in entries.iter().zip(&are_written).filter(|(_, is_written)| **is_written) {
-            self.shared.telemetry.dead_lettered(entry.place(), entry.attempts(), &entry.reason);
+        for (entry, _) in entries
+            .iter()
+            .zip(&are_written)
+            .filter(|(_, is_written)| **is_written)
+        {
+            self.shared
+                .telemetry
+                .dead_lettered(entry.place(), entry.attempts(), &entry.reason);
             self.shared.counts.dead.fetch_add(1, Ordering::Relaxed);
         }
+
         if let Some(error) = results.into_iter().find_map(Result::err) {
             self.shared.report_trouble(&error);
         }
     }
 
-    /// Stores acknowledgements and attempts, and fetches entries. Returns whether there is more to do at once.
+    /// Stores acknowledgements and attempts, and fetches entries. Returns whether there is more to do at
+    /// once.
     async fn exchange(&mut self) -> Result<bool> {
         let flushes = self.shared.flushes_requested.load(Ordering::Acquire);
         let is_flush = flushes > self.shared.flushes_done.load(Ordering::Acquire);
         self.prepare_request(is_flush);
 
-        let Ask { done, again, room, .. } = &self.request;
+        let Ask {
+            done, again, room, ..
+        } = &self.request;
+
         if done.is_empty() && again.is_empty() && *room == 0 && !is_flush && !self.has_unstored_attempts {
             return Ok(false);
         }
@@ -273,6 +313,7 @@ impl Driver {
         let fetched = self.member.exchange(&self.request).await?;
         self.backoff = None;
         self.has_unstored_attempts = false;
+
         let acks = mem::replace(&mut self.request.done, fetched.unsettled);
         let has_more = !fetched.entries.is_empty() || !self.request.again.is_empty();
 
@@ -302,10 +343,12 @@ impl Driver {
             let now = Instant::now();
             !queue.has_done() || now < *self.linger_deadline.get_or_insert(now + self.options.linger)
         };
+
         if !lingers {
             self.linger_deadline = None;
             self.request.done.append(&mut queue.take_done());
         }
+
         self.request.again = queue.start_retries();
         self.request.room = if is_closing { 0 } else { queue.room() };
         let changes = queue.take_changes();
@@ -325,6 +368,7 @@ impl Driver {
         // In this order, a delay between the two readings makes an attempt later, and never earlier.
         let local_now = self.shared.now();
         let group_now = self.member.now();
+
         for (_, attempts) in &mut changes {
             *attempts = attempts.on_other_clock(local_now, group_now);
         }
@@ -338,6 +382,7 @@ impl Driver {
         if entry.tries == 0 {
             return Attempts::default();
         }
+
         match self.member.attempts(entry.place) {
             Some(saved) => saved.on_other_clock(self.member.now(), self.shared.now()),
             None => Attempts::from_deliveries(entry.tries),
@@ -361,38 +406,48 @@ impl Driver {
                     None => queue.skip(entry.place),
                 }
             }
+
             let is_ready = queue.is_ready();
             drop(queue);
 
             if is_ready {
                 self.shared.ready.notify_waiters();
             }
+
             if entries.as_slice().is_empty() {
                 break;
             }
         }
     }
 
-    /// Releases the revoked partitions whose handlers have ended, or have exceeded their deadline. Returns whether there were any.
+    /// Releases the revoked partitions whose handlers have ended, or have exceeded their deadline. Returns
+    /// whether there were any.
     fn release_partitions(&mut self) -> bool {
         if self.revoked.is_empty() || !self.request.done.is_empty() {
             return false;
         }
+
         let now = Instant::now();
         let mut queue = self.shared.queue.lock();
 
         if mem::replace(&mut self.answers, queue.answers()) != self.answers {
             // Entries that were taken together are handled one after the other, and each has its own time.
-            self.revoked.iter_mut().for_each(|(_, deadline)| *deadline = now + self.options.drain);
+            self.revoked
+                .iter_mut()
+                .for_each(|(_, deadline)| *deadline = now + self.options.drain);
         }
+
         for &(partition, deadline) in &self.revoked {
             if now >= deadline && queue.interrupt(|other| other == partition) {
                 self.shared.interrupted.notify_waiters();
             }
         }
 
-        let free = self.revoked.extract_if(.., |(partition, _)| queue.is_free(*partition));
+        let free = self
+            .revoked
+            .extract_if(.., |(partition, _)| queue.is_free(*partition));
         self.released.extend(free.map(|(partition, _)| partition));
+
         if self.released.is_empty() {
             return false;
         }

@@ -1,6 +1,9 @@
 //! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
 
-#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+#![allow(
+    clippy::missing_panics_doc,
+    reason = "each function panics if its property is broken"
+)]
 
 use bytes::Bytes;
 
@@ -8,9 +11,15 @@ use crate::{Record, Share, algorithm::progress::Progress, record::headers};
 
 /// The stored progress of a group is refused, or continues at the same entry once it is stored again.
 pub fn progress(bytes: &[u8]) {
-    let Some(mut progress) = Progress::decode(bytes) else { return };
+    let Some(mut progress) = Progress::decode(bytes) else {
+        return;
+    };
+
     let low = progress.low();
-    assert_eq!(Progress::decode(&progress.encode()).map(|again| again.low()), Some(low));
+    assert_eq!(
+        Progress::decode(&progress.encode()).map(|again| again.low()),
+        Some(low)
+    );
 
     assert!(progress.finish(low), "the first open entry was done");
     assert!(progress.low() > low);

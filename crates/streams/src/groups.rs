@@ -23,22 +23,32 @@ impl Group {
     /// For implementors of [`Stream`](crate::Stream).
     #[must_use]
     pub fn new(name: impl Into<String>, waiting: u64, consumers: usize) -> Self {
-        Self { name: name.into(), waiting, consumers }
+        Self {
+            name: name.into(),
+            waiting,
+            consumers,
+        }
     }
 }
 
-/// Returns an error if too many records are kept for a group without consumers, which it names, or for no group at all.
+/// Returns an error if too many records are kept for a group without consumers, which it names, or for no
+/// group at all.
 pub(crate) async fn check(stream: &impl Stream, capacity: usize) -> Result<()> {
-    let (groups, most) = (stream.groups().await?, (capacity as u64).div_ceil(2));
+    let groups = stream.groups().await?;
+    let most = (capacity as u64).div_ceil(2);
+
     let text = if groups.is_empty() {
         let waiting = stream.waiting("").await?;
         (waiting >= most).then(|| format!("{waiting} records are kept, and no group reads them"))
     } else {
-        let unused = groups.into_iter().filter(|group| group.consumers == 0 && group.waiting >= most);
+        let unused = groups
+            .into_iter()
+            .filter(|group| group.consumers == 0 && group.waiting >= most);
         unused.max_by_key(|group| group.waiting).map(|Group { name, waiting, .. }| {
             format!("{waiting} records are kept for the group {name}, which has no consumers: start one, or remove it")
         })
     };
+
     let Some(text) = text else { return Ok(()) };
     let error = Error::new(ErrorKind::Overloaded, stream.capability().backend, "health", text);
     Err(error.with_retry(Retry::Never))
@@ -46,7 +56,12 @@ pub(crate) async fn check(stream: &impl Stream, capacity: usize) -> Result<()> {
 
 /// The error of a backend that does not list groups.
 pub(crate) fn unsupported(backend: &'static str, op: &'static str) -> Error {
-    Error::new(ErrorKind::Unsupported, backend, op, "this backend does not list its groups")
+    Error::new(
+        ErrorKind::Unsupported,
+        backend,
+        op,
+        "this backend does not list its groups",
+    )
 }
 
 /// The error of a group that is in use.

@@ -27,12 +27,13 @@ use live::LatencyMeans;
 
 /// The receiver of messages: another service, a node, a queue.
 pub trait Target: fmt::Debug + Send + Sync + 'static {
-    /// Delivers a message. A message may come more than once, because an answer may get lost. An [`Inbox`](crate::Inbox) at the target
-    /// handles it once.
+    /// Delivers a message. A message may come more than once, because an answer may get lost. An
+    /// [`Inbox`](crate::Inbox) at the target handles it once.
     ///
     /// # Errors
     ///
-    /// With [`Retry::Never`], the target refuses this message and is available. After any other error it counts as unavailable.
+    /// With [`Retry::Never`], the target refuses this message and is available. After any other error it
+    /// counts as unavailable.
     ///
     /// # Cancel safety
     ///
@@ -42,9 +43,10 @@ pub trait Target: fmt::Debug + Send + Sync + 'static {
 
 /// Delivers messages to a target: at once while it is available, and later if it is not.
 ///
-/// While the target is unavailable, messages are stored as hints on a [`Stream`] and are as durable as its backend. When the target is
-/// back, the hints are replayed: one first, then more, and only as fast as live messages allow. A message whose key has hints queues
-/// behind them, so the order of each key is kept. Other messages are delivered at once.
+/// While the target is unavailable, messages are stored as hints on a [`Stream`] and are as durable as its
+/// backend. When the target is back, the hints are replayed: one first, then more, and only as fast as live
+/// messages allow. A message whose key has hints queues behind them, so the order of each key is kept. Other
+/// messages are delivered at once.
 ///
 /// ```
 /// use streams::{Handoff, Memory, Record, Result, handoff::{Sent, Target}};
@@ -136,7 +138,8 @@ struct State {
     old: AtomicU64,
 }
 
-/// Aligned to cache lines of its own, so that writes of a replay to neighbouring fields do not slow down live messages.
+/// Aligned to cache lines of its own, so that writes of a replay to neighbouring fields do not slow down live
+/// messages.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct CachePadded<T>(T);
@@ -185,30 +188,34 @@ impl Default for HandoffBuilder {
 }
 
 impl HandoffBuilder {
-    /// Maximum number of bytes of waiting hints; 1 GiB by default. Further messages are refused as `Overloaded`.
+    /// Maximum number of bytes of waiting hints; 1 GiB by default. Further messages are refused as
+    /// `Overloaded`.
     pub fn bytes(self, bytes: u64) -> Self {
         Self { bytes, ..self }
     }
 
-    /// How long after the oldest hint further ones are written; 3 h by default. Later messages are refused as `Unavailable`. The age is
-    /// stored in the hint, so neither a restart nor a flapping target resets it.
+    /// How long after the oldest hint further ones are written; 3 h by default. Later messages are refused as
+    /// `Unavailable`. The age is stored in the hint, so neither a restart nor a flapping target resets it.
     pub fn window(self, window: Duration) -> Self {
         Self { window, ..self }
     }
 
-    /// How long a hint remains valid; 24 h by default. It is checked at delivery, against the shorter of this setting and the one that was
-    /// in effect when the hint was written.
+    /// How long a hint remains valid; 24 h by default. It is checked at delivery, against the shorter of this
+    /// setting and the one that was in effect when the hint was written.
     pub fn expiry(self, expiry: Duration) -> Self {
         Self { expiry, ..self }
     }
 
     /// The clock for window and expiry. Its time has to continue after a restart, as the system clock does.
     pub fn clock(self, clock: impl Clock) -> Self {
-        Self { wall: Arc::new(clock), ..self }
+        Self {
+            wall: Arc::new(clock),
+            ..self
+        }
     }
 
-    /// Starts the handoff, and replays what earlier runs left in `hints`. That stream must belong to this target alone, and be used by one
-    /// process at a time. Needs a Tokio runtime with time.
+    /// Starts the handoff, and replays what earlier runs left in `hints`. That stream must belong to this
+    /// target alone, and be used by one process at a time. Needs a Tokio runtime with time.
     ///
     /// # Errors
     ///
@@ -218,15 +225,19 @@ impl HandoffBuilder {
     ///
     /// Cancel safe.
     pub async fn build<T: Target>(self, target: T, hints: impl Stream + 'static) -> Result<Handoff<T>> {
-        // The replay retries by itself, so the consumer adds no pauses. No other member competes for these entries, so a short lease is
-        // safe and shortens a start after a crash.
-        let options = Options::new().handling(Duration::from_secs(3_600)).drain(Duration::ZERO);
+        // The replay retries by itself, so the consumer adds no pauses. No other member competes for these
+        // entries, so a short lease is safe and shortens a start after a crash.
+        let options = Options::new()
+            .handling(Duration::from_secs(3_600))
+            .drain(Duration::ZERO);
         let options = options.lease(Duration::from_secs(1));
+
         // Hints that are read again after a crash are delivered again, as after a lost answer.
         let options = options.linger(LINGER).ahead(AHEAD);
         let consumer = Consumer::join(&hints, GROUP, options).await?;
         let old = hints.waiting(GROUP).await?;
         let now = self.wall.now().as_nanos();
+
         let shared = Arc::new(Inner {
             target,
             hints: Arc::new(hints),
@@ -234,12 +245,17 @@ impl HandoffBuilder {
             run: format!("{now:x}-{:x}-", std::process::id()).into(),
             counted: Mutex::default(),
             keys: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            state: CachePadded(State { is_away: AtomicBool::new(false), open: old.into(), old: old.into() }),
+            state: CachePadded(State {
+                is_away: AtomicBool::new(false),
+                open: old.into(),
+                old: old.into(),
+            }),
             oldest: AtomicU64::new(0),
             drained: Notify::new(),
             latencies: LatencyMeans::default(),
             counts: Counts::default(),
         });
+
         let replay = tokio::spawn(replay::replay(Arc::clone(&shared), consumer)).abort_handle();
         Ok(Handoff { shared, replay })
     }
@@ -253,23 +269,28 @@ impl Handoff<()> {
 }
 
 impl<T: Target> Handoff<T> {
-    /// Delivers a message, now or later. Messages of one key keep their order if each `send` starts after the previous one has returned.
+    /// Delivers a message, now or later. Messages of one key keep their order if each `send` starts after the
+    /// previous one has returned.
     ///
     /// # Errors
     ///
-    /// The error of the target if it refuses the message; `Overloaded` and `Unavailable` if it is unavailable and no more hints are
-    /// accepted; the errors of the stream of hints. After an [`Ambiguous`](Retry::Ambiguous) error the message may be delivered
-    /// nevertheless.
+    /// The error of the target if it refuses the message; `Overloaded` and `Unavailable` if it is unavailable
+    /// and no more hints are accepted; the errors of the stream of hints. After an
+    /// [`Ambiguous`](Retry::Ambiguous) error the message may be delivered nevertheless.
     ///
     /// # Cancel safety
     ///
     /// A dropped call may have delivered the message, or may still do so.
     pub async fn send(&self, record: Record) -> Result<Sent> {
-        let (shared, lane) = (&self.shared, record.lane());
+        let shared = &self.shared;
+        let lane = record.lane();
         let reservation = match shared.reserve_if_waiting(lane) {
             Some(reservation) => reservation,
             None => {
-                let began = shared.latencies.begin(shared.counts.delivered.load(Ordering::Relaxed));
+                let began = shared
+                    .latencies
+                    .begin(shared.counts.delivered.load(Ordering::Relaxed));
+
                 match shared.target.deliver(&record).await {
                     Ok(()) => {
                         shared.latencies.end(began);
@@ -284,11 +305,13 @@ impl<T: Target> Handoff<T> {
                 }
             }
         };
+
         let kept = shared.store_hint(record, reservation).await;
         if kept.is_err() {
             shared.counts.rejected.fetch_add(1, Ordering::Relaxed);
             telemetry::hint(shared.hints.name(), "rejected");
         }
+
         kept.map(|()| Sent::Hinted)
     }
 
@@ -315,9 +338,11 @@ impl<T: Target> Handoff<T> {
         loop {
             let mut drained = std::pin::pin!(self.shared.drained.notified());
             drained.as_mut().enable();
+
             if self.waiting() == 0 {
                 return;
             }
+
             // Another program may have emptied the stream.
             let _ = timeout(Duration::from_secs(1), drained).await;
         }
@@ -327,7 +352,16 @@ impl<T: Target> Handoff<T> {
     #[must_use]
     pub fn stats(&self) -> Stats {
         let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let Counts { delivered, hinted, replayed, expired, refused, rejected, bytes } = &self.shared.counts;
+        let Counts {
+            delivered,
+            hinted,
+            replayed,
+            expired,
+            refused,
+            rejected,
+            bytes,
+        } = &self.shared.counts;
+
         Stats {
             delivered: get(delivered),
             hinted: get(hinted),
@@ -352,7 +386,8 @@ impl<T> Drop for Handoff<T> {
     }
 }
 
-/// A reserved position after the existing hints of a key, and room for a hint. Both are released on drop, unless the message was stored.
+/// A reserved position after the existing hints of a key, and room for a hint. Both are released on drop,
+/// unless the message was stored.
 struct KeyReservation<'a, T> {
     shared: &'a Inner<T>,
     number: u64,
@@ -364,7 +399,13 @@ struct KeyReservation<'a, T> {
 impl<'a, T> KeyReservation<'a, T> {
     fn new(shared: &'a Inner<T>, lane: u64) -> Self {
         let number = shared.counted.lock().add();
-        Self { shared, number, lane, bytes: 0, is_kept: false }
+        Self {
+            shared,
+            number,
+            lane,
+            bytes: 0,
+            is_kept: false,
+        }
     }
 
     /// Reserves room, and returns how much other hints have.
@@ -394,12 +435,15 @@ impl<T> Inner<T> {
             // Without hints, the message itself probes the target.
             return None;
         }
+
         if self.state.is_away.load(Ordering::Acquire) || self.state.old.load(Ordering::Acquire) > 0 {
             return Some(self.reserve(lane));
         }
+
         if lane == 0 {
             return None;
         }
+
         let mut keys = self.shard(lane).lock();
         *keys.get_mut(&lane)? += 1;
         drop(keys);
@@ -416,7 +460,8 @@ impl<T> Inner<T> {
         KeyReservation::new(self, lane)
     }
 
-    /// Releases the position and the room of a hint of this run. Returns `false` if they were released already.
+    /// Releases the position and the room of a hint of this run. Returns `false` if they were released
+    /// already.
     fn release(&self, number: u64, lane: u64, bytes: u64) -> bool {
         let was_counted = self.counted.lock().remove(number);
         if was_counted {
@@ -430,6 +475,7 @@ impl<T> Inner<T> {
         if lane == 0 {
             return;
         }
+
         let mut keys = self.shard(lane).lock();
         if let Some(count) = keys.get_mut(&lane) {
             *count -= 1;
@@ -442,8 +488,10 @@ impl<T> Inner<T> {
     /// Removes `count` hints.
     fn remove_hints(&self, count: u64) {
         let open = &self.state.open;
-        let before =
-            open.fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| Some(open.saturating_sub(count)));
+        let before = open.fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| {
+            Some(open.saturating_sub(count))
+        });
+
         if before.is_ok_and(|before| before <= count) {
             self.oldest.store(0, Ordering::Release);
             self.drained.notify_waiters();
@@ -461,27 +509,38 @@ impl<T> Inner<T> {
 
     /// Stores a message as a hint.
     async fn store_hint(&self, record: Record, mut reservation: KeyReservation<'_, T>) -> Result<()> {
-        let (now, size) = (self.now(), record.size_if(|name| !name.starts_with(PREFIX)) as u64);
+        let now = self.now();
+        let size = record.size_if(|name| !name.starts_with(PREFIX)) as u64;
         let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
-        let begun = self.oldest.compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
+        let begun = self
+            .oldest
+            .compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
+
         if begun.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.limits.window)) {
             let text = "the target has been unavailable for longer than hints are kept";
             return Err(refusal(ErrorKind::Unavailable, text));
         }
+
         let others = reservation.reserve_bytes(size);
         // Hints of earlier runs are assumed to be as large as this one.
         let old = self.state.old.load(Ordering::Acquire).saturating_mul(size);
         if others.saturating_add(size).saturating_add(old) > self.limits.bytes {
-            return Err(refusal(ErrorKind::Overloaded, "there is no room for more hints for the target"));
+            return Err(refusal(
+                ErrorKind::Overloaded,
+                "there is no room for more hints for the target",
+            ));
         }
+
         let hint = record
             .with_header(AT, now.to_string())
             .with_header(LASTS, millis(self.limits.expiry).to_string())
             .with_header(RUN, format!("{}{}", self.run, reservation.number));
+
         match self.hints.append(vec![hint]).await.pop() {
             Some(kept) => kept?,
             None => return Err(refusal(ErrorKind::Corrupt, "the stream gave no receipt")),
         };
+
         reservation.keep_reserved();
         self.counts.hinted.fetch_add(1, Ordering::Relaxed);
         telemetry::hint(self.hints.name(), "hinted");
@@ -493,7 +552,11 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-backends::impl_debug!(HandoffBuilder { bytes, window, expiry });
+backends::impl_debug!(HandoffBuilder {
+    bytes,
+    window,
+    expiry
+});
 
 backends::impl_debug!(<T: fmt::Debug> Handoff { target: shared.target, waiting: shared.state.open });
 

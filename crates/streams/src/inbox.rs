@@ -31,8 +31,8 @@ pub trait Handled: fmt::Debug + Send + Sync + 'static {
     /// If the store cannot be read.
     fn contains(&self, id: Id) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Notes that a message is handled. If this writes the effect of the message in the same transaction, no message takes effect twice,
-    /// whenever the process ends.
+    /// Notes that a message is handled. If this writes the effect of the message in the same transaction, no
+    /// message takes effect twice, whenever the process ends.
     ///
     /// # Errors
     ///
@@ -53,8 +53,8 @@ pub trait Handled: fmt::Debug + Send + Sync + 'static {
 
 /// Handles each message once.
 ///
-/// A Bloom filter precedes the exact store. If the filter does not know a message, it is new, and the store is not asked. Otherwise the
-/// store decides, so a false positive costs a look-up and never a message.
+/// A Bloom filter precedes the exact store. If the filter does not know a message, it is new, and the store
+/// is not asked. Otherwise the store decides, so a false positive costs a look-up and never a message.
 ///
 /// ```
 /// use streams::{Inbox, inbox::{Id, Sequences}};
@@ -93,8 +93,8 @@ pub struct Seen {
 const TURNS: u64 = 256;
 
 impl<H: Handled> Inbox<H> {
-    /// Opens an inbox that knows the messages in `handled`. Plan the filter for the expected number of messages: with more, it has more
-    /// false positives.
+    /// Opens an inbox that knows the messages in `handled`. Plan the filter for the expected number of
+    /// messages: with more, it has more false positives.
     ///
     /// # Errors
     ///
@@ -106,6 +106,7 @@ impl<H: Handled> Inbox<H> {
     pub async fn open(plan: Plan, handled: H) -> Result<Self> {
         let filter = Bloom::new(plan)?;
         handled.each(&mut |id| _ = filter.insert_hash(hash(id))).await?;
+
         Ok(Self {
             handled,
             filter,
@@ -116,7 +117,8 @@ impl<H: Handled> Inbox<H> {
         })
     }
 
-    /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a repeated message.
+    /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a repeated
+    /// message.
     ///
     /// # Errors
     ///
@@ -128,6 +130,7 @@ impl<H: Handled> Inbox<H> {
     pub async fn once<T>(&self, id: Id, handle: impl Future<Output = Result<T>> + Send) -> Result<Option<T>> {
         let hash = hash(id);
         let _turn = self.turns[(hash % TURNS) as usize].lock().await;
+
         if self.filter.contains_hash(hash) {
             if self.handled.contains(id).await? {
                 self.repeated.fetch_add(1, Ordering::Relaxed);
@@ -135,6 +138,7 @@ impl<H: Handled> Inbox<H> {
             }
             self.mistaken.fetch_add(1, Ordering::Relaxed);
         }
+
         let done = handle.await?;
         self.handled.insert(id).await?;
         self.filter.insert_hash(hash);
@@ -147,8 +151,16 @@ impl<H: Handled> Inbox<H> {
     pub fn seen(&self) -> Seen {
         let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let fresh = get(&self.fresh);
-        let filter = Observed { positives: get(&self.mistaken), trials: fresh };
-        Seen { fresh, repeated: get(&self.repeated), filter }
+        let filter = Observed {
+            positives: get(&self.mistaken),
+            trials: fresh,
+        };
+
+        Seen {
+            fresh,
+            repeated: get(&self.repeated),
+            filter,
+        }
     }
 
     /// The false-positive rate that theory predicts for the filter in its current state.
@@ -175,7 +187,8 @@ fn hash(Id { publisher, sequence }: Id) -> u64 {
     mix(mix(publisher.wrapping_add(0x9e37_79b9_7f4a_7c15)).wrapping_add(sequence))
 }
 
-/// An exact store in memory. It has one bit for each handled message, and drops the bits below the lowest open one.
+/// An exact store in memory. It has one bit for each handled message, and drops the bits below the lowest
+/// open one.
 #[derive(Debug)]
 pub struct Sequences(Box<[Mutex<HashMap<u64, Progress>>]>);
 
@@ -198,7 +211,9 @@ impl Sequences {
 impl Handled for Sequences {
     async fn contains(&self, id: Id) -> Result<bool> {
         let shard = self.shard(id.publisher).lock();
-        Ok(shard.get(&id.publisher).is_some_and(|progress| progress.is_done(id.sequence)))
+        Ok(shard
+            .get(&id.publisher)
+            .is_some_and(|progress| progress.is_done(id.sequence)))
     }
 
     async fn insert(&self, id: Id) -> Result<()> {
@@ -208,6 +223,7 @@ impl Handled for Sequences {
             let text = format!("publisher {} skips more than {WIDEST} messages", id.publisher);
             return Err(Error::new(ErrorKind::Invalid, "memory", "insert", text));
         }
+
         progress.finish(id.sequence);
         Ok(())
     }
@@ -215,9 +231,12 @@ impl Handled for Sequences {
     async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
         for shard in &self.0 {
             for (&publisher, progress) in &*shard.lock() {
-                progress.done().for_each(|sequence| visit(Id { publisher, sequence }));
+                progress
+                    .done()
+                    .for_each(|sequence| visit(Id { publisher, sequence }));
             }
         }
+
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Streams on Apache Kafka. Feature `kafka`.
 //!
-//! A stream is a topic, and a group is the consumer group `name.group`. It commits the lowest offset that is not handled. The metadata of
-//! the commit tells which later ones are handled.
+//! A stream is a topic, and a group is the consumer group `name.group`. It commits the lowest offset that is
+//! not handled. The metadata of the commit tells which later ones are handled.
 
 use std::{
     sync::{
@@ -103,16 +103,22 @@ impl Default for KafkaBuilder {
 impl KafkaBuilder {
     /// Number of partitions of a new topic; 16 by default.
     pub fn partitions(self, partitions: u16) -> Self {
-        Self { partitions: partitions.max(1).into(), ..self }
+        Self {
+            partitions: partitions.max(1).into(),
+            ..self
+        }
     }
 
     /// Number of replicas of a new topic; by default the brokers choose.
     pub fn replication(self, replicas: u16) -> Self {
-        Self { replication: replicas.max(1).into(), ..self }
+        Self {
+            replication: replicas.max(1).into(),
+            ..self
+        }
     }
 
-    /// Session timeout: a consumer that is silent for this long is removed from its group. The default is 6 s, the shortest one that
-    /// brokers accept in their default configuration.
+    /// Session timeout: a consumer that is silent for this long is removed from its group. The default is 6
+    /// s, the shortest one that brokers accept in their default configuration.
     pub fn session(self, session: Duration) -> Self {
         Self { session, ..self }
     }
@@ -122,12 +128,13 @@ impl KafkaBuilder {
         Self { linger, ..self }
     }
 
-    /// Opens the stream of this name. A missing topic is created; only that requires the permission to create topics. Needs a Tokio
-    /// runtime with time.
+    /// Opens the stream of this name. A missing topic is created; only that requires the permission to create
+    /// topics. Needs a Tokio runtime with time.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes and underscores; otherwise the errors of the brokers.
+    /// `Invalid` if the name has characters other than letters, digits, dots, dashes and underscores;
+    /// otherwise the errors of the brokers.
     ///
     /// # Cancel safety
     ///
@@ -135,13 +142,27 @@ impl KafkaBuilder {
     pub async fn open(self, kafka: impl Into<Arc<Kafka>>, name: &str) -> Result<KafkaStream> {
         let kafka = kafka.into();
         check_name(BACKEND, "stream", name)?;
-        let topic = Topic { kafka: &kafka, op: "open", name };
-        let shape = Shape { partitions: self.partitions, replicas: self.replication, settings: &[] };
+
+        let topic = Topic {
+            kafka: &kafka,
+            op: "open",
+            name,
+        };
+
+        let shape = Shape {
+            partitions: self.partitions,
+            replicas: self.replication,
+            settings: &[],
+        };
+
         let (partitions, _) = topic.open(&shape).await?;
         kafka.wait_for_brokers(vec![name.to_owned()], BROKERS).await;
         let settings = topic.settings(SHORT).await.unwrap_or_default();
-        let most = settings.get("max.message.bytes").and_then(|most| most.parse().ok());
+        let most = settings
+            .get("max.message.bytes")
+            .and_then(|most| most.parse().ok());
         let producer = Producer::new(producer_config(&kafka, self.linger, most.unwrap_or(MOST)))?;
+
         Ok(KafkaStream(Arc::new(Inner {
             kafka,
             producer,
@@ -159,15 +180,20 @@ impl KafkaBuilder {
 fn producer_config(kafka: &Kafka, linger: Duration, most: usize) -> ClientConfig {
     let mut config = kafka.client_config();
     config
-        // The broker refuses a batch as a whole, so a record that is too large must not share one with others.
+        // The broker refuses a batch as a whole, so a record that is too large must not share one with
+        // others.
         .set("batch.size", (most.min(MOST) / 10 * 9).max(1).to_string())
         .set("message.max.bytes", (MOST + LETTER).to_string())
         .set("enable.idempotence", "true")
-        .set("message.timeout.ms", kafka.request_deadline().as_millis().max(1).to_string())
+        .set(
+            "message.timeout.ms",
+            kafka.request_deadline().as_millis().max(1).to_string(),
+        )
         .set("linger.ms", (linger.as_secs_f64() * 1e3).to_string())
         .set("queue.buffering.max.messages", "200000")
         // The partitioner of the Java clients, so that all clients put a key into the same partition.
         .set("partitioner", "murmur2_random");
+
     config
 }
 
@@ -187,13 +213,23 @@ impl KafkaStream {
     ///
     /// A dropped call may have deleted the topic.
     pub async fn remove(&self) -> Result<()> {
-        Topic { kafka: &self.0.kafka, op: "remove", name: &self.0.name }.remove().await
+        Topic {
+            kafka: &self.0.kafka,
+            op: "remove",
+            name: &self.0.name,
+        }
+        .remove()
+        .await
     }
 }
 
 impl Inner {
     fn open(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     /// The configuration of a consumer in `group`.
@@ -206,13 +242,20 @@ impl Inner {
             .set("auto.offset.reset", "earliest")
             .set("session.timeout.ms", self.session.as_millis().to_string())
             // The driver requires this to be no shorter than the session timeout.
-            .set("max.poll.interval.ms", self.session.max(POLL).as_millis().to_string())
-            .set("heartbeat.interval.ms", (self.session / 3).as_millis().to_string())
+            .set(
+                "max.poll.interval.ms",
+                self.session.max(POLL).as_millis().to_string(),
+            )
+            .set(
+                "heartbeat.interval.ms",
+                (self.session / 3).as_millis().to_string(),
+            )
             .set("partition.assignment.strategy", "cooperative-sticky")
             .set("fetch.wait.max.ms", "100")
             .set("fetch.queue.backoff.ms", "5")
             // This limit applies to each partition.
             .set("queued.max.messages.kbytes", "4096");
+
         refresh_topics(&mut config);
         config
     }
@@ -224,10 +267,17 @@ impl Inner {
             let text = format!("a record of {bytes} bytes; the maximum is {MOST}");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "append", text));
         }
-        let headers = record.headers().fold(None, |headers: Option<OwnedHeaders>, (key, value)| {
-            let header = Header { key, value: Some(&value[..]) };
-            Some(headers.unwrap_or_default().insert(header))
-        });
+
+        let headers = record
+            .headers()
+            .fold(None, |headers: Option<OwnedHeaders>, (key, value)| {
+                let header = Header {
+                    key,
+                    value: Some(&value[..]),
+                };
+                Some(headers.unwrap_or_default().insert(header))
+            });
+
         let mut sent = FutureRecord::<[u8], [u8]>::to(&self.name).payload(record.payload());
         match record.key() {
             Some(key) => sent = sent.key(key),
@@ -236,6 +286,7 @@ impl Inner {
                 sent = sent.partition((rotation % u64::from(self.partitions)) as i32);
             }
         }
+
         sent.headers = headers;
         self.producer.send("append", sent).await
     }
@@ -258,6 +309,7 @@ impl Stream for KafkaStream {
                 Err(error) => Err(error),
             });
         }
+
         let mut places = Vec::with_capacity(records.len());
         for delivery in in_flight {
             places.push(match delivery {
@@ -271,6 +323,7 @@ impl Stream for KafkaStream {
                 Err(error) => Err(error),
             });
         }
+
         telemetry::appended(BACKEND, &self.0.name, places.iter().flatten().count());
         places
     }
@@ -282,7 +335,8 @@ impl Stream for KafkaStream {
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.open("waiting")?;
-        let (shared, name) = (Arc::clone(&self.0), group.to_owned());
+        let shared = Arc::clone(&self.0);
+        let name = group.to_owned();
         let (count, _) = blocking("waiting", move || shared.waiting(&name)).await?;
         Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
     }
@@ -309,7 +363,8 @@ impl Stream for KafkaStream {
         if self.0.is_closed.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
-        let (producer, deadline) = (self.0.producer.driver("close")?, self.0.kafka.request_deadline());
+        let producer = self.0.producer.driver("close")?;
+        let deadline = self.0.kafka.request_deadline();
         blocking("close", move || flush(&producer, deadline)).await
     }
 }
@@ -320,12 +375,22 @@ fn progress(offset: Offset, metadata: &str) -> Option<Progress> {
     let low = u64::try_from(low).ok()?;
     let digits = metadata.as_bytes().chunks(2);
     let bytes = digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
-    let stored = bytes.collect::<Option<Vec<u8>>>().and_then(|bytes| Progress::decode(&bytes));
+    let stored = bytes
+        .collect::<Option<Vec<u8>>>()
+        .and_then(|bytes| Progress::decode(&bytes));
+
     // Another program may have moved the offset.
-    Some(stored.filter(|progress| progress.low() == low).unwrap_or_else(|| Progress::new(low)))
+    Some(
+        stored
+            .filter(|progress| progress.low() == low)
+            .unwrap_or_else(|| Progress::new(low)),
+    )
 }
 
-backends::impl_debug!(KafkaStream { name: 0.name, kafka: 0.kafka });
+backends::impl_debug!(KafkaStream {
+    name: 0.name,
+    kafka: 0.kafka
+});
 
 #[cfg(test)]
 mod tests {
@@ -348,9 +413,11 @@ mod tests {
         let config = backends::Config::parse(&format!("kafka://{brokers}")).unwrap();
         let kafka = Arc::new(Kafka::connect_later(&config).unwrap());
         let mut config = producer_config(&kafka, Duration::ZERO, MOST);
+
         // Each record is sent in a request of its own.
         config.set("batch.num.messages", "1");
         let producer = Producer::new(config).unwrap();
+
         Inner {
             kafka,
             producer,
@@ -370,7 +437,10 @@ mod tests {
         brokers.create_topic("orders", 3, 1).unwrap();
         let url = format!("kafka://{}?timeout=20s", brokers.bootstrap_servers());
         let config = backends::Config::parse(&url).unwrap();
-        let stream = KafkaStream::builder().open(Kafka::connect(&config).await.unwrap(), "orders").await;
+        let stream = KafkaStream::builder()
+            .open(Kafka::connect(&config).await.unwrap(), "orders")
+            .await;
+
         assert_eq!(stream.unwrap().capability().partitions, 3);
     }
 
@@ -378,17 +448,31 @@ mod tests {
     fn what_may_not_be_read_is_told_until_it_may() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
+
         // Later versions refuse a whole request for an error of one partition.
-        brokers.apiversion(RDKafkaApiKey::Fetch, Some(0), Some(6)).unwrap();
+        brokers
+            .apiversion(RDKafkaApiKey::Fetch, Some(0), Some(6))
+            .unwrap();
+
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED; 1_000];
         brokers.request_errors(RDKafkaApiKey::Fetch, &refused);
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let _context = runtime.enter();
-        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), Duration::from_secs(6))));
-        runtime.block_on(stream.append(vec![Record::new("paid")])).remove(0).unwrap();
+        let stream = KafkaStream(Arc::new(stream(
+            &brokers.bootstrap_servers(),
+            Duration::from_secs(6),
+        )));
+
+        runtime
+            .block_on(stream.append(vec![Record::new("paid")]))
+            .remove(0)
+            .unwrap();
+
         let health = || runtime.block_on(stream.health());
         health().unwrap();
-        let consumer = runtime.block_on(Consumer::join(&stream, "billing", Options::new())).unwrap();
+        let consumer = runtime
+            .block_on(Consumer::join(&stream, "billing", Options::new()))
+            .unwrap();
         let is_refused = || health().is_err_and(|error| error.kind() == ErrorKind::Config);
         eventually(PATIENCE, "an error of the configuration", is_refused);
         brokers.clear_request_errors(RDKafkaApiKey::Fetch);
@@ -396,16 +480,21 @@ mod tests {
         runtime.block_on(consumer.close()).unwrap();
     }
 
-    /// A broker that refused the first request to a partition may accept the second one, and then drop the first one when it is sent
-    /// again. The driver reports both as stored.
+    /// A broker that refused the first request to a partition may accept the second one, and then drop the
+    /// first one when it is sent again. The driver reports both as stored.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_record_that_is_lost_is_not_told_to_be_appended() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
+
         // The second request has to be in flight when the answer to the first one arrives.
-        brokers.broker_round_trip_time(1, Duration::from_millis(100)).unwrap();
+        brokers
+            .broker_round_trip_time(1, Duration::from_millis(100))
+            .unwrap();
+
         let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), POLL)));
         let append = async || stream.append(vec![Record::new("7")]).await.remove(0);
+
         // The driver gets its producer id with the first record.
         append().await.unwrap();
         // On a busy machine, the answer may come before the second request is sent.
@@ -414,10 +503,12 @@ mod tests {
             brokers.request_errors(RDKafkaApiKey::Produce, &refused);
             let (first, second) = tokio::join!(append(), append());
             second.unwrap();
+
             if let Err(error) = first {
                 return assert_eq!(error.retry(), Retry::Ambiguous);
             }
         }
+
         panic!("none was lost");
     }
 

@@ -1,8 +1,9 @@
 #![doc = include_str!("../README.md")]
 
-// How an entry travels: `Stream::append` stores a record in the partition of its key. The background task of a `Consumer` (`driver.rs`)
-// fetches entries through the `Member` of the backend. The `DeliveryQueue` (`algorithm/delivery_queue.rs`) decides which of them
-// `Consumer::take` returns. The same task stores acknowledgements, and moves entries that have used up their attempts to the dead letters.
+// How an entry travels: `Stream::append` stores a record in the partition of its key. The background task of
+// a `Consumer` (`driver.rs`) fetches entries through the `Member` of the backend. The `DeliveryQueue`
+// (`algorithm/delivery_queue.rs`) decides which of them `Consumer::take` returns. The same task stores
+// acknowledgements, and moves entries that have used up their attempts to the dead letters.
 // `algorithm/attempts.rs` has the rule for attempts; backends only store them.
 
 mod algorithm;
@@ -48,7 +49,8 @@ pub use crate::postgres::PostgresStream;
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisStream;
 pub use algorithm::{attempts::Attempts, meter::Meter, share::Share};
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature `metrics`.
+/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
+/// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
 pub use backends::{Backend, Error, ErrorKind, Result, Retry};

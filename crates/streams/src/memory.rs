@@ -26,8 +26,8 @@ const PARTITIONS: u32 = 16;
 
 /// An in-memory stream. A clone is the same stream.
 ///
-/// It has 16 partitions and room for 1,048,576 records that some group has not handled, unless created by [`sized`](Self::sized). Further
-/// records are refused as `Overloaded`.
+/// It has 16 partitions and room for 1,048,576 records that some group has not handled, unless created by
+/// [`sized`](Self::sized). Further records are refused as `Overloaded`.
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
@@ -110,7 +110,11 @@ impl Memory {
 
 impl Inner {
     fn open(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     fn append(&self, record: Record) -> Result<Place> {
@@ -122,10 +126,12 @@ impl Inner {
             );
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, "append", text));
         }
+
         let lane = match record.lane() {
             0 => self.rotation.fetch_add(1, Ordering::Relaxed),
             lane => lane,
         };
+
         let partition = lane % self.partitions.len() as u64;
         let mut log = self.partitions[partition as usize].lock();
         log.records.push_back(record);
@@ -138,13 +144,26 @@ impl Inner {
         if let Some(place) = place_of(&groups, name) {
             return place;
         }
+
         for log in &self.partitions {
             let mut log = log.lock();
             let progress = Progress::new(log.first);
-            log.groups.push(Cursor { progress, next: 0, owner: 0, is_removed: false });
+
+            log.groups.push(Cursor {
+                progress,
+                next: 0,
+                owner: 0,
+                is_removed: false,
+            });
         }
+
         let share = Share::new(self.partitions.len() as u32);
-        groups.push(GroupMembers { name: name.into(), share, is_removed: false });
+        groups.push(GroupMembers {
+            name: name.into(),
+            share,
+            is_removed: false,
+        });
+
         groups.len() - 1
     }
 
@@ -152,8 +171,11 @@ impl Inner {
     fn open_to(&self, group: Option<usize>) -> u64 {
         let open = |log: &Mutex<Log>| {
             let log = log.lock();
-            group.map_or(log.records.len() as u64, |group| log.groups[group].progress.open(log.end()))
+            group.map_or(log.records.len() as u64, |group| {
+                log.groups[group].progress.open(log.end())
+            })
         };
+
         self.partitions.iter().map(open).sum()
     }
 
@@ -162,20 +184,25 @@ impl Inner {
     }
 
     fn groups(&self) -> Vec<Group> {
-        let (now, groups) = (self.now(), self.groups.lock());
+        let now = self.now();
+        let groups = self.groups.lock();
+
         let there = groups.iter().enumerate().filter(|(_, group)| !group.is_removed);
         let mut all: Vec<_> = there
             .map(|(place, GroupMembers { name, share, .. })| {
                 Group::new(&**name, self.open_to(Some(place)), share.count_members(now))
             })
             .collect();
+
         all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         all
     }
 }
 
 fn place_of(groups: &[GroupMembers], name: &str) -> Option<usize> {
-    groups.iter().position(|group| !group.is_removed && *group.name == *name)
+    groups
+        .iter()
+        .position(|group| !group.is_removed && *group.name == *name)
 }
 
 impl Log {
@@ -187,23 +214,34 @@ impl Log {
     fn read(&mut self, group: usize, partition: u32, most: usize, entries: &mut Vec<Entry>) {
         let end = self.end();
         let cursor = &mut self.groups[group];
+
         let most = entries.len() + most;
         while cursor.next < end && entries.len() < most {
             let number = cursor.next;
             cursor.next += 1;
+
             if !cursor.progress.is_done(number) {
                 let record = self.records[(number - self.first) as usize].clone();
                 let tries = cursor.progress.tries(number);
-                entries.push(Entry { place: Place::numbered(partition, number), record, tries });
+
+                entries.push(Entry {
+                    place: Place::numbered(partition, number),
+                    record,
+                    tries,
+                });
             }
         }
+
         cursor.progress.hand_out(cursor.next);
     }
 
     /// Deletes records that all groups have handled, and returns how many.
     fn trim(&mut self) -> usize {
         let groups = self.groups.iter().filter(|cursor| !cursor.is_removed);
-        let low = groups.map(|cursor| cursor.progress.low()).min().unwrap_or(self.first);
+        let low = groups
+            .map(|cursor| cursor.progress.low())
+            .min()
+            .unwrap_or(self.first);
         let count = low.min(self.end()).saturating_sub(self.first) as usize;
         self.records.drain(..count);
         self.first += count as u64;
@@ -230,6 +268,7 @@ impl Stream for Memory {
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         self.0.open("join")?;
+
         Ok(Box::new(MemoryMember {
             group: self.0.group(group),
             id: self.0.members.fetch_add(1, Ordering::Relaxed) + 1,
@@ -244,7 +283,13 @@ impl Stream for Memory {
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.open("waiting")?;
         let place = place_of(&self.0.groups.lock(), group);
-        Ok(telemetry::waiting(BACKEND, &self.0.name, group, self.0.open_to(place)))
+
+        Ok(telemetry::waiting(
+            BACKEND,
+            &self.0.name,
+            group,
+            self.0.open_to(place),
+        ))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
@@ -255,19 +300,27 @@ impl Stream for Memory {
     async fn remove_group(&self, name: &str) -> Result<bool> {
         self.0.open("remove_group")?;
         let now = self.0.now();
+
         let mut groups = self.0.groups.lock();
-        let Some(place) = place_of(&groups, name) else { return Ok(false) };
+        let Some(place) = place_of(&groups, name) else {
+            return Ok(false);
+        };
+
         if groups[place].share.count_members(now) > 0 {
             return Err(in_use(BACKEND, name));
         }
+
         groups[place].is_removed = true;
+
         for log in &self.0.partitions {
             let mut log = log.lock();
             let end = log.end();
             let cursor = &mut log.groups[place];
-            (cursor.is_removed, cursor.progress) = (true, Progress::new(end));
+            cursor.is_removed = true;
+            cursor.progress = Progress::new(end);
             self.0.kept.fetch_sub(log.trim(), Ordering::Relaxed);
         }
+
         Ok(true)
     }
 
@@ -313,34 +366,60 @@ impl MemoryMember {
         self.give_back(given_up);
         let now = self.shared.now();
         let lease = self.lease.as_nanos() as u64;
+
         let hold = {
-            let GroupMembers { share, is_removed, .. } = &mut self.shared.groups.lock()[self.group];
+            let GroupMembers {
+                share, is_removed, ..
+            } = &mut self.shared.groups.lock()[self.group];
+
             if *is_removed {
                 return Err(removed(BACKEND, "beat"));
             }
+
             let was_member = share.has(self.id);
             let hold = share.beat(now, self.id, lease, given_up);
+
             // Other members may have had the partitions. The next answer returns them as new ones.
-            if was_member || self.held.is_empty() { hold } else { Hold::default() }
+            if was_member || self.held.is_empty() {
+                hold
+            } else {
+                Hold::default()
+            }
         };
-        for partition in hold.partitions.iter().filter(|partition| !self.held.contains(partition)) {
+
+        for partition in hold
+            .partitions
+            .iter()
+            .filter(|partition| !self.held.contains(partition))
+        {
             let cursor = &mut self.log(*partition).lock().groups[self.group];
             (cursor.owner, cursor.next) = (self.id, cursor.progress.low());
             cursor.progress.take_over();
         }
+
         self.held.clone_from(&hold.partitions);
         Ok(hold)
     }
 
     fn settle(&self, ask: &Ask) {
         for place in &ask.done {
-            self.log(place.partition).lock().groups[self.group].progress.finish(place.position.1);
+            self.log(place.partition).lock().groups[self.group]
+                .progress
+                .finish(place.position.1);
         }
+
         for (place, tries) in &ask.again {
-            self.log(place.partition).lock().groups[self.group].progress.try_again(place.position.1, *tries);
+            self.log(place.partition).lock().groups[self.group]
+                .progress
+                .try_again(place.position.1, *tries);
         }
+
         if !ask.done.is_empty() {
-            let trimmed: usize = self.held.iter().map(|partition| self.log(*partition).lock().trim()).sum();
+            let trimmed: usize = self
+                .held
+                .iter()
+                .map(|partition| self.log(*partition).lock().trim())
+                .sum();
             self.shared.kept.fetch_sub(trimmed, Ordering::Relaxed);
         }
     }
@@ -352,15 +431,18 @@ impl MemoryMember {
             // Partitions get equal parts. Later ones also get what the earlier ones did not use.
             self.rotation = (self.rotation + 1) % count;
             let partition = self.held[self.rotation];
+
             let most = (ask.room - entries.len()).div_ceil(count - step);
             if most == 0 || ask.leaving.contains(&partition) {
                 continue;
             }
+
             let mut log = self.log(partition).lock();
             if log.groups[self.group].owner == self.id {
                 log.read(self.group, partition, most, &mut entries);
             }
         }
+
         entries
     }
 }
@@ -375,7 +457,10 @@ impl Member for MemoryMember {
             self.settle(ask);
             self.shared.open("take")?;
             self.seen = self.shared.notifier.count();
-            Ok(Fetched { entries: self.fetch(ask), ..Fetched::default() })
+            Ok(Fetched {
+                entries: self.fetch(ask),
+                ..Fetched::default()
+            })
         })
     }
 
@@ -393,7 +478,10 @@ impl Member for MemoryMember {
     }
 
     fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
-        for (place, attempts) in attempts.iter().filter(|(place, _)| self.held.contains(&place.partition)) {
+        for (place, attempts) in attempts
+            .iter()
+            .filter(|(place, _)| self.held.contains(&place.partition))
+        {
             let cursor = &mut self.log(place.partition).lock().groups[self.group];
             if cursor.owner == self.id {
                 cursor.progress.set_attempts(place.position.1, *attempts);
@@ -414,4 +502,7 @@ impl Member for MemoryMember {
 
 backends::impl_debug!(MemoryMember { id, held });
 
-backends::impl_debug!(Memory { name: 0.name, kept: 0.kept });
+backends::impl_debug!(Memory {
+    name: 0.name,
+    kept: 0.kept
+});

@@ -19,13 +19,15 @@ mod redis;
 
 /// A stream on a backend that is chosen at run time, as [`open`] returns it. Clones are the same stream.
 ///
-/// Import [`Stream`](crate::Stream) for its methods. With [`DynStream`] in scope as well, calls are ambiguous.
+/// Import [`Stream`](crate::Stream) for its methods. With [`DynStream`] in scope as well, calls are
+/// ambiguous.
 pub type SharedStream = Arc<dyn DynStream>;
 
-/// Opens the stream `name` where `backend` says: in memory, in a folder, on Redis, Kafka or PostgreSQL. A missing stream is created.
+/// Opens the stream `name` where `backend` says: in memory, in a folder, on Redis, Kafka or PostgreSQL. A
+/// missing stream is created.
 ///
-/// The stream is the one that `DiskStream::open`, `KafkaStream::builder().open` and the others open under this name, or under its
-/// [substitute](Name::or_substitute) if they refuse the name.
+/// The stream is the one that `DiskStream::open`, `KafkaStream::builder().open` and the others open under
+/// this name, or under its [substitute](Name::or_substitute) if they refuse the name.
 ///
 /// ```
 /// use streams::{Consumer, Options, Record, Stream};
@@ -47,9 +49,9 @@ pub type SharedStream = Arc<dyn DynStream>;
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold streams, or its feature of this crate is not enabled; `Invalid` for a name that is no valid [`Name`];
-/// `Conflict` on Redis for a new stream that would share a key with an existing one, as `orders:0` does with the first partition of `orders`;
-/// the errors of the storage.
+/// `Unsupported` if no storage can hold streams, or its feature of this crate is not enabled; `Invalid` for a
+/// name that is no valid [`Name`]; `Conflict` on Redis for a new stream that would share a key with an
+/// existing one, as `orders:0` does with the first partition of `orders`; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -66,27 +68,33 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> {
     let name = Name::new(name)?;
 
-    Ok(match backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])? {
-        Storage::Memory => {
-            let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
-            backend.in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new(name.as_str())))).await?
-        }
-        #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),
-        #[cfg(feature = "redis")]
-        Storage::Redis(redis) => {
-            let name = name.portable();
-            check_separate(redis, &name).await?;
-            Arc::new(RedisStream::open(redis.clone(), &name).await?)
-        }
-        #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => {
-            Arc::new(KafkaStream::builder().open(kafka.clone(), &name.portable_without_colons()).await?)
-        }
-        #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => {
-            Arc::new(PostgresStream::open(postgres.clone(), &name.portable()).await?)
-        }
-        other => return Err(other.not_compiled("streams")),
-    })
+    Ok(
+        match backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])? {
+            Storage::Memory => {
+                let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
+                backend
+                    .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new(name.as_str()))))
+                    .await?
+            }
+            #[cfg(feature = "disk")]
+            Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => {
+                let name = name.portable();
+                check_separate(redis, &name).await?;
+                Arc::new(RedisStream::open(redis.clone(), &name).await?)
+            }
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(kafka) => Arc::new(
+                KafkaStream::builder()
+                    .open(kafka.clone(), &name.portable_without_colons())
+                    .await?,
+            ),
+            #[cfg(feature = "postgres")]
+            Storage::Postgres(postgres) => {
+                Arc::new(PostgresStream::open(postgres.clone(), &name.portable()).await?)
+            }
+            other => return Err(other.not_compiled("streams")),
+        },
+    )
 }

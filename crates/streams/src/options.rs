@@ -59,10 +59,14 @@ impl Options {
         Self::default()
     }
 
-    /// How long a consumer may be silent before other members take over its partitions; 5 s by default. With a shorter lease, a crash is
-    /// detected sooner, and a consumer that is only slow is replaced more often. Kafka uses its session timeout instead.
+    /// How long a consumer may be silent before other members take over its partitions; 5 s by default. With
+    /// a shorter lease, a crash is detected sooner, and a consumer that is only slow is replaced more often.
+    /// Kafka uses its session timeout instead.
     pub fn lease(self, lease: Duration) -> Self {
-        Self { lease: lease.clamp(Duration::from_millis(50), LONGEST), ..self }
+        Self {
+            lease: lease.clamp(Duration::from_millis(50), LONGEST),
+            ..self
+        }
     }
 
     /// Maximum number of entries that are fetched ahead of their handling; 4,096 by default.
@@ -72,66 +76,80 @@ impl Options {
         self
     }
 
-    /// Maximum number of entries that a consumer holds, including those that wait for others of their key; 262,144 by default. A key with
-    /// more entries blocks the others until some are handled.
+    /// Maximum number of entries that a consumer holds, including those that wait for others of their key;
+    /// 262,144 by default. A key with more entries blocks the others until some are handled.
     pub fn most(mut self, entries: usize) -> Self {
         self.rules.held = entries.max(self.rules.ready);
         self
     }
 
-    /// How often an entry may fail before it goes to the dead letters; 5 by default. Without a stream for dead letters, it is retried
-    /// forever.
+    /// How often an entry may fail before it goes to the dead letters; 5 by default. Without a stream for
+    /// dead letters, it is retried forever.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.rules.retry.max_attempts = attempts.max(1);
         self
     }
 
-    /// Pause before the second attempt, which doubles with each further one, and the longest pause; 100 ms and 30 s by default.
-    /// The end of a pause is stored with the group, so it holds across restarts.
+    /// Pause before the second attempt, which doubles with each further one, and the longest pause; 100 ms
+    /// and 30 s by default. The end of a pause is stored with the group, so it holds across restarts.
     pub fn pauses(mut self, first: Duration, longest: Duration) -> Self {
         self.rules.retry.first_pause = first;
         self.rules.retry.max_pause = longest.max(first);
         self
     }
 
-    /// How long an entry may be handled before it counts as failed; 30 s by default. A handler that needs longer
-    /// [extends](crate::Consumer::extend) it. Of the entries that were taken together, the time of one starts when the previous one is
-    /// answered, so the limit does not depend on how many are taken at once.
+    /// How long an entry may be handled before it counts as failed; 30 s by default. A handler that needs
+    /// longer [extends](crate::Consumer::extend) it. Of the entries that were taken together, the time of one
+    /// starts when the previous one is answered, so the limit does not depend on how many are taken at once.
     pub fn handling(mut self, time: Duration) -> Self {
         self.rules.handling = time.max(Duration::from_millis(1));
         self
     }
 
-    /// How many entries of one key may be delivered at the same time; 1 by default. With more, further entries of a key are delivered
-    /// before the first one is acknowledged, as long as no other key waits. This suits handlers that work through their entries in order.
-    /// When an entry fails, the later ones of its key are taken back and delivered again after it; [`extend`](crate::Consumer::extend)
-    /// returns `false` for them, so a handler can check before it starts. [`Consumer::run`](crate::Consumer::run) always has one entry of
-    /// a key at a time.
+    /// How many entries of one key may be delivered at the same time; 1 by default. With more, further
+    /// entries of a key are delivered before the first one is acknowledged, as long as no other key waits.
+    /// This suits handlers that work through their entries in order. When an entry fails, the later ones of
+    /// its key are taken back and delivered again after it; [`extend`](crate::Consumer::extend) returns
+    /// `false` for them, so a handler can check before it starts. [`Consumer::run`](crate::Consumer::run)
+    /// always has one entry of a key at a time.
     pub fn together(mut self, entries: usize) -> Self {
         self.rules.together = entries.max(1);
         self
     }
 
-    /// How long acknowledgements may wait to be stored together; 0 by default. After a crash, entries that were acknowledged within this
-    /// time are delivered again.
+    /// How long acknowledgements may wait to be stored together; 0 by default. After a crash, entries that
+    /// were acknowledged within this time are delivered again.
     pub fn linger(self, linger: Duration) -> Self {
-        Self { linger: linger.min(LONGEST), ..self }
+        Self {
+            linger: linger.min(LONGEST),
+            ..self
+        }
     }
 
-    /// How long a consumer that closes waits for entries that are being handled; 5 s by default. A consumer that gives up a partition
-    /// waits for this long after each answer.
+    /// How long a consumer that closes waits for entries that are being handled; 5 s by default. A consumer
+    /// that gives up a partition waits for this long after each answer.
     pub fn drain(self, drain: Duration) -> Self {
-        Self { drain: drain.min(LONGEST), ..self }
+        Self {
+            drain: drain.min(LONGEST),
+            ..self
+        }
     }
 
-    /// How many entries [`Consumer::run`](crate::Consumer::run) handles at the same time, all with different keys; 1 by default.
+    /// How many entries [`Consumer::run`](crate::Consumer::run) handles at the same time, all with different
+    /// keys; 1 by default.
     pub fn parallel(self, entries: usize) -> Self {
-        Self { parallel: entries.max(1), ..self }
+        Self {
+            parallel: entries.max(1),
+            ..self
+        }
     }
 
     /// The stream for dead letters: entries that have used up their attempts.
     pub fn dead_letters(self, stream: impl Stream + 'static) -> Self {
-        Self { dead_letters: Some(Arc::new(stream)), ..self }
+        Self {
+            dead_letters: Some(Arc::new(stream)),
+            ..self
+        }
     }
 
     pub(crate) fn rules(&self) -> Rules {

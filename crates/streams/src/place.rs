@@ -2,8 +2,8 @@ use std::{fmt, str::FromStr};
 
 use backends::Error;
 
-/// The position of an entry in its partition. Later entries have greater ones. There are two numbers because Redis has two; on other
-/// backends the first one is 0.
+/// The position of an entry in its partition. Later entries have greater ones. There are two numbers because
+/// Redis has two; on other backends the first one is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64, pub u64);
 
@@ -20,12 +20,15 @@ impl Place {
     /// A place in a partition with numbered entries.
     #[must_use]
     pub const fn numbered(partition: u32, number: u64) -> Self {
-        Self { partition, position: Position(0, number) }
+        Self {
+            partition,
+            position: Position(0, number),
+        }
     }
 
-    /// Returns whether this is the receipt of a record that gets its position after the commit of its transaction. The partition is final.
-    /// The position is unique in the stream, but the record is delivered with another one. Only `PostgresStream::append_in` returns such
-    /// places.
+    /// Returns whether this is the receipt of a record that gets its position after the commit of its
+    /// transaction. The partition is final. The position is unique in the stream, but the record is delivered
+    /// with another one. Only `PostgresStream::append_in` returns such places.
     #[must_use]
     pub const fn is_pending(&self) -> bool {
         self.position.0 == u64::MAX
@@ -33,7 +36,10 @@ impl Place {
 
     #[cfg(feature = "tokio-postgres-0_7")]
     pub(crate) const fn pending(partition: u32, id: u64) -> Self {
-        Self { partition, position: Position(u64::MAX, id) }
+        Self {
+            partition,
+            position: Position(u64::MAX, id),
+        }
     }
 }
 

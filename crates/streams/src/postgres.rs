@@ -43,12 +43,15 @@ const PARTITIONS: u32 = 16;
 const MOST_TRIMMED: i32 = 20_000;
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/streams1.sql"), include_str!("postgres/streams2.sql")];
+const STEPS: &[&str] = &[
+    include_str!("postgres/streams1.sql"),
+    include_str!("postgres/streams2.sql"),
+];
 
 /// A stream in PostgreSQL. A clone is the same handle.
 ///
-/// Concurrent appends share one transaction. [`append_in`](Self::append_in) appends in a transaction of yours, which makes the stream an
-/// outbox: a record is there if, and only if, your rows are.
+/// Concurrent appends share one transaction. [`append_in`](Self::append_in) appends in a transaction of
+/// yours, which makes the stream an outbox: a record is there if, and only if, your rows are.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -72,12 +75,13 @@ struct Inner {
 }
 
 impl PostgresStream {
-    /// Opens the stream of this name, or creates it with 16 partitions. Creates the tables if they do not exist.
+    /// Opens the stream of this name, or creates it with 16 partitions. Creates the tables if they do not
+    /// exist.
     ///
     /// # Errors
     ///
-    /// `Config` if it has another number of partitions; `Invalid` if the name has characters other than letters, digits, dots, dashes,
-    /// colons and underscores; otherwise the errors of the connection.
+    /// `Config` if it has another number of partitions; `Invalid` if the name has characters other than
+    /// letters, digits, dots, dashes, colons and underscores; otherwise the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -86,7 +90,8 @@ impl PostgresStream {
         Self::sized(postgres, name, PARTITIONS).await
     }
 
-    /// The same with another number of partitions. It cannot be changed later, and all users of the stream must pass the same one.
+    /// The same with another number of partitions. It cannot be changed later, and all users of the stream
+    /// must pass the same one.
     ///
     /// # Errors
     ///
@@ -101,16 +106,22 @@ impl PostgresStream {
             let text = format!("{partitions} partitions: use 1 to 4,096");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
+
         postgres.migrate("streams", STEPS).await?;
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&partitions.cast_signed(), Type::INT4)];
         let sql = "SELECT stream, partitions FROM patterns.stream_open1($1, $2)";
-        let rows = postgres.query("open", sql, &values).await.map_err(Error::of_read)?;
+        let rows = postgres
+            .query("open", sql, &values)
+            .await
+            .map_err(Error::of_read)?;
         let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
+
         let found: i32 = column("open", row, 1)?;
         if found != partitions.cast_signed() {
             let text = format!("the stream {name} has {found} partitions, not {partitions}");
             return Err(Error::new(ErrorKind::Config, BACKEND, "open", text));
         }
+
         Ok(Self(Arc::new(Inner {
             stream: column("open", row, 0)?,
             postgres,
@@ -122,7 +133,8 @@ impl PostgresStream {
         })))
     }
 
-    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own migrations.
+    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own
+    /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "streams", STEPS)
@@ -147,18 +159,22 @@ impl PostgresStream {
         self.0.query("remove", delete, &[]).await.map(drop)
     }
 
-    /// Appends records in the transaction `tx`, and returns their places: your rows and the records are committed together.
+    /// Appends records in the transaction `tx`, and returns their places: your rows and the records are
+    /// committed together.
     ///
-    /// The call locks the partitions of the records until the transaction ends, so append just before the commit. Consumers see the records
-    /// at most 50 ms after it. Other drivers call the function `stream_append1` in the database.
+    /// The call locks the partitions of the records until the transaction ends, so append just before the
+    /// commit. Consumers see the records at most 50 ms after it. Other drivers call the function
+    /// `stream_append1` in the database.
     ///
-    /// Any isolation level works, and any number of calls in one transaction. The first call under `READ COMMITTED` waits for its
-    /// partitions, and returns the places at which the records are delivered. Any other call returns [pending](Place::is_pending) places if
-    /// it could deadlock, or if its snapshot lacks the last records of a partition. Such records get their positions after the commit.
+    /// Any isolation level works, and any number of calls in one transaction. The first call under
+    /// `READ COMMITTED` waits for its partitions, and returns the places at which the records are delivered.
+    /// Any other call returns [pending](Place::is_pending) places if it could deadlock, or if its snapshot
+    /// lacks the last records of a partition. Such records get their positions after the commit.
     ///
     /// # Errors
     ///
-    /// The errors of [`Stream::append`], for all records. Roll the transaction back then. `Conflict` means to repeat all of it.
+    /// The errors of [`Stream::append`], for all records. Roll the transaction back then. `Conflict` means to
+    /// repeat all of it.
     ///
     /// # Cancel safety
     ///
@@ -176,7 +192,11 @@ impl PostgresStream {
 
 impl Inner {
     fn open(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     /// Runs a statement whose first argument is the number of the stream.
@@ -192,7 +212,9 @@ impl Inner {
                 + (SELECT count(*) FROM patterns.stream_pending2 n WHERE n.stream = p.stream AND n.partition = p.partition)
              FROM patterns.stream_partitions1 p WHERE p.stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::of_read)?;
-        rows.iter().map(|row| Ok((column(op, row, 0)?, number(column(op, row, 1)?)))).collect()
+        rows.iter()
+            .map(|row| Ok((column(op, row, 0)?, number(column(op, row, 1)?))))
+            .collect()
     }
 
     /// The number of records that each group has not handled, and under an empty name of those that are kept.
@@ -200,35 +222,49 @@ impl Inner {
         // The ends are read last, so no group is ahead of them.
         let sql = "SELECT name, partition, low, progress FROM patterns.stream_progress1 WHERE stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::of_read)?;
-        let (ends, mut open) = (self.ends(op).await?, BTreeMap::<String, u64>::new());
+        let ends = self.ends(op).await?;
+
+        let mut open = BTreeMap::<String, u64>::new();
         for row in &rows {
             let end = ends.get(&column::<i32>(op, row, 1)?).copied().unwrap_or(0);
             *open.entry(column(op, row, 0)?).or_default() += progress(op, row, 2)?.open(end);
         }
+
         Ok(open)
     }
 
-    /// The members of a group, its revision, and the time of the server in milliseconds. `None` if there is no such group.
+    /// The members of a group, its revision, and the time of the server in milliseconds. `None` if there is
+    /// no such group.
     async fn members(&self, op: &'static str, group: &str) -> Result<Option<(Share, i64, u64)>> {
         let sql = "SELECT members, revision, (extract(epoch FROM clock_timestamp()) * 1000)::bigint
              FROM patterns.stream_groups1 WHERE stream = $1 AND name = $2";
-        let rows = self.query(op, sql, &[(&group, Type::TEXT)]).await.map_err(Error::of_read)?;
+        let rows = self
+            .query(op, sql, &[(&group, Type::TEXT)])
+            .await
+            .map_err(Error::of_read)?;
+
         let Some(row) = rows.first() else { return Ok(None) };
         let share = match column::<Option<&[u8]>>(op, row, 0)? {
             Some(stored) => Share::decode(stored).ok_or_else(|| Error::unlike(BACKEND, op))?,
             None => Share::new(self.partitions),
         };
+
         Ok(Some((share, column(op, row, 1)?, number(column(op, row, 2)?))))
     }
 
     /// Makes the room of deleted records usable for new ones, if that is due.
     async fn vacuum(&self) -> Result<()> {
-        let rows = self.postgres.query("vacuum", "SELECT patterns.stream_vacuum1()", &[]).await?;
+        let rows = self
+            .postgres
+            .query("vacuum", "SELECT patterns.stream_vacuum1()", &[])
+            .await?;
+
         if rows.first().map_or(Ok(false), |row| column("vacuum", row, 0))? {
             let vacuum =
                 "VACUUM (SKIP_LOCKED, TRUNCATE off) patterns.stream_records1, patterns.stream_pending2";
             self.postgres.query("vacuum", vacuum, &[]).await?;
         }
+
         Ok(())
     }
 
@@ -237,13 +273,18 @@ impl Inner {
         let sql = "SELECT partition, last FROM patterns.stream_trim1($1, $2, $3)";
         let values: [Value<'_>; 2] = [(&partitions, Type::INT4_ARRAY), (&MOST_TRIMMED, Type::INT4)];
         let rows = self.query(op, sql, &values).await.map_err(Error::of_read)?;
-        rows.iter().map(|row| Ok((column(op, row, 0)?, column(op, row, 1)?))).collect()
+        rows.iter()
+            .map(|row| Ok((column(op, row, 0)?, column(op, row, 1)?)))
+            .collect()
     }
 }
 
 impl Stream for PostgresStream {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND, self.0.partitions).shared().durable().leases()
+        Capability::new(BACKEND, self.0.partitions)
+            .shared()
+            .durable()
+            .leases()
     }
 
     fn name(&self) -> &str {
@@ -255,6 +296,7 @@ impl Stream for PostgresStream {
         if let Err(error) = self.0.open("append") {
             return fail_all(&error, count);
         }
+
         if count == 0 {
             return Vec::new();
         }
@@ -265,9 +307,15 @@ impl Stream for PostgresStream {
         self.0.open("join")?;
         let sql = "SELECT patterns.stream_join1($1, $2)";
         self.0.query("join", sql, &[(&group, Type::TEXT)]).await?;
+
         // Each `RandomState` has different keys. Other members know it by this number, which is not 0.
         let id = RandomState::new().hash_one(group) >> 1 | 1;
-        Ok(Box::new(PostgresMember::new(Arc::clone(&self.0), group, id, lease)))
+        Ok(Box::new(PostgresMember::new(
+            Arc::clone(&self.0),
+            group,
+            id,
+            lease,
+        )))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
@@ -285,22 +333,27 @@ impl Stream for PostgresStream {
                 all.push(Group::new(name, waiting, share.count_members(now)));
             }
         }
+
         Ok(all)
     }
 
     async fn remove_group(&self, name: &str) -> Result<bool> {
         self.0.open("remove_group")?;
+
         loop {
             let Some((share, revision, now)) = self.0.members("remove_group", name).await? else {
                 return Ok(false);
             };
+
             if share.count_members(now) > 0 {
                 return Err(in_use(BACKEND, name));
             }
+
             let delete = "WITH gone AS (
                     DELETE FROM patterns.stream_groups1 WHERE stream = $1 AND name = $2 AND revision = $3 RETURNING name
                 ), progress AS (DELETE FROM patterns.stream_progress1 WHERE stream = $1 AND name IN (SELECT name FROM gone))
                 SELECT name FROM gone";
+
             let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&revision, Type::INT8)];
             if !self.0.query("remove_group", delete, &values).await?.is_empty() {
                 // The remaining groups may have no members that would trim the stream.
@@ -341,4 +394,7 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-backends::impl_debug!(PostgresStream { name: 0.name, postgres: 0.postgres });
+backends::impl_debug!(PostgresStream {
+    name: 0.name,
+    postgres: 0.postgres
+});

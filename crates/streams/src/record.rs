@@ -43,17 +43,27 @@ impl Body {
 impl Record {
     /// A record without a key or headers.
     pub fn new(payload: impl Into<Bytes>) -> Self {
-        Self::of(Body { payload: payload.into(), ..Body::default() })
+        Self::of(Body {
+            payload: payload.into(),
+            ..Body::default()
+        })
     }
 
     /// The same as `new` and `with_key` in one step.
     #[cfg(feature = "redis")]
     pub(crate) fn keyed(key: Bytes, payload: Bytes) -> Self {
-        Self::of(Body { key, payload, headers: Vec::new() })
+        Self::of(Body {
+            key,
+            payload,
+            headers: Vec::new(),
+        })
     }
 
     fn of(body: Body) -> Self {
-        Self { batch: Arc::new([body]), at: 0 }
+        Self {
+            batch: Arc::new([body]),
+            at: 0,
+        }
     }
 
     fn body(&self) -> &Body {
@@ -88,9 +98,19 @@ impl Record {
         if !self.headers().any(|(name, _)| name.starts_with(prefix)) {
             return self;
         }
-        let Body { key, payload, headers } = self.body();
+
+        let Body {
+            key,
+            payload,
+            headers,
+        } = self.body();
+
         let others = headers.iter().filter(|(name, _)| !name.starts_with(prefix));
-        Self::of(Body { key: key.clone(), payload: payload.clone(), headers: others.cloned().collect() })
+        Self::of(Body {
+            key: key.clone(),
+            payload: payload.clone(),
+            headers: others.cloned().collect(),
+        })
     }
 
     /// The key, if there is one.
@@ -113,7 +133,9 @@ impl Record {
     /// The value of the header with this name.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&[u8]> {
-        self.headers().find(|(known, _)| *known == name).map(|(_, value)| &value[..])
+        self.headers()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| &value[..])
     }
 
     /// The size of payload, key and headers in bytes.
@@ -146,7 +168,12 @@ impl Eq for Record {}
 
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Body { key, payload, headers } = self.body();
+        let Body {
+            key,
+            payload,
+            headers,
+        } = self.body();
+
         f.debug_struct("Record")
             .field("key", key)
             .field("payload", payload)

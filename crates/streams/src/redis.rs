@@ -7,8 +7,8 @@
 //! | `{name}:streams1:group` | a hash: the members of a group and their partitions |
 //! | `{name:0}:streams1:attempts:group`, .. | a hash: the attempts of the entries that are pending in a group |
 //!
-//! An entry has the fields `k` (key), `p` (payload) and `h.name` (headers), so any program that reads Redis streams can read it. An append
-//! also publishes to the channel `name:streams1`, which wakes waiting members.
+//! An entry has the fields `k` (key), `p` (payload) and `h.name` (headers), so any program that reads Redis
+//! streams can read it. An append also publishes to the channel `name:streams1`, which wakes waiting members.
 
 use std::{
     collections::BTreeSet,
@@ -86,8 +86,8 @@ impl RedisStream {
     ///
     /// # Errors
     ///
-    /// `Config` if it has another number of partitions; `Invalid` if the name has characters other than letters, digits, dots, dashes,
-    /// colons and underscores; otherwise the errors of the connection.
+    /// `Config` if it has another number of partitions; `Invalid` if the name has characters other than
+    /// letters, digits, dots, dashes, colons and underscores; otherwise the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -96,7 +96,8 @@ impl RedisStream {
         Self::sized(redis, name, PARTITIONS).await
     }
 
-    /// The same with another number of partitions. It cannot be changed later, and all users of the stream must pass the same one.
+    /// The same with another number of partitions. It cannot be changed later, and all users of the stream
+    /// must pass the same one.
     ///
     /// # Errors
     ///
@@ -109,40 +110,50 @@ impl RedisStream {
         let redis = redis.into();
         let backend = redis.backend();
         check_name(backend, "stream", name)?;
+
         if !(1..=4_096).contains(&partitions) {
             let text = format!("{partitions} partitions: use 1 to 4,096");
             return Err(Error::new(ErrorKind::Invalid, backend, "open", text));
         }
+
         let head = format!("{{{name}}}:streams1");
         let mut connection = redis.connection()?;
         let mut ask = async |command: &Cmd| {
             let asked = command.query_async::<Option<i64>>(&mut connection).await;
             asked.map_err(|error| redis_error(backend, "open", error))
         };
+
         let created = ask(cmd("HSETNX").arg(&head).arg("partitions").arg(partitions)).await;
         // A full server refuses to write, also if the stream exists.
         let refusal = match created {
             Err(error) if !is_full(&error) => return Err(error),
             created => created.err(),
         };
+
         let found = ask(cmd("HGET").arg(&head).arg("partitions")).await?;
         let found = found.ok_or_else(|| refusal.unwrap_or_else(|| Error::unlike(backend, "open")))?;
         if found != i64::from(partitions) {
             let text = format!("the stream {name} has {found} partitions, not {partitions}");
             return Err(Error::new(ErrorKind::Config, backend, "open", text));
         }
+
         let channel = format!("{name}:streams1");
-        let (notifier, mut seen) = (Arc::<Notifier>::default(), redis.subscribe(&[&channel], 64)?);
+        let notifier = Arc::<Notifier>::default();
+        let mut seen = redis.subscribe(&[&channel], 64)?;
         let waker = Arc::clone(&notifier);
+
         let listener = tokio::spawn(async move {
             // The subscription may have lost messages, so a reported loss rings as well.
             while seen.next().await.is_some() {
                 waker.notify();
             }
         });
+
         Ok(Self(Arc::new(Inner {
             name: name.into(),
-            keys: (0..partitions).map(|number| format!("{{{name}:{number}}}:streams1")).collect(),
+            keys: (0..partitions)
+                .map(|number| format!("{{{name}:{number}}}:streams1"))
+                .collect(),
             channel,
             share: Script::new("beat", include_str!("redis/lua/share.lua")),
             trim: Script::new("trim", include_str!("redis/lua/trim.lua")),
@@ -175,15 +186,28 @@ impl RedisStream {
         for key in &shared.keys {
             batch.push(cmd("XINFO").arg("GROUPS").arg(key));
         }
+
         let groups = shared.send("remove", &batch).await?.into_iter().flatten();
         let names: BTreeSet<String> = groups.flat_map(|groups| reply::names(&groups)).collect();
         let mut batch = Batch::with_capacity(shared.keys.len() + names.len() + 1);
         let heads = names.iter().map(|group| shared.group_key(group));
         let heads = heads.chain(names.iter().flat_map(|group| shared.attempts_keys(group)));
-        for key in shared.keys.iter().cloned().chain(heads).chain([format!("{{{}}}:streams1", shared.name)]) {
+
+        for key in shared
+            .keys
+            .iter()
+            .cloned()
+            .chain(heads)
+            .chain([format!("{{{}}}:streams1", shared.name)])
+        {
             batch.push(cmd("UNLINK").arg(key));
         }
-        shared.send("remove", &batch).await?.into_iter().try_for_each(|removed| removed.map(drop))
+
+        shared
+            .send("remove", &batch)
+            .await?
+            .into_iter()
+            .try_for_each(|removed| removed.map(drop))
     }
 }
 
@@ -193,7 +217,11 @@ impl Inner {
     }
 
     fn open(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Acquire) { Err(closed(self.backend(), op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(closed(self.backend(), op))
+        } else {
+            Ok(())
+        }
     }
 
     fn group_key(&self, group: &str) -> String {
@@ -206,7 +234,9 @@ impl Inner {
 
     /// The keys with the attempts of a group, in all partitions.
     fn attempts_keys(&self, group: &str) -> Vec<String> {
-        (0..self.keys.len() as u32).map(|partition| self.attempts_key(group, partition)).collect()
+        (0..self.keys.len() as u32)
+            .map(|partition| self.attempts_key(group, partition))
+            .collect()
     }
 
     /// Whether it is time to wake waiting members.
@@ -214,20 +244,34 @@ impl Inner {
         let now = self.origin.elapsed().as_micros() as u64 + WAKE.as_micros() as u64;
         let before = self.woken.load(Ordering::Relaxed);
         now >= before + WAKE.as_micros() as u64
-            && self.woken.compare_exchange(before, now, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+            && self
+                .woken
+                .compare_exchange(before, now, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
     }
 
     async fn send(&self, op: &'static str, batch: &Batch) -> Result<Vec<Result<Value>>> {
         let replies = self.redis.connection()?.send(op, batch).await;
-        Ok(replies.into_iter().map(|reply| reply.map(Reply::into_value)).collect())
+        Ok(replies
+            .into_iter()
+            .map(|reply| reply.map(Reply::into_value))
+            .collect())
     }
 
     /// Creates the group in all partitions where it is missing.
     async fn make_group(&self, group: &str) -> Result<()> {
         let mut batch = Batch::with_capacity(self.keys.len());
         for key in &self.keys {
-            batch.push(cmd("XGROUP").arg("CREATE").arg(key).arg(group).arg(0).arg("MKSTREAM"));
+            batch.push(
+                cmd("XGROUP")
+                    .arg("CREATE")
+                    .arg(key)
+                    .arg(group)
+                    .arg(0)
+                    .arg("MKSTREAM"),
+            );
         }
+
         for (key, made) in self.keys.iter().zip(self.send("join", &batch).await?) {
             match made {
                 // A full server refuses the command before it looks for the group.
@@ -236,6 +280,7 @@ impl Inner {
                 _ => {}
             }
         }
+
         Ok(())
     }
 
@@ -245,13 +290,20 @@ impl Inner {
         batch.push(cmd("XINFO").arg("GROUPS").arg(key));
 
         let replies = self.send("join", &batch).await.unwrap_or_default();
-        replies.iter().flatten().flat_map(reply::names).any(|name| name == group)
+        replies
+            .iter()
+            .flatten()
+            .flat_map(reply::names)
+            .any(|name| name == group)
     }
 }
 
 impl Stream for RedisStream {
     fn capability(&self) -> Capability {
-        Capability::new(self.0.backend(), self.0.keys.len() as u32).shared().durable().leases()
+        Capability::new(self.0.backend(), self.0.keys.len() as u32)
+            .shared()
+            .durable()
+            .leases()
     }
 
     fn name(&self) -> &str {
@@ -263,6 +315,7 @@ impl Stream for RedisStream {
         if let Err(error) = shared.open("append") {
             return fail_all(&error, records.len());
         }
+
         let mut batch = Batch::with_capacity(records.len() + 1);
         let mut partitions = Vec::with_capacity(records.len());
         for record in &records {
@@ -270,25 +323,31 @@ impl Stream for RedisStream {
                 0 => shared.rotation.fetch_add(1, Ordering::Relaxed),
                 lane => lane,
             };
+
             let partition = lane % shared.keys.len() as u64;
             partitions.push(partition as u32);
             push(&mut batch, &shared.keys[partition as usize], record);
         }
+
         if !records.is_empty() && shared.is_wake_due() {
             batch.push(cmd("PUBLISH").arg(&shared.channel).arg(""));
         }
+
         let mut replies = match shared.send("append", &batch).await {
             Ok(replies) => replies,
             // Only a closed connection fails a batch as a whole.
             Err(_) => return fail_all(&closed(shared.backend(), "append"), records.len()),
         };
+
         // The reply to the wake-up message is not needed.
         replies.truncate(records.len());
+
         let place = |(partition, reply): (u32, Result<Value>)| {
             let position = reply::position(&reply?);
             let position = position.ok_or_else(|| Error::unlike(shared.backend(), "append"))?;
             Ok(Place { partition, position })
         };
+
         let places: Vec<_> = partitions.into_iter().zip(replies).map(place).collect();
         telemetry::appended(shared.backend(), &shared.name, places.iter().flatten().count());
         places
@@ -297,18 +356,28 @@ impl Stream for RedisStream {
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         self.0.open("join")?;
         self.0.make_group(group).await?;
+
         // Each `RandomState` has different keys.
         let id = RandomState::new().hash_one(group);
-        Ok(Box::new(RedisMember::new(Arc::clone(&self.0), group, format!("{id:016x}"), lease)))
+        Ok(Box::new(RedisMember::new(
+            Arc::clone(&self.0),
+            group,
+            format!("{id:016x}"),
+            lease,
+        )))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.open("waiting")?;
         let mut batch = Batch::with_capacity(2 * self.0.keys.len());
         for key in &self.0.keys {
-            batch.push(cmd("XLEN").arg(key)).push(cmd("XINFO").arg("GROUPS").arg(key));
+            batch
+                .push(cmd("XLEN").arg(key))
+                .push(cmd("XINFO").arg("GROUPS").arg(key));
         }
-        let (mut count, mut replies) = (0, self.0.send("waiting", &batch).await?.into_iter());
+
+        let mut count = 0;
+        let mut replies = self.0.send("waiting", &batch).await?.into_iter();
         while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
             let Value::Int(length) = length? else { continue };
             count += match groups {
@@ -317,6 +386,7 @@ impl Stream for RedisStream {
                 Err(_) => length,
             };
         }
+
         let count = u64::try_from(count).unwrap_or(0);
         Ok(telemetry::waiting(self.0.backend(), &self.0.name, group, count))
     }
@@ -352,10 +422,12 @@ fn push(batch: &mut Batch, key: &str, record: &Record) {
     if let Some(key) = record.key() {
         words.extend([&b"k"[..], key]);
     }
+
     let names: Vec<_> = record.headers().map(|(name, _)| format!("h.{name}")).collect();
     for (name, (_, value)) in names.iter().zip(record.headers()) {
         words.extend([name.as_bytes(), value]);
     }
+
     words.push(b"p");
     let payload = record.payload();
     batch.push_filled(&words, payload.len(), |out| out.extend_from_slice(payload));
@@ -363,7 +435,9 @@ fn push(batch: &mut Batch, key: &str, record: &Record) {
 
 /// The error code of the server's reply.
 fn code(error: &Error) -> Option<&str> {
-    std::error::Error::source(error)?.downcast_ref::<::redis::RedisError>()?.code()
+    std::error::Error::source(error)?
+        .downcast_ref::<::redis::RedisError>()?
+        .code()
 }
 
 /// Whether the server has refused a command because it has reached `maxmemory`.
@@ -377,4 +451,7 @@ impl Drop for Inner {
     }
 }
 
-backends::impl_debug!(RedisStream { name: 0.name, redis: 0.redis });
+backends::impl_debug!(RedisStream {
+    name: 0.name,
+    redis: 0.redis
+});

@@ -29,12 +29,16 @@ use crate::{
 
 /// Handlers that never wait give way to other tasks after this time, among them the one that keeps the lease.
 const TIME_SLICE: Duration = Duration::from_millis(1);
-/// Handlers run side by side. The loop enforces their time limit itself, so that a handler has ended before its entry comes again.
-const MODE: TakeMode = TakeMode { handling: Duration::MAX, is_in_order: false };
+/// Handlers run side by side. The loop enforces their time limit itself, so that a handler has ended before
+/// its entry comes again.
+const MODE: TakeMode = TakeMode {
+    handling: Duration::MAX,
+    is_in_order: false,
+};
 
 impl Consumer {
-    /// Handles entries until the consumer or its stream is closed: takes them, calls `handle` with each, and acknowledges those for which
-    /// it returns `Ok`.
+    /// Handles entries until the consumer or its stream is closed: takes them, calls `handle` with each, and
+    /// acknowledges those for which it returns `Ok`.
     ///
     /// | the handler | the entry |
     /// |---|---|
@@ -44,7 +48,8 @@ impl Consumer {
     /// | returns an error [with a delay](Error::with_retry_after) | is [delivered again](Self::retry_after) after it, without using an attempt |
     ///
     /// An [`Error`] keeps its meaning inside any error that displays it, such as one of `anyhow`.
-    /// [`Options::parallel`](crate::Options::parallel) sets how many entries are handled at the same time, all with different keys.
+    /// [`Options::parallel`](crate::Options::parallel) sets how many entries are handled at the same time,
+    /// all with different keys.
     ///
     /// ```
     /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -74,8 +79,8 @@ impl Consumer {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call drops the handlers in progress. Their entries are delivered again when the time for handling them is over, or when
-    /// the consumer is dropped.
+    /// A dropped call drops the handlers in progress. Their entries are delivered again when the time for
+    /// handling them is over, or when the consumer is dropped.
     pub async fn run<T, E>(&self, handle: impl Fn(Delivery) -> T) -> Result<()>
     where
         T: Future<Output = Result<(), E>>,
@@ -84,8 +89,9 @@ impl Consumer {
         self.run_until(pending::<()>(), handle).await
     }
 
-    /// The same as [`run`](Self::run), until `stop` is ready, such as `tokio::signal::ctrl_c()`. It then takes no more entries, waits for
-    /// the handlers in progress, for up to [`Options::drain`](crate::Options::drain), and [closes](Self::close) the consumer.
+    /// The same as [`run`](Self::run), until `stop` is ready, such as `tokio::signal::ctrl_c()`. It then
+    /// takes no more entries, waits for the handlers in progress, for up to
+    /// [`Options::drain`](crate::Options::drain), and [closes](Self::close) the consumer.
     ///
     /// # Errors
     ///
@@ -101,6 +107,7 @@ impl Consumer {
     {
         let mut stop = pin!(stop);
         let mut handlers = FuturesUnordered::new();
+
         let mut last_yield = Instant::now();
 
         loop {
@@ -142,7 +149,11 @@ struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     fn new(consumer: &'a Consumer, delivery: Delivery) -> Self {
-        Self { consumer, delivery, is_answered: false }
+        Self {
+            consumer,
+            delivery,
+            is_answered: false,
+        }
     }
 
     /// Calls the handler, and answers the entry.
@@ -151,10 +162,13 @@ impl<'a> Attempt<'a> {
         T: Future<Output = Result<(), E>>,
         E: Display,
     {
-        let Self { consumer, delivery, .. } = &self;
+        let Self {
+            consumer, delivery, ..
+        } = &self;
         let interrupted = consumer.shared.interrupted.notified();
 
-        // The handler is dropped at the end of this statement. It may use up the budget of the task, which must not stop the timer.
+        // The handler is dropped at the end of this statement. It may use up the budget of the task, which
+        // must not stop the timer.
         let result = tokio::select! {
             biased;
             result = caught(async { handle(delivery.clone()).await }) => Some(result),
@@ -171,6 +185,7 @@ impl<'a> Attempt<'a> {
             Some(Err(panic)) => consumer.fail(delivery, &panic_reason(&*panic)),
             None => consumer.fail(delivery, LATE),
         };
+
         self.is_answered = true;
     }
 
@@ -179,8 +194,13 @@ impl<'a> Attempt<'a> {
         let shared = &self.consumer.shared;
         let ticket = self.delivery.ticket;
         let mut interrupted = pin!(interrupted);
+
         // A handler that has answered its entry itself may go on.
-        let mut deadline = shared.queue.lock().deadline(ticket).unwrap_or(shared.now() + shared.handling);
+        let mut deadline = shared
+            .queue
+            .lock()
+            .deadline(ticket)
+            .unwrap_or(shared.now() + shared.handling);
 
         loop {
             let _ = timeout_at(shared.instant(deadline), interrupted.as_mut()).await;
@@ -207,16 +227,20 @@ impl Drop for Attempt<'_> {
 /// The output of a future, or the payload of its panic.
 async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
     let mut future = pin!(future);
-    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
-        Ok(polled) => polled.map(Ok),
-        Err(panic) => Poll::Ready(Err(panic)),
-    })
+    poll_fn(
+        |cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
+            Ok(polled) => polled.map(Ok),
+            Err(panic) => Poll::Ready(Err(panic)),
+        },
+    )
     .await
 }
 
 fn panic_reason(panic: &(dyn Any + Send)) -> String {
-    let message =
-        panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    let message = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     message.map_or_else(
         || "the handler panicked".to_owned(),
         |message| format!("the handler panicked: {message}"),

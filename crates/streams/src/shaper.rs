@@ -23,9 +23,11 @@ mod pacer;
 use feeder::{AHEAD, Feeder};
 use pacer::Pacer;
 
-/// Leases stretches of time in which entries may depart, one after the other. Shapers that share it share one rate.
+/// Leases stretches of time in which entries may depart, one after the other. Shapers that share it share one
+/// rate.
 pub trait Permits: fmt::Debug + Send + Sync + 'static {
-    /// Leases the next free stretch of this length, as times of [`PreciseClock`]. Time that was not leased is lost.
+    /// Leases the next free stretch of this length, as times of [`PreciseClock`]. Time that was not leased is
+    /// lost.
     ///
     /// # Errors
     ///
@@ -57,13 +59,14 @@ impl Permits for LocalPermits {
 
 /// Takes the entries of a consumer and lets them depart at a constant interval, however they arrived.
 ///
-/// A window of any length has at most one departure more than the rate allows: a shaper does not catch up after a stall. All consumers
-/// with the same [`Permits`] share one rate. Publishers, or whatever the keys stand for, take turns, so one with a million entries does
-/// not hold up the others. Entries are acknowledged when they have departed. Waiting entries stay with the consumer for as long as it
-/// lives, without a time limit.
+/// A window of any length has at most one departure more than the rate allows: a shaper does not catch up
+/// after a stall. All consumers with the same [`Permits`] share one rate. Publishers, or whatever the keys
+/// stand for, take turns, so one with a million entries does not hold up the others. Entries are acknowledged
+/// when they have departed. Waiting entries stay with the consumer for as long as it lives, without a time
+/// limit.
 ///
-/// The next entry of a key waits until the previous one is acknowledged. If `sink` completes entries itself, set
-/// [`Options::together`](crate::Options::together): a single key can then use the whole rate.
+/// The next entry of a key waits until the previous one is acknowledged. If `sink` completes entries itself,
+/// set [`Options::together`](crate::Options::together): a single key can then use the whole rate.
 ///
 /// A dedicated thread sleeps until shortly before a departure and spins for the rest.
 ///
@@ -105,8 +108,9 @@ struct Inner {
 }
 
 impl Shaper {
-    /// Starts to let the entries of `consumer` depart, one per `interval`. `sink` receives each entry with its departure time, and has to
-    /// return quickly. If it returns `true`, the entry is acknowledged. Otherwise acknowledge it through [`consumer`](Self::consumer).
+    /// Starts to let the entries of `consumer` depart, one per `interval`. `sink` receives each entry with
+    /// its departure time, and has to return quickly. If it returns `true`, the entry is acknowledged.
+    /// Otherwise acknowledge it through [`consumer`](Self::consumer).
     ///
     /// # Errors
     ///
@@ -121,19 +125,39 @@ impl Shaper {
             let text = "the interval between departures must be above zero";
             return Err(Error::new(ErrorKind::Invalid, "shaper", "start", text));
         }
-        let (consumer, shared) = (Arc::new(consumer), Arc::<Inner>::default());
+
+        let consumer = Arc::new(consumer);
+        let shared = Arc::<Inner>::default();
         let (orders, for_thread) = mpsc::channel(4 * AHEAD);
         let (reports, from_thread) = mpsc::channel(4 * AHEAD);
         let pacer = Pacer::new(Arc::clone(&shared), nanos(interval), for_thread, reports);
-        thread::Builder::new().name("streams-shaper".to_owned()).spawn(move || pacer.run(sink)).map_err(
-            |error| {
-                Error::new(ErrorKind::Unavailable, "shaper", "start", "no thread can be started")
-                    .with_source(error)
-            },
-        )?;
-        let feeder =
-            Feeder::new(Arc::clone(&consumer), Arc::clone(&shared), permits, interval, (orders, from_thread));
-        Ok(Self { consumer, feeder: tokio::spawn(feeder.run()), shared })
+
+        thread::Builder::new()
+            .name("streams-shaper".to_owned())
+            .spawn(move || pacer.run(sink))
+            .map_err(|error| {
+                Error::new(
+                    ErrorKind::Unavailable,
+                    "shaper",
+                    "start",
+                    "no thread can be started",
+                )
+                .with_source(error)
+            })?;
+
+        let feeder = Feeder::new(
+            Arc::clone(&consumer),
+            Arc::clone(&shared),
+            permits,
+            interval,
+            (orders, from_thread),
+        );
+
+        Ok(Self {
+            consumer,
+            feeder: tokio::spawn(feeder.run()),
+            shared,
+        })
     }
 
     /// The consumer that the entries come from.

@@ -15,9 +15,10 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// Each record is delivered to every group, including groups that join later, and kept until they have handled it. A stream is divided
-    /// into partitions. One member of a group owns a partition at a time. Records of one key are in one partition, in the order in which they
-    /// were appended. Implementors run the cases of `streams::conformance` (feature `conformance`).
+    /// Each record is delivered to every group, including groups that join later, and kept until they have
+    /// handled it. A stream is divided into partitions. One member of a group owns a partition at a time.
+    /// Records of one key are in one partition, in the order in which they were appended. Implementors run
+    /// the cases of `streams::conformance` (feature `conformance`).
     pub trait Stream: fmt::Debug + Send + Sync {
         /// Properties that differ between backends.
         fn capability(&self) -> Capability;
@@ -29,9 +30,10 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// For each record: `Closed` after [`close`](Self::close), `Overloaded` if there is no room, otherwise the errors of the connection.
-        /// After an [`Ambiguous`](crate::Retry::Ambiguous) error the record may have been appended. If you append it again, use an
-        /// [`Inbox`](crate::Inbox) where it is handled.
+        /// For each record: `Closed` after [`close`](Self::close), `Overloaded` if there is no room,
+        /// otherwise the errors of the connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the
+        /// record may have been appended. If you append it again, use an [`Inbox`](crate::Inbox) where it is
+        /// handled.
         ///
         /// # Cancel safety
         ///
@@ -51,7 +53,8 @@ backends::contract! {
             async move { only(self.append(vec![record]).await, self.capability().backend) }
         }
 
-        /// Adds a member to a group. A new group is created, and starts with the oldest record. A [`Consumer`](crate::Consumer) calls this.
+        /// Adds a member to a group. A new group is created, and starts with the oldest record. A
+        /// [`Consumer`](crate::Consumer) calls this.
         ///
         /// # Errors
         ///
@@ -71,7 +74,8 @@ backends::contract! {
 
         /// All groups, sorted by name. Cancel safe.
         ///
-        /// A group keeps the records that it has not handled, even if it has no consumers. The default implementation returns `Unsupported`.
+        /// A group keeps the records that it has not handled, even if it has no consumers. The default
+        /// implementation returns `Unsupported`.
         ///
         /// # Errors
         ///
@@ -80,8 +84,8 @@ backends::contract! {
             async { Err(unsupported(self.capability().backend, "groups")) }
         }
 
-        /// Removes a group, with the records that were kept for it alone, and returns whether it existed. The default implementation returns
-        /// `Unsupported`.
+        /// Removes a group, with the records that were kept for it alone, and returns whether it existed. The
+        /// default implementation returns `Unsupported`.
         ///
         /// # Errors
         ///
@@ -99,10 +103,12 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// If it cannot, or soon will not: `Overloaded` names a group without consumers for which too many records are kept.
+        /// If it cannot, or soon will not: `Overloaded` names a group without consumers for which too many
+        /// records are kept.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the stream: later calls return `Closed`, also those of its members. Closing twice is not an error. Cancel safe.
+        /// Closes the stream: later calls return `Closed`, also those of its members. Closing twice is not an
+        /// error. Cancel safe.
         ///
         /// # Errors
         ///
@@ -111,8 +117,8 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`Stream`], for a backend that is chosen at run time. Every `Stream` implements it, and an
-/// `Arc<dyn DynStream>` is a `Stream` again.
+/// The object-safe twin of [`Stream`], for a backend that is chosen at run time. Every `Stream` implements
+/// it, and an `Arc<dyn DynStream>` is a `Stream` again.
 ///
 /// Both have the same methods, and importing both makes calls ambiguous. Import `Stream` alone and write
 /// `Arc<dyn streams::DynStream>`.
@@ -128,14 +134,15 @@ impl Stream for Arc<dyn DynStream + '_> {
     Stream!(forwarded);
 }
 
-/// A member of a group on its backend. A single task calls it. All calls are cancel safe unless stated otherwise.
+/// A member of a group on its backend. A single task calls it. All calls are cancel safe unless stated
+/// otherwise.
 pub trait Member: fmt::Debug + Send + 'static {
-    /// Renews the lease, and gives up the partitions `given_up`, of which the member holds no entries any more. Returns the partitions
-    /// that it owns now. Must be called several times within a lease.
+    /// Renews the lease, and gives up the partitions `given_up`, of which the member holds no entries any
+    /// more. Returns the partitions that it owns now. Must be called several times within a lease.
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>>;
 
-    /// Stores acknowledgements and fetches the next entries. Of a new partition, entries that its previous owner has left come first.
-    /// After an error, the same call is repeated.
+    /// Stores acknowledgements and fetches the next entries. Of a new partition, entries that its previous
+    /// owner has left come first. After an error, the same call is repeated.
     ///
     /// Not cancel safe: fetched entries would be lost until the member ends.
     fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>>;
@@ -143,19 +150,22 @@ pub trait Member: fmt::Debug + Send + 'static {
     /// Returns when there may be new entries since the last exchange began.
     fn wait(&mut self) -> BoxFuture<'_, ()>;
 
-    /// Ends the membership. Entries that are not acknowledged go to the other members. As after giving up a partition, those without saved
-    /// attempts count as never delivered.
+    /// Ends the membership. Entries that are not acknowledged go to the other members. As after giving up a
+    /// partition, those without saved attempts count as never delivered.
     fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
 
-    /// Replaces the attempts of entries, which are kept until the entries are acknowledged. The next exchange stores them, or the call that
-    /// gives up their partition. Entries of partitions that the member does not own are ignored.
+    /// Replaces the attempts of entries, which are kept until the entries are acknowledged. The next exchange
+    /// stores them, or the call that gives up their partition. Entries of partitions that the member does not
+    /// own are ignored.
     ///
-    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and keeps no pause.
+    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and keeps
+    /// no pause.
     fn save_attempts(&mut self, attempts: &[(Place, Attempts)]) {
         let _ = attempts;
     }
 
-    /// The saved attempts of an entry that the last exchange returned. Only entries whose [`tries`](Entry::tries) are not 0 are looked up.
+    /// The saved attempts of an entry that the last exchange returned. Only entries whose
+    /// [`tries`](Entry::tries) are not 0 are looked up.
     fn attempts(&self, place: Place) -> Option<Attempts> {
         let _ = place;
         None
@@ -172,7 +182,8 @@ pub trait Member: fmt::Debug + Send + 'static {
 pub struct Hold {
     /// All partitions that it owns.
     pub partitions: Vec<u32>,
-    /// Those among them that other members should have. They are to be given up once the member holds no entries of them.
+    /// Those among them that other members should have. They are to be given up once the member holds no
+    /// entries of them.
     pub leaving: Vec<u32>,
 }
 
@@ -209,7 +220,8 @@ pub struct Entry {
     pub place: Place,
     /// The record that was appended.
     pub record: Record,
-    /// How often it may have been delivered before, and at least 1 if it has [saved attempts](Member::attempts).
+    /// How often it may have been delivered before, and at least 1 if it has [saved
+    /// attempts](Member::attempts).
     pub tries: u32,
 }
 
@@ -243,5 +255,7 @@ pub(crate) fn fail_all(error: &Error, count: usize) -> Vec<Result<Place>> {
 
 /// The result of the only record.
 fn only(mut appended: Vec<Result<Place>>, backend: &'static str) -> Result<Place> {
-    appended.pop().unwrap_or_else(|| Err(Error::unlike(backend, "append")))
+    appended
+        .pop()
+        .unwrap_or_else(|| Err(Error::unlike(backend, "append")))
 }

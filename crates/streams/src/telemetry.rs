@@ -1,9 +1,10 @@
 //! The metrics and events of streams, behind the features `metrics` and `tracing`.
 //!
-//! The counter `patterns.streams.entries` counts entries by outcome: `appended`, `delivered`, `acked`, `late`, `failed`, `dead`, `lost`.
-//! The gauge `patterns.streams.waiting` has the last result of [`Stream::waiting`](crate::Stream::waiting). The counter
-//! `patterns.streams.hints` counts the hints of a handoff. Each failed attempt is a warning, and each entry that is given up is an error.
-//! Without the features, this module compiles to nothing.
+//! The counter `patterns.streams.entries` counts entries by outcome: `appended`, `delivered`, `acked`,
+//! `late`, `failed`, `dead`, `lost`. The gauge `patterns.streams.waiting` has the last result of
+//! [`Stream::waiting`](crate::Stream::waiting). The counter `patterns.streams.hints` counts the hints of a
+//! handoff. Each failed attempt is a warning, and each entry that is given up is an error. Without the
+//! features, this module compiles to nothing.
 
 use backends::Error;
 
@@ -50,8 +51,14 @@ impl Telemetry {
             ]
             .map(|(op, outcome)| {
                 use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::Counter};
-                let labels =
-                    [(BACKEND, backend), (OP, op), (OUTCOME, outcome), (NAME, stream), ("group", group)];
+
+                let labels = [
+                    (BACKEND, backend),
+                    (OP, op),
+                    (OUTCOME, outcome),
+                    (NAME, stream),
+                    ("group", group),
+                ];
                 Counter::new("patterns.streams.entries", &labels)
             }),
         }
@@ -78,11 +85,13 @@ impl Telemetry {
     /// Reports a failed attempt at an entry.
     pub(crate) fn failed(&self, place: Place, attempt: u32, reason: &str) {
         self.count(EntryOutcome::Failed, 1);
+
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, %place, attempt, reason,
             "an attempt to handle an entry failed"
         );
+
         let _ = (place, attempt, reason);
     }
 
@@ -99,17 +108,20 @@ impl Telemetry {
     /// Reports an entry that went to the dead letters.
     pub(crate) fn dead_lettered(&self, place: Place, attempt: u32, reason: &str) {
         self.count(EntryOutcome::Dead, 1);
+
         #[cfg(feature = "tracing")]
         tracing::error!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, %place, attempt, reason,
             "an entry went to the dead letters"
         );
+
         let _ = (place, attempt, reason);
     }
 
     /// Reports entries that were deleted before they were handled.
     pub(crate) fn lost(&self, entries: u64) {
         self.count(EntryOutcome::Lost, entries);
+
         #[cfg(feature = "tracing")]
         if entries > 0 {
             tracing::error!(
@@ -125,9 +137,16 @@ pub(crate) fn appended(backend: &'static str, stream: &str, entries: usize) {
     #[cfg(feature = "metrics")]
     if entries > 0 {
         use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
-        let labels = [(BACKEND, backend), (OP, "append"), (OUTCOME, "appended"), (NAME, stream)];
+
+        let labels = [
+            (BACKEND, backend),
+            (OP, "append"),
+            (OUTCOME, "appended"),
+            (NAME, stream),
+        ];
         count("patterns.streams.entries", &labels, entries as u64);
     }
+
     let _ = (backend, stream, entries);
 }
 
@@ -139,6 +158,7 @@ pub(crate) fn waiting(backend: &'static str, stream: &str, group: &str, entries:
         let labels = [(BACKEND, backend), (NAME, stream), ("group", group)];
         gauge("patterns.streams.waiting", &labels, entries as f64);
     }
+
     let _ = (backend, stream, group);
     entries
 }

@@ -32,8 +32,16 @@ fn main() -> ExitCode {
 
 fn memory() -> Setup<Case> {
     Setup::asynchronous(async |case: &Case, _url: &str| {
-        let (stream, dead) = (Memory::new("s"), Memory::new("s.dead"));
-        case.run(Fixture::new(Arc::new(stream.clone()), Arc::new(stream), Arc::new(dead))).await;
+        let stream = Memory::new("s");
+        let dead = Memory::new("s.dead");
+
+        case.run(Fixture::new(
+            Arc::new(stream.clone()),
+            Arc::new(stream),
+            Arc::new(dead),
+        ))
+        .await;
+
         Ok(())
     })
 }
@@ -45,7 +53,14 @@ fn disk() -> Setup<Case> {
         let disk = backends::Disk::open(scratch.path()).await?;
         let stream = streams::DiskStream::open(disk.clone(), "s").await?;
         let dead = streams::DiskStream::open(disk, "s.dead").await?;
-        case.run(Fixture::new(Arc::new(stream.clone()), Arc::new(stream), Arc::new(dead))).await;
+
+        case.run(Fixture::new(
+            Arc::new(stream.clone()),
+            Arc::new(stream),
+            Arc::new(dead),
+        ))
+        .await;
+
         Ok(())
     })
 }
@@ -67,10 +82,15 @@ fn redis() -> Setup<Case> {
             let redis = backends::Redis::connect(&config).await?;
             RedisStream::sized(redis, name, 5).await
         };
+
         let dead = open(&format!("{name}.dead")).await?;
-        let (stream, other) = (open(&name).await?, open(&name).await?);
-        let (ours, dead_letters) = (open(&name).await?, dead.clone());
-        case.run(Fixture::new(Arc::new(stream), Arc::new(other), Arc::new(dead))).await;
+        let stream = open(&name).await?;
+        let other = open(&name).await?;
+        let ours = open(&name).await?;
+        let dead_letters = dead.clone();
+
+        case.run(Fixture::new(Arc::new(stream), Arc::new(other), Arc::new(dead)))
+            .await;
         ours.remove().await?;
         dead_letters.remove().await?;
         Ok(())
@@ -93,9 +113,18 @@ fn kafka() -> Setup<Case> {
             let kafka = backends::Kafka::connect(&config).await?;
             KafkaStream::builder().partitions(5).open(kafka, name).await
         };
+
         let dead = open(&format!("{name}.dead")).await?;
-        let (stream, other) = (open(&name).await?, open(&name).await?);
-        case.run(Fixture::new(Arc::new(stream.clone()), Arc::new(other), Arc::new(dead.clone()))).await;
+        let stream = open(&name).await?;
+        let other = open(&name).await?;
+
+        case.run(Fixture::new(
+            Arc::new(stream.clone()),
+            Arc::new(other),
+            Arc::new(dead.clone()),
+        ))
+        .await;
+
         stream.remove().await?;
         dead.remove().await?;
         Ok(())
@@ -118,9 +147,13 @@ fn postgres() -> Setup<Case> {
         let name = testkit::unique("streams");
         let open = async |name: &str| PostgresStream::sized(Postgres::connect(&config).await?, name, 5).await;
         let dead = open(&format!("{name}.dead")).await?;
-        let (stream, other) = (open(&name).await?, open(&name).await?);
-        let (ours, dead_letters) = (open(&name).await?, dead.clone());
-        case.run(Fixture::new(Arc::new(stream), Arc::new(other), Arc::new(dead))).await;
+        let stream = open(&name).await?;
+        let other = open(&name).await?;
+        let ours = open(&name).await?;
+        let dead_letters = dead.clone();
+
+        case.run(Fixture::new(Arc::new(stream), Arc::new(other), Arc::new(dead)))
+            .await;
         ours.remove().await?;
         dead_letters.remove().await?;
         Ok(())

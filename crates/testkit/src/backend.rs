@@ -90,9 +90,9 @@ impl Backend {
         format!("{}_TEST_URL", self.name().replace('-', "_").to_uppercase())
     }
 
-    /// The URL of a server that tests may use: the one that [`url_variable`](Self::url_variable) names, or else the one
-    /// that `scripts/backends` started, if it still runs and listens. Other programs that listen on the default port
-    /// are never used. For a browser, this is the path of the program.
+    /// The URL of a server that tests may use: the one that [`url_variable`](Self::url_variable) names, or
+    /// else the one that `scripts/backends` started, if it still runs and listens. Other programs that listen
+    /// on the default port are never used. For a browser, this is the path of the program.
     ///
     /// # Errors
     ///
@@ -105,10 +105,12 @@ impl Backend {
         if self == Self::Chromium {
             return Browser::find();
         }
+
         let explicit = variable(&self.url_variable()).filter(|url| !url.is_empty());
         if let Some(url) = explicit {
             return Ok(url);
         }
+
         if !matches!(self, Self::Memory | Self::Disk) {
             let home = variable("BACKENDS_HOME").map_or_else(launcher::backends_home, PathBuf::from);
             record::check(&home, self)?;
@@ -116,7 +118,8 @@ impl Backend {
         Ok(self.default_url().to_owned())
     }
 
-    /// The backends that `REQUIRE_BACKENDS` names, separated by commas. If one of them is missing, its trials fail.
+    /// The backends that `REQUIRE_BACKENDS` names, separated by commas. If one of them is missing, its trials
+    /// fail.
     ///
     /// # Errors
     ///
@@ -129,7 +132,10 @@ impl Backend {
     /// The socket addresses of [`default_url`](Self::default_url).
     fn addresses(self) -> impl Iterator<Item = std::net::SocketAddr> {
         let (_, authority) = self.default_url().split_once("://").unwrap_or_default();
-        authority.split(',').filter_map(|address| address.to_socket_addrs().ok()).flatten()
+        authority
+            .split(',')
+            .filter_map(|address| address.to_socket_addrs().ok())
+            .flatten()
     }
 }
 
@@ -143,14 +149,24 @@ impl FromStr for Backend {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|backend| backend.name() == name).ok_or_else(|| {
-            format!("unknown backend {name:?}: known are {}", Self::ALL.map(Self::name).join(", "))
-        })
+        Self::ALL
+            .into_iter()
+            .find(|backend| backend.name() == name)
+            .ok_or_else(|| {
+                format!(
+                    "unknown backend {name:?}: known are {}",
+                    Self::ALL.map(Self::name).join(", ")
+                )
+            })
     }
 }
 
 fn parse_list(list: &str) -> Result<Vec<Backend>, String> {
-    list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::parse).collect()
+    list.split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
+        .map(str::parse)
+        .collect()
 }
 
 #[cfg(test)]
@@ -166,6 +182,7 @@ mod tests {
                 assert_ne!(a.default_url(), b.default_url());
             }
         }
+
         assert_eq!(Backend::RedisCluster.url_variable(), "REDIS_CLUSTER_TEST_URL");
         assert_eq!(Backend::ScyllaCluster.addresses().count(), 2);
     }
@@ -173,9 +190,16 @@ mod tests {
     #[test]
     fn lists_are_parsed_and_unknown_names_are_told_the_known_ones() {
         assert_eq!(parse_list(""), Ok(vec![]));
-        assert_eq!(parse_list(" redis, scylla-cluster,"), Ok(vec![Backend::Redis, Backend::ScyllaCluster]));
+        assert_eq!(
+            parse_list(" redis, scylla-cluster,"),
+            Ok(vec![Backend::Redis, Backend::ScyllaCluster])
+        );
+
         let error = parse_list("redis,rediss").unwrap_err();
-        assert!(error.contains("\"rediss\"") && error.contains("redis-cluster, kafka"), "{error}");
+        assert!(
+            error.contains("\"rediss\"") && error.contains("redis-cluster, kafka"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -183,8 +207,15 @@ mod tests {
         let url =
             Backend::Kafka.locate_by(|name| (name == "KAFKA_TEST_URL").then(|| "kafka://there:1".into()));
         assert_eq!(url.unwrap(), "kafka://there:1");
-        let nothing =
-            |name: &str| Some(if name == "BACKENDS_HOME" { "/nonexistent".into() } else { String::new() });
+
+        let nothing = |name: &str| {
+            Some(if name == "BACKENDS_HOME" {
+                "/nonexistent".into()
+            } else {
+                String::new()
+            })
+        };
+
         assert!(Backend::Kafka.locate_by(nothing).is_err());
         assert_eq!(Backend::Memory.locate_by(nothing).unwrap(), "memory:");
     }

@@ -13,8 +13,8 @@ use crate::Scratch;
 
 /// Runs a binary as a user does: with flags as input, and an exit code, text and a report as output.
 ///
-/// Flags are split at white space; text in `'single quotes'` is one flag, as in a shell. The methods panic if the
-/// binary cannot be started.
+/// Flags are split at white space; text in `'single quotes'` is one flag, as in a shell. The methods panic if
+/// the binary cannot be started.
 #[derive(Clone, Copy, Debug)]
 pub struct Binary {
     path: &'static str,
@@ -50,8 +50,8 @@ impl Binary {
         Self { path }
     }
 
-    /// The command that runs the binary with `flags`. The binary reacts to Ctrl-C as in a terminal, even if the test
-    /// runs as a background job of a shell, whose children ignore it.
+    /// The command that runs the binary with `flags`. The binary reacts to Ctrl-C as in a terminal, even if
+    /// the test runs as a background job of a shell, whose children ignore it.
     #[must_use]
     pub fn command(&self, flags: &str) -> Command {
         let mut command = Command::new(self.path);
@@ -78,8 +78,8 @@ impl Binary {
         Ended::of(self.started(self.command(flags).output()))
     }
 
-    /// Runs the binary with `flags`, and checks that it refuses them: with the exit code `code`, a single line that
-    /// contains `why`, and no other output.
+    /// Runs the binary with `flags`, and checks that it refuses them: with the exit code `code`, a single
+    /// line that contains `why`, and no other output.
     ///
     /// # Panics
     ///
@@ -93,8 +93,8 @@ impl Binary {
         assert!(ended.stdout.is_empty(), "{flags}: {}", ended.stdout);
     }
 
-    /// Runs the binary with `flags` and without progress output; returns its exit code, its report, and its standard
-    /// error.
+    /// Runs the binary with `flags` and without progress output; returns its exit code, its report, and its
+    /// standard error.
     ///
     /// # Panics
     ///
@@ -104,7 +104,14 @@ impl Binary {
     pub fn report(&self, flags: &str) -> (i32, Report, String) {
         let scratch = self.started(Scratch::new());
         let path = scratch.path().join("report.json");
-        let output = self.command(flags).arg("--quiet").arg("--json").arg(&path).output();
+
+        let output = self
+            .command(flags)
+            .arg("--quiet")
+            .arg("--json")
+            .arg(&path)
+            .output();
+
         let Ended { code, stderr, .. } = Ended::of(self.started(output));
         let json = fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?));
         match (code, json) {
@@ -116,8 +123,16 @@ impl Binary {
     /// Starts the binary with `flags`.
     #[must_use]
     pub fn start(&self, flags: &str) -> Running {
-        let child = self.command(flags).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        Running { child: self.started(child), said: Vec::new() }
+        let child = self
+            .command(flags)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
+
+        Running {
+            child: self.started(child),
+            said: Vec::new(),
+        }
     }
 
     #[track_caller]
@@ -127,7 +142,10 @@ impl Binary {
 }
 
 /// Restores the default reaction to SIGINT, since a child inherits an ignored signal.
-#[expect(unsafe_code, reason = "the standard library has no other way, and a shell may not undo it")]
+#[expect(
+    unsafe_code,
+    reason = "the standard library has no other way, and a shell may not undo it"
+)]
 fn heed_interrupts(command: &mut Command) {
     // SAFETY: between fork and exec, only async-signal-safe functions may be called; `signal` is one.
     unsafe {
@@ -142,7 +160,10 @@ impl Running {
     /// Waits for the first line of progress. Returns early if the run ends without one.
     #[must_use]
     pub fn under_way(mut self) -> Self {
-        let Some(stderr) = &mut self.child.stderr else { return self };
+        let Some(stderr) = &mut self.child.stderr else {
+            return self;
+        };
+
         let mut byte = [0];
         // Read only up to the end of the line; `end` reads the rest.
         while self.said.last() != Some(&b'\n') && stderr.read_exact(&mut byte).is_ok() {
@@ -174,7 +195,10 @@ impl Running {
     #[track_caller]
     pub fn end(self) -> Ended {
         match self.child.wait_with_output() {
-            Ok(output) => Ended::of(Output { stderr: [self.said, output.stderr].concat(), ..output }),
+            Ok(output) => Ended::of(Output {
+                stderr: [self.said, output.stderr].concat(),
+                ..output
+            }),
             Err(error) => panic!("{error}"),
         }
     }
@@ -183,7 +207,11 @@ impl Running {
 impl Ended {
     fn of(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap_or_else(|error| panic!("{error}"));
-        Self { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+        Self {
+            code: output.status.code(),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        }
     }
 }
 
@@ -203,7 +231,9 @@ impl Report {
     /// The number of operations in a class.
     #[must_use]
     pub fn count(&self, class: &str) -> u64 {
-        self.named("classes", class).and_then(|class| class["count"].as_u64()).unwrap_or(0)
+        self.named("classes", class)
+            .and_then(|class| class["count"].as_u64())
+            .unwrap_or(0)
     }
 
     fn named(&self, list: &str, name: &str) -> Option<&Value> {

@@ -17,8 +17,8 @@ use launcher::{Scratch, poll};
 /// How long a page may take to reach an expected state.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Chromium reads commands on descriptor 3 and writes answers to 4. It ends when the pipe to the test closes, however
-/// the test ends; then its profile is removed.
+/// Chromium reads commands on descriptor 3 and writes answers to 4. It ends when the pipe to the test closes,
+/// however the test ends; then its profile is removed.
 const SUPERVISOR: &str = r#"
 folder=$1
 shift
@@ -66,12 +66,13 @@ impl Browser {
     ///
     /// # Errors
     ///
-    /// Returns the reason and the remedy in one line if there is none, in the form that [`Setup::at`](crate::Setup::at)
-    /// accepts.
+    /// Returns the reason and the remedy in one line if there is none, in the form that
+    /// [`Setup::at`](crate::Setup::at) accepts.
     pub fn find() -> Result<String, String> {
         if let Some(explicit) = env::var_os("CHROMIUM_BIN") {
             return Ok(explicit.to_string_lossy().into_owned());
         }
+
         let path = env::var_os("PATH").unwrap_or_default();
         ["chromium", "chromium-browser", "google-chrome"]
             .into_iter()
@@ -88,31 +89,52 @@ impl Browser {
     /// Returns an error if the browser does not start, and the errors of `trial`.
     pub fn with<T>(program: &str, trial: impl FnOnce(&mut Self) -> Result<T, Failed>) -> Result<T, Failed> {
         static SHARED: Mutex<Option<Browser>> = Mutex::new(None);
+
         // A trial that panicked leaves nothing behind, so ignore the poisoning.
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         let browser = match shared.take() {
             Some(browser) => browser,
             None => Self::start(program)?,
         };
+
         trial(shared.insert(browser))
     }
 
     fn start(program: &str) -> io::Result<Self> {
         let profile = Scratch::new()?;
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", SUPERVISOR, "supervisor"]).arg(profile.path()).arg(program).args(FLAGS);
+        command
+            .args(["-c", SUPERVISOR, "supervisor"])
+            .arg(profile.path())
+            .arg(program)
+            .args(FLAGS);
+
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         if geteuid().is_root() {
             // Chromium refuses to run as root without this flag.
             command.arg("--no-sandbox");
         }
+
         // Its own process group keeps Ctrl-C away from the browser; it ends with the test.
-        let mut child = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut child = command
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+
         let (Some(commands), Some(answers)) = (child.stdin.take(), child.stdout.take()) else {
             unreachable!("both are piped");
         };
+
         let answers = BufReader::new(answers);
-        Ok(Self { child, commands, answers, last: 0, console: Vec::new(), _profile: profile })
+        Ok(Self {
+            child,
+            commands,
+            answers,
+            last: 0,
+            console: Vec::new(),
+            _profile: profile,
+        })
     }
 
     /// Opens `url` in a viewport that is `width` pixels wide.
@@ -122,16 +144,28 @@ impl Browser {
     /// Returns an error if the browser does not answer, or cannot reach the URL.
     pub fn open(&mut self, url: &str, width: u32) -> Result<Page<'_>, Failed> {
         let text = |answer: &Value, name: &str| answer[name].as_str().unwrap_or_default().to_owned();
-        let context = text(&self.ask("", "Target.createBrowserContext", &json!({}))?, "browserContextId");
+        let context = text(
+            &self.ask("", "Target.createBrowserContext", &json!({}))?,
+            "browserContextId",
+        );
         let target = json!({"url": "about:blank", "browserContextId": context});
         let target = text(&self.ask("", "Target.createTarget", &target)?, "targetId");
         let attach = json!({"targetId": target, "flatten": true});
         let session = text(&self.ask("", "Target.attachToTarget", &attach)?, "sessionId");
+
         self.console.clear();
-        let mut page = Page { browser: self, session, context, width };
+
+        let mut page = Page {
+            browser: self,
+            session,
+            context,
+            width,
+        };
+
         for domain in ["Runtime.enable", "Log.enable", "Page.enable"] {
             page.ask(domain, &json!({}))?;
         }
+
         let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600});
         page.ask("Emulation.setDeviceMetricsOverride", &screen)?;
         page.go(url)?;
@@ -145,13 +179,17 @@ impl Browser {
         if !session.is_empty() {
             command["sessionId"] = session.into();
         }
+
         write!(self.commands, "{command}\0")?;
+
         loop {
             let mut message = Vec::new();
             self.answers.read_until(0, &mut message)?;
+
             if message.pop().is_none() {
                 return Err(format!("the browser has ended: {:?}", self.child.try_wait()).into());
             }
+
             let message: Value = serde_json::from_slice(&message)?;
             if message["id"] == self.last {
                 return match message.get("error") {
@@ -159,6 +197,7 @@ impl Browser {
                     None => Ok(message["result"].clone()),
                 };
             }
+
             self.console.extend(said(&message));
         }
     }
@@ -222,6 +261,7 @@ impl Page<'_> {
             // Expressions fail while the page is being replaced.
             other => Err(other),
         });
+
         holds.or_else(|last| {
             let shown = self.value("location.href + '\\n' + document.body?.innerText")?;
             let shown = shown.as_str().unwrap_or_default();
@@ -229,8 +269,8 @@ impl Page<'_> {
         })
     }
 
-    /// Clicks in the middle of the element that `selector` finds, once it is visible, not covered, and stays at its place from one frame
-    /// to the next.
+    /// Clicks in the middle of the element that `selector` finds, once it is visible, not covered, and stays
+    /// at its place from one frame to the next.
     ///
     /// # Errors
     ///
@@ -252,16 +292,19 @@ impl Page<'_> {
                 return String(after) === String(before) && after;
             }})()"
         );
+
         let mut place = Value::Null;
         self.until_value(&middle, |found| {
             place = found.clone();
             found.is_array()
         })?;
+
         for kind in ["mousePressed", "mouseReleased"] {
             let event =
                 json!({"type": kind, "x": place[0], "y": place[1], "button": "left", "clickCount": 1});
             self.ask("Input.dispatchMouseEvent", &event)?;
         }
+
         Ok(())
     }
 
@@ -287,8 +330,8 @@ impl Page<'_> {
         self.ask("DOM.setFileInputFiles", &files).map(drop)
     }
 
-    /// Checks that the page fits the width of the viewport, and that it has written nothing to the console since it was
-    /// opened.
+    /// Checks that the page fits the width of the viewport, and that it has written nothing to the console
+    /// since it was opened.
     ///
     /// # Errors
     ///
@@ -298,14 +341,22 @@ impl Page<'_> {
         if taken.as_u64() > Some(self.width.into()) {
             return Err(format!("a screen of {} pixels shows a page of {taken}", self.width).into());
         }
+
         let said = &self.browser.console;
-        if said.is_empty() { Ok(()) } else { Err(format!("in the console: {}", said.join("\n")).into()) }
+        if said.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("in the console: {}", said.join("\n")).into())
+        }
     }
 }
 
 impl Drop for Page<'_> {
     fn drop(&mut self) {
-        let _ =
-            self.browser.ask("", "Target.disposeBrowserContext", &json!({"browserContextId": self.context}));
+        let _ = self.browser.ask(
+            "",
+            "Target.disposeBrowserContext",
+            &json!({"browserContextId": self.context}),
+        );
     }
 }

@@ -16,15 +16,17 @@ mod connection;
 
 use connection::ProxiedConnection;
 
-/// Further connections are refused. The buffers of a connection are bounded, so the memory of the proxy is too.
+/// Further connections are refused. The buffers of a connection are bounded, so the memory of the proxy is
+/// too.
 const MAX_CONNECTIONS: usize = 1_024;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A TCP proxy on loopback that forwards bytes between clients and one server, and simulates the faults of a network.
+/// A TCP proxy on loopback that forwards bytes between clients and one server, and simulates the faults of a
+/// network.
 ///
 /// Faults take effect at once, on existing and on later connections, and add up until [`heal`](Self::heal). A
-/// connection that has lost bytes is out of step with its protocol, so it never carries bytes again: it stays silent,
-/// and is reset when the fault ends.
+/// connection that has lost bytes is out of step with its protocol, so it never carries bytes again: it stays
+/// silent, and is reset when the fault ends.
 #[derive(Debug)]
 pub struct FaultProxy {
     shared: Arc<Inner>,
@@ -107,17 +109,26 @@ impl FaultProxy {
         let shared = Arc::new(Inner {
             port: Port::lock()?,
             upstream,
-            state: Mutex::new(State { listening: true, ..State::default() }),
+            state: Mutex::new(State {
+                listening: true,
+                ..State::default()
+            }),
             changed: Condvar::new(),
             connections: AtomicU64::new(0),
             passed: [AtomicU64::new(0), AtomicU64::new(0)],
             dropped: AtomicU64::new(0),
         });
+
         let listener = shared.listen()?;
         let acceptor = Arc::clone(&shared);
-        let acceptor =
-            thread::Builder::new().name("fault-proxy".into()).spawn(move || acceptor.accept(listener))?;
-        Ok(Self { shared, acceptor: Some(acceptor) })
+        let acceptor = thread::Builder::new()
+            .name("fault-proxy".into())
+            .spawn(move || acceptor.accept(listener))?;
+
+        Ok(Self {
+            shared,
+            acceptor: Some(acceptor),
+        })
     }
 
     /// The address for clients.
@@ -131,6 +142,7 @@ impl FaultProxy {
     pub fn traffic(&self) -> Traffic {
         let load = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
         let [to_server, to_client] = &self.shared.passed;
+
         Traffic {
             connections: load(&self.shared.connections),
             to_server: load(to_server),
@@ -139,48 +151,54 @@ impl FaultProxy {
         }
     }
 
-    /// Delays the bytes of one direction by this much, in order. Bytes that already wait follow a later change of the
-    /// delay, so a long delay and [`heal`](Self::heal) simulate a partition after which everything still arrives. At
-    /// most 1 MiB waits for each connection.
+    /// Delays the bytes of one direction by this much, in order. Bytes that already wait follow a later
+    /// change of the delay, so a long delay and [`heal`](Self::heal) simulate a partition after which
+    /// everything still arrives. At most 1 MiB waits for each connection.
     pub fn delay(&self, direction: Direction, delay: Duration) {
-        self.shared.change(|state| state.flow[direction as usize] = Flow::Delay(delay));
+        self.shared
+            .change(|state| state.flow[direction as usize] = Flow::Delay(delay));
     }
 
-    /// Drops the bytes of one direction. With [`Direction::ToClient`], the server executes requests, and their
-    /// responses are lost.
+    /// Drops the bytes of one direction. With [`Direction::ToClient`], the server executes requests, and
+    /// their responses are lost.
     pub fn drop_bytes(&self, direction: Direction) {
-        self.shared.change(|state| state.flow[direction as usize] = Flow::Drop);
+        self.shared
+            .change(|state| state.flow[direction as usize] = Flow::Drop);
     }
 
     /// Resets all current connections. Later ones are not affected.
     pub fn cut(&self) {
-        self.shared.change(|state| state.each_link(ProxiedConnection::cut));
+        self.shared
+            .change(|state| state.each_link(ProxiedConnection::cut));
     }
 
-    /// Refuses new connections, as if no server were running. Returns once the next one will be refused. Current
-    /// connections continue: [`cut`](Self::cut) ends them.
+    /// Refuses new connections, as if no server were running. Returns once the next one will be refused.
+    /// Current connections continue: [`cut`](Self::cut) ends them.
     pub fn refuse(&self) {
         self.shared.change(|state| state.door = AcceptMode::Shut);
-        // The acceptor blocks in `accept`, and this connection wakes it. It responds with `listening = false`.
+        // The acceptor blocks in `accept`, and this connection wakes it. It responds with
+        // `listening = false`.
         drop(TcpStream::connect_timeout(&self.addr(), CONNECT_DEADLINE));
         self.shared.wait_until(|state| !state.listening);
     }
 
-    /// Accepts new connections and never answers: the server does not see them. Bytes on current connections are
-    /// dropped.
+    /// Accepts new connections and never answers: the server does not see them. Bytes on current connections
+    /// are dropped.
     pub fn accept_only(&self) {
         self.reopen(AcceptMode::Mute, Flow::Drop);
     }
 
-    /// Ends all faults. Returns once the next connection will be accepted. Delayed bytes continue at once, and
-    /// connections that lost bytes are reset.
+    /// Ends all faults. Returns once the next connection will be accepted. Delayed bytes continue at once,
+    /// and connections that lost bytes are reset.
     pub fn heal(&self) {
         self.reopen(AcceptMode::Open, Flow::Pass);
-        self.shared.change(|state| state.each_link(ProxiedConnection::cut_if_broken));
+        self.shared
+            .change(|state| state.each_link(ProxiedConnection::cut_if_broken));
     }
 
     fn reopen(&self, door: AcceptMode, flow: Flow) {
-        self.shared.change(|state| (state.door, state.flow) = (door, [flow; 2]));
+        self.shared
+            .change(|state| (state.door, state.flow) = (door, [flow; 2]));
         self.shared.wait_until(|state| state.listening);
     }
 }
@@ -192,6 +210,7 @@ impl Drop for FaultProxy {
             state.each_link(ProxiedConnection::cut);
         });
         drop(TcpStream::connect_timeout(&self.addr(), CONNECT_DEADLINE));
+
         if let Some(acceptor) = self.acceptor.take() {
             let _ = acceptor.join();
         }
@@ -234,6 +253,7 @@ impl Inner {
                 }
                 state.door
             };
+
             if door == AcceptMode::Shut {
                 drop((accepted, listener.take()));
                 self.change(|state| state.listening = false);
@@ -261,6 +281,7 @@ impl Inner {
             }
             admitted
         });
+
         if !admitted || link.start(self, door == AcceptMode::Open).is_err() {
             link.cut();
         }
@@ -269,6 +290,9 @@ impl Inner {
 
 impl State {
     fn each_link(&mut self, f: impl Fn(&ProxiedConnection)) {
-        self.links.iter().filter_map(Weak::upgrade).for_each(|link| f(&link));
+        self.links
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|link| f(&link));
     }
 }

@@ -21,15 +21,20 @@ impl Test {
         })
     }
 
-    /// Like [`setup`](Self::setup) if `is_compiled`. Otherwise the tests are listed as ignored, for lack of `feature`.
+    /// Like [`setup`](Self::setup) if `is_compiled`. Otherwise the tests are listed as ignored, for lack of
+    /// `feature`.
     #[must_use]
     pub fn setup_if(is_compiled: bool, feature: &str) -> Setup<Self> {
-        if is_compiled { Self::setup() } else { Setup::not_compiled(feature) }
+        if is_compiled {
+            Self::setup()
+        } else {
+            Setup::not_compiled(feature)
+        }
     }
 }
 
-/// Makes a [`Suite`](crate::Suite) of test functions, for a program with `harness = false`. A function that no suite
-/// lists is dead code, which the compiler reports.
+/// Makes a [`Suite`](crate::Suite) of test functions, for a program with `harness = false`. A function that
+/// no suite lists is dead code, which the compiler reports.
 ///
 /// ```no_run
 /// use testkit::{Backend, Test, Trials, block_on, tests};

@@ -1,7 +1,7 @@
 use std::panic::resume_unwind;
 
-/// Runs a handler with one argument as a web server does, on any thread of a runtime. A test that calls it proves that
-/// services can use the code inside the handler.
+/// Runs a handler with one argument as a web server does, on any thread of a runtime. A test that calls it
+/// proves that services can use the code inside the handler.
 ///
 /// # Panics
 ///
@@ -10,5 +10,7 @@ pub async fn answered<F, T>(handler: impl Fn(T) -> F + Clone + Send + Sync + 'st
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    tokio::spawn(handler(state)).await.unwrap_or_else(|ended| resume_unwind(ended.into_panic()))
+    tokio::spawn(handler(state))
+        .await
+        .unwrap_or_else(|ended| resume_unwind(ended.into_panic()))
 }

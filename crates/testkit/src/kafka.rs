@@ -9,8 +9,8 @@ use std::{
 
 use launcher::{Port, Server, backends_home};
 
-/// Further listeners of a broker have ports that are this far below its own. Ports above may be in use by outgoing
-/// connections.
+/// Further listeners of a broker have ports that are this far below its own. Ports above may be in use by
+/// outgoing connections.
 const OTHERS: u16 = 10_000;
 
 /// A Kafka broker that belongs to one test, and keeps one replica of everything.
@@ -25,22 +25,25 @@ impl KafkaServer {
     ///
     /// # Errors
     ///
-    /// Returns the reason and the remedy in one line if there is none, in the form that [`Setup::at`](crate::Setup::at)
-    /// accepts.
+    /// Returns the reason and the remedy in one line if there is none, in the form that
+    /// [`Setup::at`](crate::Setup::at) accepts.
     pub fn find() -> Result<String, String> {
         let jars = backends_home().join("dist/kafka");
-        let has_java =
-            Command::new(java()).arg("-version").output().is_ok_and(|output| output.status.success());
+        let has_java = Command::new(java())
+            .arg("-version")
+            .output()
+            .is_ok_and(|output| output.status.success());
+
         match has_java && jars.is_dir() {
             true => Ok(jars.to_string_lossy().into_owned()),
             false => Err("no Kafka: scripts/backends up kafka".to_owned()),
         }
     }
 
-    /// Starts a broker that is its own controller. `settings` has lines of `server.properties`; the last value of a
-    /// name applies. They may contain `{first}` for the address of the broker, `{second}` and `{third}` for its
-    /// [`others`](Self::others), and `{controller}` for the address of the controller. `users` has the format of
-    /// `kafka-storage format --add-scram`.
+    /// Starts a broker that is its own controller. `settings` has lines of `server.properties`; the last
+    /// value of a name applies. They may contain `{first}` for the address of the broker, `{second}` and
+    /// `{third}` for its [`others`](Self::others), and `{controller}` for the address of the controller.
+    /// `users` has the format of `kafka-storage format --add-scram`.
     ///
     /// # Errors
     ///
@@ -49,7 +52,10 @@ impl KafkaServer {
         let alone = "default.replication.factor=1\noffsets.topic.replication.factor=1\n";
         let controller = Port::lock()?;
         let server = start(jars, 1, controller.number(), &format!("{alone}{settings}"), users)?;
-        Ok(Self { server, _controller: Some(controller) })
+        Ok(Self {
+            server,
+            _controller: Some(controller),
+        })
     }
 
     /// Starts a cluster of two brokers with two replicas of everything; the first is the controller.
@@ -61,9 +67,16 @@ impl KafkaServer {
         let controller = Port::lock()?;
         let first = start(jars, 1, controller.number(), "", &[])?;
         let second = start(jars, 2, controller.number(), "", &[])?;
+
         Ok([
-            Self { server: first, _controller: Some(controller) },
-            Self { server: second, _controller: None },
+            Self {
+                server: first,
+                _controller: Some(controller),
+            },
+            Self {
+                server: second,
+                _controller: None,
+            },
         ])
     }
 
@@ -84,8 +97,8 @@ impl KafkaServer {
         others(self.addr().port())
     }
 
-    /// Lets everyone read a topic. If an authorizer is configured, the first permission on a topic revokes all others,
-    /// except the one to describe it.
+    /// Lets everyone read a topic. If an authorizer is configured, the first permission on a topic revokes
+    /// all others, except the one to describe it.
     ///
     /// # Errors
     ///
@@ -106,9 +119,13 @@ impl KafkaServer {
     /// Sends a raw request, since Kafka's own tool takes seconds to start.
     fn allow(&self, topic: &str, operation: u8) -> io::Result<()> {
         let text = |text: &str| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat();
-        let (topic, who, host) = (text(topic), text("User:ANONYMOUS"), text("*"));
+        let topic = text(topic);
+        let who = text("User:ANONYMOUS");
+        let host = text("*");
+
         let parts: [&[u8]; 6] = [
-            // API key 30 (`CreateAcls`), version 1, correlation id 1, no client id; one permission, on a topic.
+            // API key 30 (`CreateAcls`), version 1, correlation id 1, no client id; one permission, on a
+            // topic.
             &[0, 30, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0, 0, 0, 1, 2],
             &topic,
             &[3],
@@ -116,13 +133,16 @@ impl KafkaServer {
             &host,
             &[operation, 3],
         ];
+
         let request = parts.concat();
         let mut stream = TcpStream::connect(self.addr())?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
         stream.write_all(&[&(request.len() as u32).to_be_bytes()[..], &request].concat())?;
+
         // Length, correlation id, throttle time, number of results, and the error code of the first.
         let mut answer = [0; 18];
         stream.read_exact(&mut answer)?;
+
         match answer[16..] {
             [0, 0] => Ok(()),
             _ => Err(io::Error::other(format!("the right was refused: {answer:?}"))),
@@ -132,7 +152,9 @@ impl KafkaServer {
 
 impl std::fmt::Debug for KafkaServer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KafkaServer").field("addr", &self.addr()).finish_non_exhaustive()
+        f.debug_struct("KafkaServer")
+            .field("addr", &self.addr())
+            .finish_non_exhaustive()
     }
 }
 
@@ -146,8 +168,8 @@ fn java() -> PathBuf {
     fs::canonicalize(backends_home().join("bin/java")).unwrap_or_else(|_| "java".into())
 }
 
-/// The optimising compiler is off: it would take 40 % of the processor time, and a test is over before that pays. The
-/// jars have been checked against their hashes, so their classes need no verification.
+/// The optimising compiler is off: it would take 40 % of the processor time, and a test is over before that
+/// pays. The jars have been checked against their hashes, so their classes need no verification.
 fn options(jars: &str) -> [String; 8] {
     let jars = format!("{jars}/*");
     [
@@ -163,7 +185,8 @@ fn options(jars: &str) -> [String; 8] {
     .map(str::to_owned)
 }
 
-/// Starts the broker with this id. The first one is the controller, too, and listens on the port `controller` as such.
+/// Starts the broker with this id. The first one is the controller, too, and listens on the port `controller`
+/// as such.
 fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) -> io::Result<Server> {
     let arguments = |port: u16, data: &Path| {
         let controller = format!("127.0.0.1:{controller}");
@@ -171,6 +194,7 @@ fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) ->
             1 => ("broker,controller", format!(",CONTROLLER://{controller}")),
             _ => ("broker", String::new()),
         };
+
         let file = data.join("server.properties");
         let properties = format!(
             "node.id={id}\nprocess.roles={roles}\nlisteners=PLAINTEXT://127.0.0.1:{port}{other}\n\
@@ -184,14 +208,33 @@ fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) ->
                 .replace("{third}", &others(port)[1].to_string())
                 .replace("{controller}", &controller),
         );
+
         let file = file.to_string_lossy().into_owned();
-        let format = ["kafka.tools.StorageTool", "format", "-t", "b3duLWNsdXN0ZXItMTIzNA", "-c", &file];
+        let format = [
+            "kafka.tools.StorageTool",
+            "format",
+            "-t",
+            "b3duLWNsdXN0ZXItMTIzNA",
+            "-c",
+            &file,
+        ];
+
         let users = users.iter().flat_map(|&user| ["--add-scram", user]);
         // If this fails, the server fails too, and reports why.
-        let _ = fs::write(&file, properties)
-            .and_then(|()| Command::new(java()).args(options(jars)).args(format).args(users).output());
-        options(jars).into_iter().chain(["kafka.Kafka".to_owned(), file]).collect()
+        let _ = fs::write(&file, properties).and_then(|()| {
+            Command::new(java())
+                .args(options(jars))
+                .args(format)
+                .args(users)
+                .output()
+        });
+
+        options(jars)
+            .into_iter()
+            .chain(["kafka.Kafka".to_owned(), file])
+            .collect()
     };
+
     Server::start(java(), arguments, answers)
 }
 

@@ -9,8 +9,8 @@ const INPUTS: u64 = 5_000;
 /// Bytes that often have a meaning, in text or as the limit of a number.
 const SPECIAL: &[u8] = b"\0\x01\x7f\x80\xff\r\n \"%,-./019:?@";
 
-/// Calls `check` with each sample, and with thousands of inputs that differ from a sample by a few edits. The inputs are
-/// the same in every run.
+/// Calls `check` with each sample, and with thousands of inputs that differ from a sample by a few edits. The
+/// inputs are the same in every run.
 ///
 /// # Panics
 ///

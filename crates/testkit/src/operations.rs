@@ -1,8 +1,9 @@
 //! Seeded histories of what happens to a service in production, and a model that checks them.
 //!
-//! A [`History`] appends items, starts, stops and kills processes, and injects faults of the server. It also says how each call of the
-//! handler behaves: it succeeds, fails, is slow, computes without yielding, or hangs. An adapter implements [`Service`] for the pattern
-//! under test, and passes each delivery to [`Process::handle`]. The model then checks the recorded events against its [`Guarantees`]:
+//! A [`History`] appends items, starts, stops and kills processes, and injects faults of the server. It also
+//! says how each call of the handler behaves: it succeeds, fails, is slow, computes without yielding, or
+//! hangs. An adapter implements [`Service`] for the pattern under test, and passes each delivery to
+//! [`Process::handle`]. The model then checks the recorded events against its [`Guarantees`]:
 //!
 //! - Every accepted item is handled, or becomes a dead letter.
 //! - The items of a key are handled in order, and one at a time.
@@ -11,8 +12,8 @@
 //! - An item becomes a dead letter after the configured number of real failures, and no sooner.
 //! - After clean stops alone, nothing is handled twice.
 //!
-//! `HISTORIES=1000` sets the number of histories, and `HISTORY_SEED=17` the first seed. A failure prints its seed and its events. A seed
-//! fixes the operations, but not the scheduling of tasks.
+//! `HISTORIES=1000` sets the number of histories, and `HISTORY_SEED=17` the first seed. A failure prints its
+//! seed and its events. A seed fixes the operations, but not the scheduling of tasks.
 
 use std::{
     env,
@@ -41,8 +42,12 @@ use runner::Runner;
 use trace::Trace;
 pub use trace::{DeadLetter, Receipt};
 
-/// The adapter between histories and a pattern. It lives for one history, and owns the storage that outlives processes.
-#[expect(async_fn_in_trait, reason = "a history runs on one task, so its futures need not be `Send`")]
+/// The adapter between histories and a pattern. It lives for one history, and owns the storage that outlives
+/// processes.
+#[expect(
+    async_fn_in_trait,
+    reason = "a history runs on one task, so its futures need not be `Send`"
+)]
 pub trait Service {
     /// What runs in one process: a consumer, an engine, a reactor.
     type Instance;
@@ -69,7 +74,8 @@ pub trait Service {
         drop(instance);
     }
 
-    /// Submits items in their order, and returns a receipt for each. `instance` is one that runs, if any does.
+    /// Submits items in their order, and returns a receipt for each. `instance` is one that runs, if any
+    /// does.
     async fn append(&mut self, instance: Option<&Self::Instance>, items: &[Item]) -> Vec<Receipt>;
 
     /// Begins a fault of a real server. [`Process::request`] simulates faults by itself.
@@ -95,7 +101,8 @@ pub trait Service {
         Vec::new()
     }
 
-    /// Does what an operator has to do for all work to end, such as a replay. Called repeatedly at the end of a history.
+    /// Does what an operator has to do for all work to end, such as a replay. Called repeatedly at the end of
+    /// a history.
     ///
     /// # Errors
     ///
@@ -133,7 +140,11 @@ pub struct Histories {
 impl Histories {
     /// A series of `count` histories, unless the variable `HISTORIES` has another number.
     pub fn new(profile: Profile, count: u64) -> Self {
-        Self { profile, count: Self::requested().unwrap_or(count), concurrency: 1 }
+        Self {
+            profile,
+            count: Self::requested().unwrap_or(count),
+            concurrency: 1,
+        }
     }
 
     /// The number in the variable `HISTORIES`.
@@ -174,6 +185,7 @@ impl Histories {
                         if index >= self.count {
                             break;
                         }
+
                         if let Err(failed) = self.run_one(first + index, &open) {
                             let _ = failure.set(failed);
                         }
@@ -207,12 +219,18 @@ impl Histories {
 
 fn runtime(time: Time) -> std::io::Result<Runtime> {
     match time {
-        Time::Paused => Builder::new_current_thread().enable_time().start_paused(true).build(),
+        Time::Paused => Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build(),
         Time::Real => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     }
 }
 
 fn variable(name: &str) -> Option<u64> {
     let text = env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")),
+    )
 }

@@ -21,10 +21,15 @@ pub type Case = (&'static str, fn(&mut Browser, u32) -> Result<(), Failed>);
 #[must_use]
 pub fn trials(cases: &[Case]) -> Trials {
     let setup = Setup::asynchronous(async |&(_, test): &Case, browser| {
-        Browser::with(browser, |browser| WIDTHS.into_iter().try_for_each(|width| test(browser, width)))
+        Browser::with(browser, |browser| {
+            WIDTHS.into_iter().try_for_each(|width| test(browser, width))
+        })
     });
 
-    Suite::new(cases.to_vec(), |case| case.0).on(Backend::Chromium, setup).deadline(DEADLINE).into()
+    Suite::new(cases.to_vec(), |case| case.0)
+        .on(Backend::Chromium, setup)
+        .deadline(DEADLINE)
+        .into()
 }
 
 /// Serves the router that `make` returns for the address.
@@ -80,6 +85,12 @@ pub fn look(page: &mut Page<'_>) -> Result<(), Failed> {
             return display !== 'none';
         }).map(element => element.outerHTML)",
     )?;
-    assert_eq!(shown.as_array().map(Vec::len), Some(0), "shown though hidden: {shown}");
+
+    assert_eq!(
+        shown.as_array().map(Vec::len),
+        Some(0),
+        "shown though hidden: {shown}"
+    );
+
     page.check()
 }

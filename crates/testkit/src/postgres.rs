@@ -29,8 +29,8 @@ impl PostgresServer {
     ///
     /// # Errors
     ///
-    /// Returns the reason and the remedy in one line if there is none, in the form that [`Setup::at`](crate::Setup::at)
-    /// accepts.
+    /// Returns the reason and the remedy in one line if there is none, in the form that
+    /// [`Setup::at`](crate::Setup::at) accepts.
     pub fn find() -> Result<String, String> {
         let program = fs::canonicalize(backends_home().join("bin/postgres"));
         match program {
@@ -39,8 +39,8 @@ impl PostgresServer {
         }
     }
 
-    /// Starts a server with these settings, each in the form `name=value`. `login` is how connections log in, in the words of
-    /// `pg_hba.conf`: `host all all 127.0.0.1/32 trust`.
+    /// Starts a server with these settings, each in the form `name=value`. `login` is how connections log in,
+    /// in the words of `pg_hba.conf`: `host all all 127.0.0.1/32 trust`.
     ///
     /// # Errors
     ///
@@ -54,7 +54,13 @@ impl PostgresServer {
             fs::write(&password, "s3cret")?;
 
             run(tool(program, "initdb")
-                .args(["--username=postgres", "--encoding=UTF8", "--locale=C", "--no-sync", "--auth=trust"])
+                .args([
+                    "--username=postgres",
+                    "--encoding=UTF8",
+                    "--locale=C",
+                    "--no-sync",
+                    "--auth=trust",
+                ])
                 .arg(format!("--pwfile={}", password.display()))
                 .arg(directory))?;
 
@@ -84,16 +90,24 @@ impl PostgresServer {
                 format!("--port={port}"),
                 "--unix_socket_directories=".to_owned(),
             ]);
+
             arguments.extend(settings.iter().map(|setting| format!("--{setting}")));
             arguments
         };
+
         let server = Server::start(&command[0], arguments, answers);
 
         prepared?;
-        Ok(Self { server: server?, program: program.to_owned(), settings })
+
+        Ok(Self {
+            server: server?,
+            program: program.to_owned(),
+            settings,
+        })
     }
 
-    /// Runs statements as `postgres` by `psql`, and returns their rows as lines, with `|` between the columns.
+    /// Runs statements as `postgres` by `psql`, and returns their rows as lines, with `|` between the
+    /// columns.
     ///
     /// # Errors
     ///
@@ -105,7 +119,8 @@ impl PostgresServer {
             .arg(format!("--command={statements}")))
     }
 
-    /// Kills all processes of the server by SIGKILL, as a crash of the machine would; returns when they have ended.
+    /// Kills all processes of the server by SIGKILL, as a crash of the machine would; returns when they have
+    /// ended.
     ///
     /// # Errors
     ///
@@ -114,7 +129,11 @@ impl PostgresServer {
         let parent = self.server.pid().unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;
         self.server.kill()?;
-        let children = children.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
+
+        let children = children
+            .split_whitespace()
+            .filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
+
         for child in children {
             // Most end by themselves. The next start needs the memory that they share.
             let _ = kill_process(child, Signal::KILL);
@@ -123,6 +142,7 @@ impl PostgresServer {
                 Err(_) => Ok(()),
             })?;
         }
+
         Ok(())
     }
 
@@ -163,12 +183,16 @@ fn tool(postgres: &Path, name: &str) -> Command {
 fn run(command: &mut Command) -> io::Result<String> {
     let output = command.output()?;
     if !output.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+        return Err(io::Error::other(
+            String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        ));
     }
+
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The command that runs `program`, which refuses to run as root, as another user. The capability lets that user into folders of root.
+/// The command that runs `program`, which refuses to run as root, as another user. The capability lets that
+/// user into folders of root.
 fn as_user(program: &Path) -> Vec<String> {
     let setpriv = [
         "setpriv",
@@ -178,20 +202,30 @@ fn as_user(program: &Path) -> Vec<String> {
         "--inh-caps=+dac_override",
         "--ambient-caps=+dac_override",
     ];
-    let setpriv = setpriv.into_iter().filter(|_| getuid().is_root()).map(PathBuf::from);
-    setpriv.chain([program.to_owned()]).map(|word| word.to_string_lossy().into_owned()).collect()
+
+    let setpriv = setpriv
+        .into_iter()
+        .filter(|_| getuid().is_root())
+        .map(PathBuf::from);
+    setpriv
+        .chain([program.to_owned()])
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect()
 }
 
 /// Logs in, up to the question for the password.
 fn answers(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+
     // Length, version 3.0, and the user.
     stream.write_all(&[0, 0, 0, 23, 0, 3, 0, 0])?;
     stream.write_all(b"user\0postgres\0\0")?;
     let mut answer = [0; 100];
     let length = stream.read(&mut answer)?;
-    // A server that starts refuses every login by this code. One that wants TLS refuses this login by another.
+
+    // A server that starts refuses every login by this code. One that wants TLS refuses this login by
+    // another.
     match answer[..length].windows(5).any(|code| code == b"57P03") || length == 0 {
         true => Err(io::Error::other("the server is starting")),
         false => Ok(()),

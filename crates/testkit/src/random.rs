@@ -3,8 +3,8 @@ use std::{
     hash::{BuildHasher, Hasher},
 };
 
-/// A generator of random numbers that depend only on the seed, on every machine: `SplitMix64` (Steele, Lea, Flood,
-/// OOPSLA 2014).
+/// A generator of random numbers that depend only on the seed, on every machine: `SplitMix64` (Steele, Lea,
+/// Flood, OOPSLA 2014).
 #[derive(Clone, Debug)]
 pub struct SplitMix64(pub u64);
 
@@ -29,8 +29,8 @@ impl SplitMix64 {
     }
 }
 
-/// Returns `prefix_` followed by 16 hexadecimal digits that no other test has. Use it for keys, topics and keyspaces on
-/// a shared server.
+/// Returns `prefix_` followed by 16 hexadecimal digits that no other test has. Use it for keys, topics and
+/// keyspaces on a shared server.
 #[must_use]
 pub fn unique(prefix: &str) -> String {
     // The system seeds each `RandomState` differently.
@@ -40,5 +40,8 @@ pub fn unique(prefix: &str) -> String {
 #[test]
 fn the_numbers_are_those_of_the_reference_implementation() {
     let mut random = SplitMix64(1_234_567);
-    assert_eq!([random.bits(), random.bits()], [6_457_827_717_110_365_317, 3_203_168_211_198_807_973]);
+    assert_eq!(
+        [random.bits(), random.bits()],
+        [6_457_827_717_110_365_317, 3_203_168_211_198_807_973]
+    );
 }

@@ -2,14 +2,20 @@
 
 use tokio::{runtime::Builder, task::block_in_place, time};
 
-/// Runs `future` on a new runtime with one thread, as `#[tokio::test]` does. The caller may be in a runtime with several
-/// threads.
+/// Runs `future` on a new runtime with one thread, as `#[tokio::test]` does. The caller may be in a runtime
+/// with several threads.
 ///
 /// # Panics
 ///
 /// Panics if no runtime can be started.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    block_in_place(|| Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future))
+    block_in_place(|| {
+        Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime")
+            .block_on(future)
+    })
 }
 
 /// Runs `future` on a new runtime with this many worker threads.
@@ -26,8 +32,8 @@ pub fn block_on_threads<T>(workers: usize, future: impl Future<Output = T>) -> T
         .block_on(future)
 }
 
-/// Awaits a call that no server will answer, on a paused clock: its time-out ends as soon as the request is sent. A
-/// connection can therefore have a time-out that its other calls never reach, also on a busy machine.
+/// Awaits a call that no server will answer, on a paused clock: its time-out ends as soon as the request is
+/// sent. A connection can therefore have a time-out that its other calls never reach, also on a busy machine.
 ///
 /// The server may not have received the request yet when this returns.
 ///

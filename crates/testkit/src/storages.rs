@@ -2,8 +2,8 @@ use libtest_mimic::Failed;
 
 use crate::{Backend, Scratch, Setup, Suite};
 
-/// Creates a suite of one case, which gets each storage as the text for `backends::Backend::open`: `memory:`, a temporary
-/// folder, or the URL of a server. `storages` tells for each whether its feature is enabled.
+/// Creates a suite of one case, which gets each storage as the text for `backends::Backend::open`: `memory:`,
+/// a temporary folder, or the URL of a server. `storages` tells for each whether its feature is enabled.
 ///
 /// ```no_run
 /// use testkit::{Backend, Failed, on_storages};
@@ -29,7 +29,13 @@ pub fn on_storages(
             Backend::Disk => scenario(&Scratch::new()?.path().to_string_lossy()).await,
             _ => scenario(url).await,
         };
-        let setup = if is_compiled { Setup::asynchronous(run) } else { Setup::not_compiled(backend.name()) };
+
+        let setup = if is_compiled {
+            Setup::asynchronous(run)
+        } else {
+            Setup::not_compiled(backend.name())
+        };
+
         suite.on(backend, setup)
     })
 }

@@ -9,10 +9,10 @@ const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Runs every case of a suite on every backend, as trials named `[backend] case`.
 ///
-/// If a backend is not compiled in or not running, its trials are listed as ignored, with the reason; they fail if
-/// `REQUIRE_BACKENDS` names the backend. If a backend lacks a capability that a case needs, the trial is always listed
-/// as ignored, and is named again at the end. A trial that did not run therefore never looks as if it had passed.
-/// Filters work as in the standard harness: `-- '[redis]'`.
+/// If a backend is not compiled in or not running, its trials are listed as ignored, with the reason; they
+/// fail if `REQUIRE_BACKENDS` names the backend. If a backend lacks a capability that a case needs, the trial
+/// is always listed as ignored, and is named again at the end. A trial that did not run therefore never looks
+/// as if it had passed. Filters work as in the standard harness: `-- '[redis]'`.
 ///
 /// This is a complete `tests/conformance.rs` of a pattern, with `harness = false` in the manifest:
 ///
@@ -103,10 +103,14 @@ impl<C: 'static> Setup<C> {
             .at(Err(format!("not compiled in: --features {feature}")))
     }
 
-    /// Calls `run` with a case and the URL of the server, on a separate thread. The trial fails if `run` panics or
-    /// returns an error. If `run` needs a runtime, it must start one.
+    /// Calls `run` with a case and the URL of the server, on a separate thread. The trial fails if `run`
+    /// panics or returns an error. If `run` needs a runtime, it must start one.
     pub fn compiled(run: impl Fn(&C, &str) -> Result<(), Failed> + Send + Sync + 'static) -> Self {
-        Self { target: Target::Shared, gate: Box::new(|_| Ok(())), run: Arc::new(run) }
+        Self {
+            target: Target::Shared,
+            gate: Box::new(|_| Ok(())),
+            run: Arc::new(run),
+        }
     }
 
     /// Like [`compiled`](Self::compiled), for an asynchronous `run`. Each call gets a new runtime.
@@ -124,8 +128,8 @@ impl<C: 'static> Setup<C> {
         self
     }
 
-    /// Passes `found` to the cases instead of the server of [`Backend::locate`]: for tests that start private servers
-    /// from a program that may be missing. Has no effect if the backend is not compiled in.
+    /// Passes `found` to the cases instead of the server of [`Backend::locate`]: for tests that start private
+    /// servers from a program that may be missing. Has no effect if the backend is not compiled in.
     #[must_use]
     pub fn at(mut self, found: Result<String, String>) -> Self {
         if matches!(self.target, Target::Shared) {
@@ -146,19 +150,32 @@ impl<C: Send + Sync + 'static> Suite<C> {
         for case in &cases {
             assert!(names.insert(name(case)), "two cases are named {}", name(case));
         }
-        Self { cases: Arc::new(cases), name, rows: Vec::new(), deadline: DEADLINE }
+
+        Self {
+            cases: Arc::new(cases),
+            name,
+            rows: Vec::new(),
+            deadline: DEADLINE,
+        }
     }
 
     /// Adds the trials of all cases on `backend`.
     #[must_use]
     pub fn on(mut self, backend: Backend, setup: Setup<C>) -> Self {
         let cases = Arc::clone(&self.cases);
-        self.rows.push(BackendTrials { backend, variant: String::new(), setup, cases, name: self.name });
+        self.rows.push(BackendTrials {
+            backend,
+            variant: String::new(),
+            setup,
+            cases,
+            name: self.name,
+        });
+
         self
     }
 
-    /// Adds the trials of all cases on PostgreSQL, once with each isolation level as the default. Their names begin with `prefix`, and
-    /// with the level unless it is `READ COMMITTED`.
+    /// Adds the trials of all cases on PostgreSQL, once with each isolation level as the default. Their names
+    /// begin with `prefix`, and with the level unless it is `READ COMMITTED`.
     #[must_use]
     pub fn on_postgres(mut self, prefix: &str, setup: impl Fn() -> Setup<C>) -> Self {
         for level in Isolation::ALL {
@@ -182,12 +199,14 @@ impl<C: Send + Sync + 'static> Suite<C> {
                 name: self.name,
             });
         }
+
         self
     }
 
-    /// Adds the trials of all cases on every kind of `server`: with `Redis` also on Valkey and Redis Cluster, with `Kafka`
-    /// and `Scylla` also on their clusters. `run` gets the name that the flag `--backend` of a binary has for the server, a
-    /// case, and the URL. `is_compiled` tells whether the feature of the server is enabled.
+    /// Adds the trials of all cases on every kind of `server`: with `Redis` also on Valkey and Redis Cluster,
+    /// with `Kafka` and `Scylla` also on their clusters. `run` gets the name that the flag `--backend` of a
+    /// binary has for the server, a case, and the URL. `is_compiled` tells whether the feature of the server
+    /// is enabled.
     #[must_use]
     pub fn on_servers(
         self,
@@ -201,8 +220,14 @@ impl<C: Send + Sync + 'static> Suite<C> {
             Backend::Scylla => &[Backend::Scylla, Backend::ScyllaCluster],
             _ => &[server],
         };
+
         servers.iter().fold(self, |suite, &server| {
-            let flag = if server == Backend::Valkey { "redis" } else { server.name() };
+            let flag = if server == Backend::Valkey {
+                "redis"
+            } else {
+                server.name()
+            };
+
             let setup = match is_compiled {
                 true => Setup::compiled(move |case, url| run(flag, case, url)),
                 false => Setup::not_compiled(server.name()),
@@ -211,13 +236,15 @@ impl<C: Send + Sync + 'static> Suite<C> {
         })
     }
 
-    /// Adds the trials of all cases on each program that [`RedisServer::find`] knows. `setup` receives the program in
-    /// place of a URL, to start private servers.
+    /// Adds the trials of all cases on each program that [`RedisServer::find`] knows. `setup` receives the
+    /// program in place of a URL, to start private servers.
     #[must_use]
     pub fn on_own_redis(self, setup: impl Fn() -> Setup<C>) -> Self {
         [Backend::Redis, Backend::Valkey]
             .into_iter()
-            .fold(self, |suite, backend| suite.on(backend, setup().at(RedisServer::find(backend))))
+            .fold(self, |suite, backend| {
+                suite.on(backend, setup().at(RedisServer::find(backend)))
+            })
     }
 
     /// Adds the trials of another suite, for cases that run only on some backends.
@@ -227,7 +254,8 @@ impl<C: Send + Sync + 'static> Suite<C> {
         self
     }
 
-    /// Sets the time limit of a trial; the default is three minutes. A trial that exceeds it fails instead of hanging.
+    /// Sets the time limit of a trial; the default is three minutes. A trial that exceeds it fails instead of
+    /// hanging.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
@@ -241,12 +269,21 @@ impl<C: Send + Sync + 'static> Suite<C> {
     }
 
     fn trials(self, prefix: &str, arguments: &Arguments, required: &[Backend]) -> (Vec<Trial>, String) {
-        let (mut trials, mut summary) = (Vec::new(), String::new());
-        for BackendTrials { backend, variant, setup, cases, name } in self.rows {
+        let mut trials = Vec::new();
+        let mut summary = String::new();
+        for BackendTrials {
+            backend,
+            variant,
+            setup,
+            cases,
+            name,
+        } in self.rows
+        {
             let target = match setup.target {
                 Target::Shared => backend.locate(),
                 Target::Found(found) => found,
             };
+
             let mut gated = Vec::new();
             for (i, case) in cases.iter().enumerate() {
                 let name = name(case);
@@ -256,14 +293,17 @@ impl<C: Send + Sync + 'static> Suite<C> {
                         Plan::Gated(need)
                     }
                     (Ok(target), Ok(())) => {
-                        let (cases, run, target) =
-                            (Arc::clone(&cases), Arc::clone(&setup.run), target.clone());
+                        let cases = Arc::clone(&cases);
+                        let run = Arc::clone(&setup.run);
+                        let target = target.clone();
                         Plan::Run(Box::new(move || run(&cases[i], &target)))
                     }
-                    (Err(reason), Ok(())) => {
-                        Plan::Missing { reason: reason.clone(), required: required.contains(&backend) }
-                    }
+                    (Err(reason), Ok(())) => Plan::Missing {
+                        reason: reason.clone(),
+                        required: required.contains(&backend),
+                    },
                 };
+
                 trials.push(plan.trial(
                     backend,
                     &format!("{prefix}{variant}{name}"),
@@ -271,17 +311,28 @@ impl<C: Send + Sync + 'static> Suite<C> {
                     self.deadline,
                 ));
             }
+
             let total = cases.len();
             let ran = total - gated.len();
-            let variant = if variant.is_empty() { variant } else { format!(" as {variant}*") };
+
+            let variant = if variant.is_empty() {
+                variant
+            } else {
+                format!(" as {variant}*")
+            };
+
             summary += &match &target {
                 Err(reason) => format!("{backend:<15}0 of {total} cases{variant}: {reason}\n"),
                 Ok(_) if gated.is_empty() => format!("{backend:<15}{total} of {total} cases{variant}\n"),
                 Ok(_) => {
-                    format!("{backend:<15}{ran} of {total} cases{variant}, gated: {}\n", gated.join(", "))
+                    format!(
+                        "{backend:<15}{ran} of {total} cases{variant}, gated: {}\n",
+                        gated.join(", ")
+                    )
                 }
             };
         }
+
         (trials, summary)
     }
 }
@@ -294,9 +345,15 @@ pub struct Trials(Vec<(String, ListTrials)>);
 type ListTrials = Box<dyn FnOnce(&str, &Arguments, &[Backend]) -> (Vec<Trial>, String)>;
 
 impl Trials {
-    /// Adds the trials of a module, named `[backend] module::case`. Trials start in the order in which they were added.
+    /// Adds the trials of a module, named `[backend] module::case`. Trials start in the order in which they
+    /// were added.
     pub fn add(&mut self, module: &str, trials: Self) {
-        self.0.extend(trials.0.into_iter().map(|(prefix, list)| (format!("{module}::{prefix}"), list)));
+        self.0.extend(
+            trials
+                .0
+                .into_iter()
+                .map(|(prefix, list)| (format!("{module}::{prefix}"), list)),
+        );
     }
 
     /// Runs the trials that the arguments of the process select. Call this from `main`.
@@ -310,13 +367,16 @@ impl Trials {
                 return ExitCode::from(2);
             }
         };
-        let (mut trials, mut summary) = (Vec::new(), "cases that each backend can run here:\n".to_owned());
+
+        let mut trials = Vec::new();
+        let mut summary = "cases that each backend can run here:\n".to_owned();
         for (prefix, list) in self.0 {
             let (more, lines) = list(&prefix, &arguments, &required);
             trials.extend(more);
             let width = if prefix.is_empty() { 0 } else { 12 };
             summary.extend(lines.lines().map(|line| format!("{prefix:<width$}{line}\n")));
         }
+
         let conclusion = libtest_mimic::run(&arguments, trials);
         if !arguments.list && arguments.format != Some(FormatSetting::Json) {
             let _ = writeln!(std::io::stdout(), "{summary}");
@@ -350,31 +410,41 @@ enum Plan {
 impl Plan {
     fn trial(self, backend: Backend, name: &str, arguments: &Arguments, deadline: Duration) -> Trial {
         let asked_for = arguments.ignored || arguments.include_ignored;
-        // The flag is for runners that list trials before they run them. Without it, the harness shows the reason.
+        // The flag is for runners that list trials before they run them. Without it, the harness shows the
+        // reason.
         let ignored = match &self {
             Self::Run(_) => false,
             Self::Gated(_) => true,
             Self::Missing { required, .. } => !required,
         };
+
         let flag = ignored && (arguments.list || arguments.ignored);
         let thread = format!("[{backend}] {name}");
+
         let outcome = move || match self {
             Self::Run(run) => wait::within(deadline, &thread, run).map(|()| Completion::Completed),
             Self::Gated(need) => Ok(Completion::ignored_with(format!("needs {need}"))),
-            Self::Missing { reason, required: true } => {
-                Err(format!("required by REQUIRE_BACKENDS, but {reason}").into())
-            }
+            Self::Missing {
+                reason,
+                required: true,
+            } => Err(format!("required by REQUIRE_BACKENDS, but {reason}").into()),
             Self::Missing { reason, .. } if asked_for => Err(reason.into()),
             Self::Missing { reason, .. } => Ok(Completion::ignored_with(reason)),
         };
-        Trial::ignorable_test(name, outcome).with_kind(backend.name()).with_ignored_flag(flag)
+
+        Trial::ignorable_test(name, outcome)
+            .with_kind(backend.name())
+            .with_ignored_flag(flag)
     }
 }
 
 impl<C> fmt::Debug for Suite<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let backends: Vec<_> = self.rows.iter().map(|row| row.backend).collect();
-        f.debug_struct("Suite").field("cases", &self.cases.len()).field("backends", &backends).finish()
+        f.debug_struct("Suite")
+            .field("cases", &self.cases.len())
+            .field("backends", &backends)
+            .finish()
     }
 }
 

@@ -15,11 +15,14 @@ use libtest_mimic::Failed;
 /// Panics if the condition does not hold within `deadline`; the text contains `what`.
 pub fn eventually(deadline: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let holds = || if condition() { Ok(()) } else { Err(()) };
-    assert!(poll(deadline, holds).is_ok(), "{what}: still not so after {deadline:?}");
+    assert!(
+        poll(deadline, holds).is_ok(),
+        "{what}: still not so after {deadline:?}"
+    );
 }
 
-/// Runs `f` on a thread called `name`, and waits for it until `deadline`. After that, the thread continues until the
-/// process ends. A panic of the thread is passed on to the caller.
+/// Runs `f` on a thread called `name`, and waits for it until `deadline`. After that, the thread continues
+/// until the process ends. A panic of the thread is passed on to the caller.
 pub(crate) fn within<T: Send + 'static>(
     deadline: Duration,
     name: &str,
@@ -29,6 +32,7 @@ pub(crate) fn within<T: Send + 'static>(
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
         let _ = done.send(f());
     })?;
+
     match result.recv_timeout(deadline) {
         Ok(result) => result,
         Err(RecvTimeoutError::Timeout) => Err(format!("no result within {deadline:?}").into()),

@@ -25,10 +25,20 @@ fn main() -> ExitCode {
 
 /// A suite of two cases: one that runs on every backend, and one that the memory backend cannot pass.
 fn good() -> ExitCode {
-    let gate = |case: &&str| if *case == "survives" { Err("durable") } else { Ok(()) };
+    let gate = |case: &&str| {
+        if *case == "survives" {
+            Err("durable")
+        } else {
+            Ok(())
+        }
+    };
+
     Suite::new(vec!["counts", "survives"], |case| case)
         .on(Backend::Memory, Setup::compiled(|_, _| Ok(())).gated_by(gate))
-        .on(Backend::Redis, Setup::compiled(|_, url| expect("redis://explicit:1", url)))
+        .on(
+            Backend::Redis,
+            Setup::compiled(|_, url| expect("redis://explicit:1", url)),
+        )
         .on(
             Backend::Valkey,
             Setup::compiled(|_, program| expect("/bin/own", program)).at(Ok("/bin/own".into())),
@@ -47,6 +57,7 @@ fn bad(cases: &[&'static str], deadline: Duration) -> ExitCode {
         }
         _ => Err("no good".into()),
     };
+
     Suite::new(cases.to_vec(), |case| case)
         .on(Backend::Memory, Setup::compiled(run))
         .deadline(deadline)
@@ -54,7 +65,11 @@ fn bad(cases: &[&'static str], deadline: Duration) -> ExitCode {
 }
 
 fn expect(wanted: &str, got: &str) -> Result<(), Failed> {
-    if got == wanted { Ok(()) } else { Err(format!("got {got}, not {wanted}").into()) }
+    if got == wanted {
+        Ok(())
+    } else {
+        Err(format!("got {got}, not {wanted}").into())
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -83,23 +98,30 @@ const CHECKS: &[Check] = &[
         run.exits(101)?;
         run.prints("required by REQUIRE_BACKENDS, but not compiled in: --features kafka")
     }),
-    Check("an_unknown_required_name_is_an_error_that_names_the_known", || {
-        let run = Run::of("good", &[], &[("REQUIRE_BACKENDS", "redis,mysql")])?;
-        run.exits(2)?;
-        run.prints(
-            "error: REQUIRE_BACKENDS: unknown backend \"mysql\": known are memory, disk, redis, valkey",
-        )
-    }),
-    Check("a_gated_case_is_ignored_even_where_required_and_summed_up", || {
-        let run = Run::of("good", &["[memory]"], &[("REQUIRE_BACKENDS", "memory")])?;
-        run.exits(0)?;
-        run.prints("[memory] survives ... ignored (needs durable)")?;
-        run.prints("memory 1 of 2 cases, gated: survives (needs durable)")
-    }),
+    Check(
+        "an_unknown_required_name_is_an_error_that_names_the_known",
+        || {
+            let run = Run::of("good", &[], &[("REQUIRE_BACKENDS", "redis,mysql")])?;
+            run.exits(2)?;
+            run.prints(
+                "error: REQUIRE_BACKENDS: unknown backend \"mysql\": known are memory, disk, redis, valkey",
+            )
+        },
+    ),
+    Check(
+        "a_gated_case_is_ignored_even_where_required_and_summed_up",
+        || {
+            let run = Run::of("good", &["[memory]"], &[("REQUIRE_BACKENDS", "memory")])?;
+            run.exits(0)?;
+            run.prints("[memory] survives ... ignored (needs durable)")?;
+            run.prints("memory 1 of 2 cases, gated: survives (needs durable)")
+        },
+    ),
     Check("an_explicit_url_is_what_the_case_gets", || {
         let run = Run::of("good", &["[redis]"], &[("REDIS_TEST_URL", "redis://explicit:1")])?;
         run.exits(0)?;
         run.prints("2 passed; 0 failed; 0 ignored")?;
+
         // A server that is named explicitly is required: if it were missing, the trial would have to fail.
         let run = Run::of("good", &["[redis]"], &[("REDIS_TEST_URL", "redis://other:1")])?;
         run.exits(101)?;
@@ -109,12 +131,19 @@ const CHECKS: &[Check] = &[
         let run = Run::of("good", &["--list", "--ignored"], &[])?;
         run.exits(0)?;
         let lists = |name| run.prints(name);
-        ["[redis] counts: test", "[kafka] survives: test", "[memory] survives: test"]
-            .into_iter()
-            .try_for_each(lists)?;
+
+        [
+            "[redis] counts: test",
+            "[kafka] survives: test",
+            "[memory] survives: test",
+        ]
+        .into_iter()
+        .try_for_each(lists)?;
+
         if run.output.contains("[memory] counts") {
             return Err(format!("lists what would run: {}", run.output).into());
         }
+
         let run = Run::of("good", &["--include-ignored"], &[])?;
         run.exits(101)?;
         run.prints("3 passed; 4 failed; 1 ignored")
@@ -125,6 +154,7 @@ const CHECKS: &[Check] = &[
         run.prints("test panicked: told to")?;
         run.prints("no good")?;
         run.prints("0 passed; 2 failed")?;
+
         let run = Run::of("hanging", &[], &[])?;
         run.exits(101)?;
         run.prints("no result within 50ms")
@@ -146,13 +176,24 @@ impl Run {
         for backend in Backend::ALL {
             command.env_remove(backend.url_variable());
         }
-        command.env_remove("REQUIRE_BACKENDS").env("BACKENDS_HOME", home.path()).env(SUITE, suite);
+
+        command
+            .env_remove("REQUIRE_BACKENDS")
+            .env("BACKENDS_HOME", home.path())
+            .env(SUITE, suite);
+
         let done = command.args(arguments).envs(variables.iter().copied()).output()?;
-        let text =
-            [done.stdout, done.stderr].map(|stream| String::from_utf8_lossy(&stream).into_owned()).concat();
+        let text = [done.stdout, done.stderr]
+            .map(|stream| String::from_utf8_lossy(&stream).into_owned())
+            .concat();
+
         Ok(Self {
             code: done.status.code(),
-            output: text.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" "),
+            output: text
+                .split(' ')
+                .filter(|word| !word.is_empty())
+                .collect::<Vec<_>>()
+                .join(" "),
         })
     }
 

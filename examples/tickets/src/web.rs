@@ -32,12 +32,22 @@ struct App {
 }
 
 pub(crate) fn router(sales: Sales, limiter: SharedLimiter, sold: View<Sold>) -> Router {
-    let pages = SimpleCache::builder().time_to_live(Duration::from_secs(1)).build();
+    let pages = SimpleCache::builder()
+        .time_to_live(Duration::from_secs(1))
+        .build();
 
     Router::new()
         .route("/{concert}", get(show_concert))
-        .route("/{concert}/{customer}/{number}", get(check_ticket).put(buy_ticket))
-        .with_state(Arc::new(App { sales, limiter, sold, pages }))
+        .route(
+            "/{concert}/{customer}/{number}",
+            get(check_ticket).put(buy_ticket),
+        )
+        .with_state(Arc::new(App {
+            sales,
+            limiter,
+            sold,
+            pages,
+        }))
 }
 
 /// Says how many seats are left. The answer may be a second old.
@@ -59,16 +69,32 @@ async fn buy_ticket(
     Path([concert, customer, number]): Path<[String; 3]>,
 ) -> Result<String> {
     let Some(order) = order_id(&concert, &customer, &number) else {
-        return Err(reply(StatusCode::NOT_FOUND, "no such concert, or a customer with a dot"));
+        return Err(reply(
+            StatusCode::NOT_FOUND,
+            "no such concert, or a customer with a dot",
+        ));
     };
+
     if !app.limiter.allow(&customer).await? {
-        return Err(reply(StatusCode::TOO_MANY_REQUESTS, "too many orders, try again later"));
+        return Err(reply(
+            StatusCode::TOO_MANY_REQUESTS,
+            "too many orders, try again later",
+        ));
     }
 
     // After the timeout, the saga continues in the background.
-    let sale = Sale { order: order.clone(), concert, customer, seat: 0 };
+    let sale = Sale {
+        order: order.clone(),
+        concert,
+        customer,
+        seat: 0,
+    };
+
     let Ok(ended) = timeout(ORDER_TIMEOUT, app.sales.execute_or_join(order, sale)).await else {
-        return Err(reply(StatusCode::ACCEPTED, "the order is still in progress, ask again"));
+        return Err(reply(
+            StatusCode::ACCEPTED,
+            "the order is still in progress, ask again",
+        ));
     };
 
     match ended? {

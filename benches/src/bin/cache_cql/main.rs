@@ -92,7 +92,9 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     );
     admin.query_unpaged(create, ()).await?;
     let met = compare(args, &format!("{}/{keyspace}", args.url)).await;
-    admin.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
+    admin
+        .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+        .await?;
     met
 }
 
@@ -104,7 +106,9 @@ async fn compare(args: &Args, url: &str) -> Result<bool, BoxError> {
     let source: Arc<CqlSource<u64, Bytes>> = Arc::new(CqlSource::create(connect(url).await?, "rows").await?);
     let clock = PreciseClock::new();
     let start = clock.now();
-    let written = source.store_many((0..args.rows).map(|key| (key, VALUE)), 128).await?;
+    let written = source
+        .store_many((0..args.rows).map(|key| (key, VALUE)), 128)
+        .await?;
     let per_second = written as f64 / clock.now().since(start).as_secs_f64();
     let load = Machine::this().load.unwrap_or(f64::NAN);
     bench::print(&format!(
@@ -135,7 +139,13 @@ async fn compare(args: &Args, url: &str) -> Result<bool, BoxError> {
 }
 
 fn report(name: &str, rounds: &[Vec<f64>]) -> Result<bool, BoxError> {
-    let ratios = |bare: usize| rounds[0].iter().zip(&rounds[bare]).map(|(ours, bare)| ours / bare).collect();
+    let ratios = |bare: usize| {
+        rounds[0]
+            .iter()
+            .zip(&rounds[bare])
+            .map(|(ours, bare)| ours / bare)
+            .collect()
+    };
     let [rate, bare, other] = [0, 1, 2].map(|subject| Spread::of(rounds[subject].clone()));
     let (ratio, to_other) = (Spread::of(ratios(1)), Spread::of(ratios(2)));
     let met = ratio.median >= BAR;
@@ -160,7 +170,9 @@ async fn timed(args: &Args, subjects: &Arc<Subjects>, subject: Subject, round: u
             tokio::spawn(async move {
                 for index in 0..each {
                     let number = (round << 32) + task * each + index;
-                    subjects.ask(subject, number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % rows).await?;
+                    subjects
+                        .ask(subject, number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % rows)
+                        .await?;
                 }
                 Ok::<(), BoxError>(())
             })
@@ -199,27 +211,42 @@ impl Subjects {
             Subject::Load => self.source.load(&key).await?.value,
             Subject::Select => {
                 let rows = self.session.execute_unpaged(&self.select, (bytes(),)).await?;
-                rows.into_rows_result()?.maybe_first_row::<(Bytes,)>()?.map(|(value,)| value)
+                rows.into_rows_result()?
+                    .maybe_first_row::<(Bytes,)>()?
+                    .map(|(value,)| value)
             }
             Subject::SelectWithTime => {
-                let rows = self.session.execute_unpaged(&self.select_with_time, (bytes(),)).await?;
-                rows.into_rows_result()?.maybe_first_row::<(Bytes, i64)>()?.map(|(value, _)| value)
+                let rows = self
+                    .session
+                    .execute_unpaged(&self.select_with_time, (bytes(),))
+                    .await?;
+                rows.into_rows_result()?
+                    .maybe_first_row::<(Bytes, i64)>()?
+                    .map(|(value, _)| value)
             }
             Subject::Store => {
                 self.source.store(&key, Some(&VALUE)).await?;
                 return Ok(());
             }
             Subject::Insert => {
-                self.session.execute_unpaged(&self.insert, (bytes(), &VALUE)).await?;
+                self.session
+                    .execute_unpaged(&self.insert, (bytes(), &VALUE))
+                    .await?;
                 return Ok(());
             }
             Subject::InsertAtTime => {
                 let time = UNIX_EPOCH.elapsed()?.as_micros() as i64;
-                self.session.execute_unpaged(&self.insert_at_time, (bytes(), &VALUE, time)).await?;
+                self.session
+                    .execute_unpaged(&self.insert_at_time, (bytes(), &VALUE, time))
+                    .await?;
                 return Ok(());
             }
         };
-        if value.is_some_and(|value| value == VALUE) { Ok(()) } else { Err("a row is missing".into()) }
+        if value.is_some_and(|value| value == VALUE) {
+            Ok(())
+        } else {
+            Err("a row is missing".into())
+        }
     }
 }
 
@@ -234,7 +261,11 @@ impl Spread {
     fn of(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let at = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
-        Self { low: at(0), median: at(values.len() / 2), high: at(values.len().saturating_sub(1)) }
+        Self {
+            low: at(0),
+            median: at(values.len() / 2),
+            high: at(values.len().saturating_sub(1)),
+        }
     }
 }
 

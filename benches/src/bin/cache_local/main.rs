@@ -51,7 +51,11 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<Verdict, BoxError> {
     let (rounds, slot, warmup, requests) = if args.quick { (5, 8, 4, 1) } else { (9, 30, 12, 4) };
     let millis = Duration::from_millis;
-    let effort = Effort { rounds, slot: millis(slot.max(args.slot_ms)), warmup: millis(warmup) };
+    let effort = Effort {
+        rounds,
+        slot: millis(slot.max(args.slot_ms)),
+        warmup: millis(warmup),
+    };
     let wanted = |name: &str| name.contains(&args.only);
     let mut times = Report::begin(&PEERS, effort);
     hits::cases(effort, &wanted, &mut times.cases)?;
@@ -65,6 +69,12 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
         fs::write(path, json).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     bench::print(&measured.times.to_string())?;
-    measured.rates.iter().try_for_each(|rates| bench::print(&rates.to_string()))?;
-    Ok(measured.times.verdict().and(measured.rates.iter().all(Rates::met).into()))
+    measured
+        .rates
+        .iter()
+        .try_for_each(|rates| bench::print(&rates.to_string()))?;
+    Ok(measured
+        .times
+        .verdict()
+        .and(measured.rates.iter().all(Rates::met).into()))
 }

@@ -41,8 +41,10 @@ struct Rate {
 }
 
 pub(crate) fn measure(requests: u64, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<Rates>, BoxError> {
-    let sequences =
-        [("rate, zipf:0.99", false, [1.0, 4.0]), ("rate, zipf:0.99 with scans", true, [2.0, 4.0])];
+    let sequences = [
+        ("rate, zipf:0.99", false, [1.0, 4.0]),
+        ("rate, zipf:0.99 with scans", true, [2.0, 4.0]),
+    ];
     let mut all = Vec::new();
     for (name, scans, bars) in sequences {
         if wanted(name) {
@@ -90,14 +92,25 @@ fn run(name: &'static str, keys: &[u64], len: impl Fn() -> usize + Sync, read: i
         let hits = counted.iter().filter(|key| read(**key)).count();
         ended.store(true, Ordering::Relaxed);
         let percent = 100.0 * hits as f64 / counted.len() as f64;
-        Rate { name, percent, most_entries: watch.join().expect("the count of entries does not panic") }
+        Rate {
+            name,
+            percent,
+            most_entries: watch.join().expect("the count of entries does not panic"),
+        }
     })
 }
 
 /// Uses the store in the same way as a cache: a miss takes a lease, and then fills the entry.
 fn ours(name: &'static str, policy: Policy, keys: &[u64]) -> Result<Rate, BoxError> {
-    let memory = Memory::builder().capacity(CAPACITY).policy(policy).build::<u64, u64>()?;
-    let wish = Wish { token: Token(NonZeroU64::MIN), ttl: TTL, seen: None };
+    let memory = Memory::builder()
+        .capacity(CAPACITY)
+        .policy(policy)
+        .build::<u64, u64>()?;
+    let wish = Wish {
+        token: Token(NonZeroU64::MIN),
+        ttl: TTL,
+        seen: None,
+    };
     let rate = run(
         name,
         keys,
@@ -112,7 +125,10 @@ fn ours(name: &'static str, policy: Policy, keys: &[u64]) -> Result<Rate, BoxErr
     );
     if rate.most_entries > CAPACITY {
         let seen = rate.most_entries;
-        return Err(Broken(format!("{seen} entries were seen where there is room for {CAPACITY}")).into());
+        return Err(Broken(format!(
+            "{seen} entries were seen where there is room for {CAPACITY}"
+        ))
+        .into());
     }
     Ok(rate)
 }
@@ -134,7 +150,10 @@ fn quick_cache(keys: &[u64]) -> Rate {
 }
 
 fn moka(keys: &[u64]) -> Rate {
-    let cache = moka::sync::Cache::builder().max_capacity(CAPACITY as u64).time_to_live(TTL).build();
+    let cache = moka::sync::Cache::builder()
+        .max_capacity(CAPACITY as u64)
+        .time_to_live(TTL)
+        .build();
     run(
         "moka",
         keys,
@@ -152,7 +171,9 @@ fn moka(keys: &[u64]) -> Rate {
 impl Rates {
     /// Whether both policies of this workspace meet their targets.
     pub(crate) fn met(&self) -> bool {
-        [0, 1].into_iter().all(|ours| self.behind(ours) <= self.bars[ours])
+        [0, 1]
+            .into_iter()
+            .all(|ours| self.behind(ours) <= self.bars[ours])
     }
 
     /// By how many percentage points the policy is behind moka.
@@ -164,13 +185,34 @@ impl Rates {
 
 impl fmt::Display for Rates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "\n| {} | hits | behind moka | bar | | most entries of {CAPACITY} |", self.name)?;
+        writeln!(
+            f,
+            "\n| {} | hits | behind moka | bar | | most entries of {CAPACITY} |",
+            self.name
+        )?;
         writeln!(f, "|---|---|---|---|---|---|")?;
-        for (place, Rate { name, percent, most_entries }) in self.rates.iter().enumerate() {
+        for (
+            place,
+            Rate {
+                name,
+                percent,
+                most_entries,
+            },
+        ) in self.rates.iter().enumerate()
+        {
             let behind = self.behind(place);
-            let bar = self.bars.get(place).map_or_else(String::new, |bar| format!("<= {bar}"));
-            let met = self.bars.get(place).map_or("", |bar| if behind <= *bar { "met" } else { "MISSED" });
-            writeln!(f, "| {name} | {percent:.2} % | {behind:.2} | {bar} | {met} | {most_entries} |")?;
+            let bar = self
+                .bars
+                .get(place)
+                .map_or_else(String::new, |bar| format!("<= {bar}"));
+            let met = self
+                .bars
+                .get(place)
+                .map_or("", |bar| if behind <= *bar { "met" } else { "MISSED" });
+            writeln!(
+                f,
+                "| {name} | {percent:.2} % | {behind:.2} | {bar} | {met} | {most_entries} |"
+            )?;
         }
         Ok(())
     }

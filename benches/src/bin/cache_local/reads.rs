@@ -26,11 +26,21 @@ pub(crate) fn cases(
     reports: &mut Vec<CaseReport>,
 ) -> Result<(), BoxError> {
     for threads in [1, 2] {
-        let inputs = Inputs::new((0..KEYS).collect(), KeyDistribution::Zipf { exponent: 0.99 }, threads)?;
+        let inputs = Inputs::new(
+            (0..KEYS).collect(),
+            KeyDistribution::Zipf { exponent: 0.99 },
+            threads,
+        )?;
         let mut run = |what: &str, bar, subjects| {
             let name = format!("read-through {what}, {threads} thr");
             if wanted(&name) {
-                let case = Case { name, inputs: &inputs, outcome: Outcome::Allow, subjects, bar: Some(bar) };
+                let case = Case {
+                    name,
+                    inputs: &inputs,
+                    outcome: Outcome::Allow,
+                    subjects,
+                    bar: Some(bar),
+                };
                 reports.push(case.run(effort)?);
             }
             Ok::<(), BoxError>(())
@@ -44,7 +54,9 @@ pub(crate) fn cases(
 /// Returns caches that read `choose(key)`, and check the value.
 fn subjects(choose: impl Fn(u64) -> u64 + Copy + Sync + 'static) -> Result<Vec<Subject<u64>>, BoxError> {
     let source = ReadOnly::new(Reads::Latest, |key: u64| ready(Ok(Row::new(key, Version::MAX))));
-    let ours = Cache::builder(source, Memory::builder().capacity(CAPACITY).build()?).ttl(TTL).build()?;
+    let ours = Cache::builder(source, Memory::builder().capacity(CAPACITY).build()?)
+        .ttl(TTL)
+        .build()?;
     let peer = quick_cache::sync::Cache::<u64, u64>::new(CAPACITY);
     Ok(vec![
         Subject::new("Cache::get", Role::Ours, move |key| {

@@ -32,8 +32,14 @@ pub(crate) fn cases(
     reports: &mut Vec<CaseReport>,
 ) -> Result<(), BoxError> {
     let zipf = KeyDistribution::Zipf { exponent: 0.99 };
-    let short = Effort { slot: effort.slot.max(SLOT_OF_HITS), ..effort };
-    let long = Effort { slot: effort.slot.max(SLOT_OF_MISSES), ..effort };
+    let short = Effort {
+        slot: effort.slot.max(SLOT_OF_HITS),
+        ..effort
+    };
+    let long = Effort {
+        slot: effort.slot.max(SLOT_OF_MISSES),
+        ..effort
+    };
 
     for threads in [1, 2] {
         let numbers = Inputs::new((0..KEYS).collect(), zipf, threads)?;
@@ -44,8 +50,22 @@ pub(crate) fn cases(
             let name = |what: &str| format!("get_with, {threads} thr, {expiry}, {what}");
             let misses = by_number(ttl, |_| new_key());
             let cases = [
-                run(name("hit, u64"), &numbers, by_number(ttl, |key| key), BAR_OF_HITS, short, wanted)?,
-                run(name("hit, &str"), &texts, by_text(ttl), BAR_OF_HITS, short, wanted)?,
+                run(
+                    name("hit, u64"),
+                    &numbers,
+                    by_number(ttl, |key| key),
+                    BAR_OF_HITS,
+                    short,
+                    wanted,
+                )?,
+                run(
+                    name("hit, &str"),
+                    &texts,
+                    by_text(ttl),
+                    BAR_OF_HITS,
+                    short,
+                    wanted,
+                )?,
                 run(name("miss, u64"), &numbers, misses, BAR_OF_MISSES, long, wanted)?,
             ];
             reports.extend(cases.into_iter().flatten());
@@ -65,7 +85,16 @@ fn run<K: Clone + Sync>(
     if !wanted(&name) {
         return Ok(None);
     }
-    Ok(Some(Case { name, inputs, outcome: Outcome::Allow, subjects, bar: Some(bar) }.run(effort)?))
+    Ok(Some(
+        Case {
+            name,
+            inputs,
+            outcome: Outcome::Allow,
+            subjects,
+            bar: Some(bar),
+        }
+        .run(effort)?,
+    ))
 }
 
 /// Returns caches that read `choose(key)`, and check the value.

@@ -72,7 +72,9 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     let redis = Redis::connect(&Config::parse(&args.url)?).await?;
     let store = RedisStore::<String, Bytes>::builder().prefix(PREFIX).build(redis);
     let hour = std::time::Duration::from_secs(3_600);
-    let cache: Client = Cache::builder(Same(vec![b'x'; args.payload].into()), store).ttl(hour).build()?;
+    let cache: Client = Cache::builder(Same(vec![b'x'; args.payload].into()), store)
+        .ttl(hour)
+        .build()?;
     for from in (0..KEYS).step_by(1_000) {
         let keys: Vec<String> = (from..from + 1_000).map(name).collect();
         for filled in cache.get_many(&keys).await {

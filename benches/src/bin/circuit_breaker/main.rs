@@ -45,10 +45,17 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<Verdict, BoxError> {
     let (rounds, slot, warmup) = if args.quick { (5, 8, 4) } else { (9, 30, 12) };
     let millis = Duration::from_millis;
-    let effort = Effort { rounds, slot: millis(slot), warmup: millis(warmup) };
+    let effort = Effort {
+        rounds,
+        slot: millis(slot),
+        warmup: millis(warmup),
+    };
     let mut report = Report::begin(&PEERS, effort);
     // One of the compared packages needs a runtime for its clock.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()?;
     let _entered = runtime.enter();
     let coarse = CoarseClock::start(millis(1))?;
     for threads in [1, 2] {
@@ -63,7 +70,13 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
         ] {
             let name = format!("{name}, {threads} thr");
             if name.contains(&args.only) {
-                let case = Case { name, inputs: &inputs, outcome: Outcome::Allow, subjects, bar: Some(bar) };
+                let case = Case {
+                    name,
+                    inputs: &inputs,
+                    outcome: Outcome::Allow,
+                    subjects,
+                    bar: Some(bar),
+                };
                 report.cases.push(case.run(effort)?);
             }
         }
@@ -83,16 +96,29 @@ type Subjects = Result<Vec<Subject<()>>, BoxError>;
 
 fn in_a_row() -> Subjects {
     let rule = CircuitBreaker::builder().consecutive_failures(5);
-    Ok(vec![ours("CircuitBreaker", rule, PreciseClock::new())?, failsafe(Role::Rival), recloser(Role::Rival)])
+    Ok(vec![
+        ours("CircuitBreaker", rule, PreciseClock::new())?,
+        failsafe(Role::Rival),
+        recloser(Role::Rival),
+    ])
 }
 
 fn over_calls() -> Subjects {
     let rule = CircuitBreaker::builder().failure_percent(50).over_calls(100);
-    Ok(vec![ours("CircuitBreaker", rule, PreciseClock::new())?, failsafe(Role::Rival), recloser(Role::Rival)])
+    Ok(vec![
+        ours("CircuitBreaker", rule, PreciseClock::new())?,
+        failsafe(Role::Rival),
+        recloser(Role::Rival),
+    ])
 }
 
 fn over_time(coarse: &CoarseClock) -> Subjects {
-    let rule = || CircuitBreaker::builder().failure_percent(10).min_calls(100).over_time(OPEN_FOR);
+    let rule = || {
+        CircuitBreaker::builder()
+            .failure_percent(10)
+            .min_calls(100)
+            .over_time(OPEN_FOR)
+    };
     Ok(vec![
         ours("precise clock", rule(), PreciseClock::new())?,
         ours("coarse clock", rule(), coarse.clone())?,
@@ -103,7 +129,12 @@ fn over_time(coarse: &CoarseClock) -> Subjects {
 
 /// The other implementations have no rule for slow calls.
 fn slow_calls(coarse: &CoarseClock) -> Subjects {
-    let rule = || CircuitBreaker::builder().slow_calls(OPEN_FOR, 50).failure_percent(10).over_time(OPEN_FOR);
+    let rule = || {
+        CircuitBreaker::builder()
+            .slow_calls(OPEN_FOR, 50)
+            .failure_percent(10)
+            .over_time(OPEN_FOR)
+    };
     Ok(vec![
         ours("precise clock", rule(), PreciseClock::new())?,
         ours("coarse clock", rule(), coarse.clone())?,
@@ -119,7 +150,9 @@ fn answer() -> Result<(), ()> {
 
 fn ours(name: &str, rule: Builder, clock: impl Clock) -> Result<Subject<()>, BoxError> {
     let breaker = rule.build_with(clock)?;
-    Ok(Subject::new(name, Role::Ours, move |()| breaker.call(answer).is_ok()))
+    Ok(Subject::new(name, Role::Ours, move |()| {
+        breaker.call(answer).is_ok()
+    }))
 }
 
 fn failsafe(role: Role) -> Subject<()> {
@@ -132,7 +165,9 @@ fn failsafe(role: Role) -> Subject<()> {
 /// A success rate over 30 s, or failures in a row.
 fn failsafe_default() -> Subject<()> {
     let breaker = failsafe::Config::new().build();
-    Subject::new("failsafe, default", Role::Other, move |()| breaker.call(answer).is_ok())
+    Subject::new("failsafe, default", Role::Other, move |()| {
+        breaker.call(answer).is_ok()
+    })
 }
 
 /// A rate over 100 calls.
@@ -155,6 +190,9 @@ fn seatbelt() -> Subject<()> {
     let service = (layer, Execute::new(|()| async { answer() })).into_service();
     Subject::new("seatbelt", Role::Rival, move |()| {
         let call = pin!(service.execute(()));
-        matches!(call.poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())))
+        matches!(
+            call.poll(&mut Context::from_waker(Waker::noop())),
+            Poll::Ready(Ok(()))
+        )
     })
 }

@@ -45,7 +45,11 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<Verdict, BoxError> {
-    let effort = Effort { rounds: args.rounds as usize, slot: Duration::ZERO, warmup: Duration::ZERO };
+    let effort = Effort {
+        rounds: args.rounds as usize,
+        slot: Duration::ZERO,
+        warmup: Duration::ZERO,
+    };
     let mut report = Report::begin(&["matchcore"], effort);
     for mix in Mix::ALL.iter().filter(|mix| mix.name.contains(&args.only)) {
         let steps = mix.draw(args.steps as usize);
@@ -63,11 +67,26 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
             }
         }
         let [ours, theirs] = nanos;
-        let subject = |name: &str, role, nanos| SubjectReport { name: name.to_owned(), role, nanos };
-        let subjects = vec![subject("ours", Role::Ours, ours), subject("matchcore", Role::Rival, theirs)];
+        let subject = |name: &str, role, nanos| SubjectReport {
+            name: name.to_owned(),
+            role,
+            nanos,
+        };
+        let subjects = vec![
+            subject("ours", Role::Ours, ours),
+            subject("matchcore", Role::Rival, theirs),
+        ];
         let Fills { count, .. } = found;
-        let name = format!("{}, {:.0} % fills", mix.name, 100.0 * count as f64 / steps.len() as f64);
-        report.cases.push(CaseReport { name, bar: Some(BAR), subjects });
+        let name = format!(
+            "{}, {:.0} % fills",
+            mix.name,
+            100.0 * count as f64 / steps.len() as f64
+        );
+        report.cases.push(CaseReport {
+            name,
+            bar: Some(BAR),
+            subjects,
+        });
     }
     report.end();
     if let Some(path) = &args.json {

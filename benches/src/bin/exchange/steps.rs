@@ -31,10 +31,34 @@ const MIDDLE: u32 = 500_000;
 
 impl Mix {
     pub(crate) const ALL: [Self; 4] = [
-        Self { name: "orders come and go", cancels: 45, markets: 0, crossing: 0, spread: 60 },
-        Self { name: "a busy market", cancels: 35, markets: 8, crossing: 12, spread: 60 },
-        Self { name: "much trade", cancels: 5, markets: 20, crossing: 25, spread: 60 },
-        Self { name: "a deep book", cancels: 35, markets: 8, crossing: 12, spread: 20_000 },
+        Self {
+            name: "orders come and go",
+            cancels: 45,
+            markets: 0,
+            crossing: 0,
+            spread: 60,
+        },
+        Self {
+            name: "a busy market",
+            cancels: 35,
+            markets: 8,
+            crossing: 12,
+            spread: 60,
+        },
+        Self {
+            name: "much trade",
+            cancels: 5,
+            markets: 20,
+            crossing: 25,
+            spread: 60,
+        },
+        Self {
+            name: "a deep book",
+            cancels: 35,
+            markets: 8,
+            crossing: 12,
+            spread: 20_000,
+        },
     ];
 
     /// Generates this many steps. A book is updated in parallel, so that no order exceeds the quantity that is available at its limit.
@@ -53,8 +77,17 @@ impl Mix {
                 steps.push(Step::Cancel(step));
                 continue;
             }
-            let away = if side == Side::Buy { MIDDLE - away } else { MIDDLE + away };
-            let mut order = Order { side, kind: Kind::Limit, price: away, quantity };
+            let away = if side == Side::Buy {
+                MIDDLE - away
+            } else {
+                MIDDLE + away
+            };
+            let mut order = Order {
+                side,
+                kind: Kind::Limit,
+                price: away,
+                quantity,
+            };
             // The third best price of the other side, or its worst if it has fewer.
             let third = book
                 .depth(side.opposite())
@@ -62,16 +95,36 @@ impl Mix {
                 .last()
                 .filter(|_| choice >= 100 - self.markets - self.crossing);
             if let Some((price, _)) = third {
-                let kind = if choice >= 100 - self.markets { Kind::Market } else { Kind::Limit };
-                order = Order { side, kind, price, quantity: book.reach(owner, side, price, quantity).0 };
+                let kind = if choice >= 100 - self.markets {
+                    Kind::Market
+                } else {
+                    Kind::Limit
+                };
+                order = Order {
+                    side,
+                    kind,
+                    price,
+                    quantity: book.reach(owner, side, price, quantity).0,
+                };
             }
             let placed = book.place(owner, order, |_| {});
             steps.push(match order.kind {
-                Kind::Market => Step::Market { side, quantity: order.quantity },
-                _ => Step::Limit { side, price: order.price, quantity: order.quantity },
+                Kind::Market => Step::Market {
+                    side,
+                    quantity: order.quantity,
+                },
+                _ => Step::Limit {
+                    side,
+                    price: order.price,
+                    quantity: order.quantity,
+                },
             });
-            resting
-                .extend(placed.ok().and_then(|placed| placed.resting).map(|order| (owner as usize, order)));
+            resting.extend(
+                placed
+                    .ok()
+                    .and_then(|placed| placed.resting)
+                    .map(|order| (owner as usize, order)),
+            );
         }
         steps
     }

@@ -44,14 +44,31 @@ impl Ours {
         let (mut book, mut names) = (Book::new(1 << 20), vec![OrderId(0); steps.len()]);
         let said = steps.iter().enumerate().map(|(owner, step)| {
             let order = match *step {
-                Step::Limit { side, price, quantity } => Order { side, kind: Kind::Limit, price, quantity },
-                Step::Market { side, quantity } => Order { side, kind: Kind::Market, price: 0, quantity },
+                Step::Limit {
+                    side,
+                    price,
+                    quantity,
+                } => Order {
+                    side,
+                    kind: Kind::Limit,
+                    price,
+                    quantity,
+                },
+                Step::Market { side, quantity } => Order {
+                    side,
+                    kind: Kind::Market,
+                    price: 0,
+                    quantity,
+                },
                 Step::Cancel(step) => {
                     book.cancel(step as u32, names[step]);
                     return Said::Cancel(step as u32, names[step]);
                 }
             };
-            if let Some(name) = book.place(owner as u32, order, |_| {}).ok().and_then(|placed| placed.resting)
+            if let Some(name) = book
+                .place(owner as u32, order, |_| {})
+                .ok()
+                .and_then(|placed| placed.resting)
             {
                 names[owner] = name;
             }
@@ -66,7 +83,13 @@ impl Ours {
         let nanos = time(self.0.len(), |step| match &self.0[step] {
             Said::Place(order) => {
                 let placed = book.place(step as u32, *order, |met| {
-                    if let Met::Trade { owner, price, quantity, .. } = met {
+                    if let Met::Trade {
+                        owner,
+                        price,
+                        quantity,
+                        ..
+                    } = met
+                    {
                         fills.add(owner.into(), price.into(), quantity.into());
                     }
                 });
@@ -80,11 +103,23 @@ impl Ours {
 
 impl Theirs {
     pub(crate) fn prepare(steps: &[Step]) -> Self {
-        let side = |side| if side == Side::Buy { matchcore::Side::Buy } else { matchcore::Side::Sell };
+        let side = |side| {
+            if side == Side::Buy {
+                matchcore::Side::Buy
+            } else {
+                matchcore::Side::Sell
+            }
+        };
         let command = |(number, step): (u64, &Step)| {
             let kind = match *step {
-                Step::Limit { side: ours, price, quantity } => {
-                    let quantity = QuantityPolicy::Standard { quantity: Quantity(quantity.into()) };
+                Step::Limit {
+                    side: ours,
+                    price,
+                    quantity,
+                } => {
+                    let quantity = QuantityPolicy::Standard {
+                        quantity: Quantity(quantity.into()),
+                    };
                     let flags = OrderFlags::new(side(ours), false, TimeInForce::Gtc);
                     let order = NewOrder::Limit(LimitOrder::new(Price(price.into()), quantity, flags));
                     CommandKind::Submit(SubmitCmd { order })
@@ -99,7 +134,10 @@ impl Theirs {
                     order_kind: OrderKind::Limit,
                 }),
             };
-            let meta = CommandMeta { sequence_number: SequenceNumber(number), timestamp: Timestamp(number) };
+            let meta = CommandMeta {
+                sequence_number: SequenceNumber(number),
+                timestamp: Timestamp(number),
+            };
             Command { meta, kind }
         };
         Self((0..).zip(steps).map(command).collect())

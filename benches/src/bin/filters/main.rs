@@ -51,7 +51,10 @@ fn count(text: &str) -> Result<u64, String> {
         _ => (text, 1),
     };
     let number = number.parse::<u64>().map_err(|error| error.to_string())?;
-    number.checked_mul(unit).filter(|count| *count > 0).ok_or_else(|| "out of range".to_owned())
+    number
+        .checked_mul(unit)
+        .filter(|count| *count > 0)
+        .ok_or_else(|| "out of range".to_owned())
 }
 
 fn main() -> ExitCode {
@@ -90,7 +93,10 @@ fn run(args: &Args) -> Result<bool, BoxError> {
 
     if let Some(keys) = args.far {
         whos.retain(|who| {
-            matches!(who, Who::Fastbloom | Who::Ours(filters::Kind::Bloom | filters::Kind::Ribbon))
+            matches!(
+                who,
+                Who::Fastbloom | Who::Ours(filters::Kind::Bloom | filters::Kind::Ribbon)
+            )
         });
         let far = Inputs::new(keys, QUERIES);
         let rows = measure::times(&far, &whos, BITS, rounds, trials)?;
@@ -99,6 +105,7 @@ fn run(args: &Args) -> Result<bool, BoxError> {
     }
 
     bench::print("\n| bar | measured | |\n|---|---|---|\n")?;
-    bars.iter().try_for_each(|bar| bench::print(&format!("{bar}\n")))?;
+    bars.iter()
+        .try_for_each(|bar| bench::print(&format!("{bar}\n")))?;
     Ok(bars.iter().all(table::Bar::met))
 }

@@ -84,7 +84,13 @@ impl Inputs {
         let misses: Vec<u64> = (STRANGERS..STRANGERS + queries).collect();
         let hashes = |keys: &[u64]| keys.iter().map(|key| hash(*key)).collect();
         let (hit_hashes, miss_hashes) = (hashes(&hits), hashes(&misses));
-        Self { hashes: (0..keys).map(hash).collect(), hits, misses, hit_hashes, miss_hashes }
+        Self {
+            hashes: (0..keys).map(hash).collect(),
+            hits,
+            misses,
+            hit_hashes,
+            miss_hashes,
+        }
     }
 }
 
@@ -108,7 +114,9 @@ pub(crate) fn times(
             for _ in 1..builds {
                 black_box(who.build(plan, &inputs.hashes)?);
             }
-            let Some(subject) = who.build(plan, &inputs.hashes)? else { continue };
+            let Some(subject) = who.build(plan, &inputs.hashes)? else {
+                continue;
+            };
             let build = (cpu_nanos() - begun) / (builds * keys) as f64;
             if round == 0 {
                 // The first round is a warm-up, and checks the filter.
@@ -123,10 +131,15 @@ pub(crate) fn times(
                 });
                 continue;
             }
-            let Some(row) = rows.iter_mut().find(|row| row.who == *who) else { continue };
+            let Some(row) = rows.iter_mut().find(|row| row.who == *who) else {
+                continue;
+            };
             for (op, nanos) in Op::ALL.into_iter().zip(&mut row.nanos) {
-                let taken =
-                    if op == Op::Build { Some(build) } else { ask(op, &*subject, inputs, &mut found) };
+                let taken = if op == Op::Build {
+                    Some(build)
+                } else {
+                    ask(op, &*subject, inputs, &mut found)
+                };
                 nanos.extend(taken);
             }
         }
@@ -159,14 +172,24 @@ fn ask(op: Op, subject: &dyn Subject, inputs: &Inputs, found: &mut Vec<bool>) ->
 
 /// Measures only the false-positive rates of the classical filter, of this workspace and of fastbloom.
 pub(crate) fn rates(inputs: &Inputs, bits: f64, trials: u64) -> Result<Vec<Row>, BoxError> {
-    times(inputs, &[Who::Ours(filters::Kind::Bloom), Who::Fastbloom], bits, 0, trials)
+    times(
+        inputs,
+        &[Who::Ours(filters::Kind::Bloom), Who::Fastbloom],
+        bits,
+        0,
+        trials,
+    )
 }
 
 fn check(who: Who, subject: &dyn Subject, hashes: &[u64], found: &mut Vec<bool>) -> Result<(), Broken> {
     let single = subject.single(hashes);
     let least = subject.batched(hashes, found).unwrap_or(single).min(single);
     if least < hashes.len() {
-        return Err(Broken(format!("{} missed {} keys", who.name(), hashes.len() - least)));
+        return Err(Broken(format!(
+            "{} missed {} keys",
+            who.name(),
+            hashes.len() - least
+        )));
     }
     Ok(())
 }
@@ -178,7 +201,9 @@ fn observe(subject: &dyn Subject, trials: u64, found: &mut Vec<bool>) -> Observe
     for begin in (STRANGERS..end).step_by(65_536) {
         lot.clear();
         lot.extend((begin..end.min(begin + 65_536)).map(hash));
-        positives += subject.batched(&lot, found).unwrap_or_else(|| subject.single(&lot)) as u64;
+        positives += subject
+            .batched(&lot, found)
+            .unwrap_or_else(|| subject.single(&lot)) as u64;
     }
     Observed { positives, trials }
 }

@@ -82,7 +82,10 @@ impl Who {
                 peer(size_bytes, Some(theory), move |hash| filter.contains_hash(hash))
             }
             Self::Ours(kind) => match AnyFilter::build(kind, plan, hashes) {
-                Ok(filter) => filter.visit(Wrap { plan, keys: hashes.len() as u64 }),
+                Ok(filter) => filter.visit(Wrap {
+                    plan,
+                    keys: hashes.len() as u64,
+                }),
                 Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(None),
                 Err(error) => return Err(error.into()),
             },
@@ -91,7 +94,9 @@ impl Who {
                 for hash in hashes {
                     filter.insert_hash(*hash);
                 }
-                peer(filter.as_bytes().len(), None, move |hash| filter.contains_hash(hash))
+                peer(filter.as_bytes().len(), None, move |hash| {
+                    filter.contains_hash(hash)
+                })
             }
             Self::Xorf8 => {
                 let filter = xorf::BinaryFuse8::try_from(hashes)?;
@@ -101,7 +106,9 @@ impl Who {
             Self::Xorf16 => {
                 let filter = xorf::BinaryFuse16::try_from(hashes)?;
                 let size_bytes = filter.fingerprints.len() * 2;
-                peer(size_bytes, Some(1.0 / 65_536.0), move |hash| filter.contains(&hash))
+                peer(size_bytes, Some(1.0 / 65_536.0), move |hash| {
+                    filter.contains(&hash)
+                })
             }
         }))
     }
@@ -146,11 +153,16 @@ impl<F: Filter> Subject for Ours<F> {
     }
 
     fn single(&self, hashes: &[u64]) -> usize {
-        hashes.iter().filter(|hash| self.filter.contains_hash(**hash)).count()
+        hashes
+            .iter()
+            .filter(|hash| self.filter.contains_hash(**hash))
+            .count()
     }
 
     fn keyed(&self, keys: &[u64]) -> usize {
-        keys.iter().filter(|key| self.filter.contains_hash(hash(**key))).count()
+        keys.iter()
+            .filter(|key| self.filter.contains_hash(hash(**key)))
+            .count()
     }
 
     fn batched(&self, hashes: &[u64], found: &mut Vec<bool>) -> Option<usize> {
@@ -173,7 +185,11 @@ fn peer(
     theory: Option<f64>,
     contains: impl Fn(u64) -> bool + 'static,
 ) -> Box<dyn Subject> {
-    Box::new(Peer { size_bytes, theory, contains })
+    Box::new(Peer {
+        size_bytes,
+        theory,
+        contains,
+    })
 }
 
 impl<F: Fn(u64) -> bool> Subject for Peer<F> {

@@ -29,7 +29,11 @@ pub(crate) struct Bar {
 
 impl Bar {
     fn at_most(name: &str, value: f64, bar: f64) -> Self {
-        Self { name: format!("{name} <= {bar}"), value: format!("{value:.3}"), met: value <= bar }
+        Self {
+            name: format!("{name} <= {bar}"),
+            value: format!("{value:.3}"),
+            met: value <= bar,
+        }
     }
 
     pub(crate) const fn met(&self) -> bool {
@@ -48,14 +52,23 @@ impl fmt::Display for Bar {
 pub(crate) fn table(title: &str, rows: &[Row]) -> String {
     let mut out = format!("\n{title}; in parentheses multiples of fastbloom's time\n\n");
     let ops: Vec<&str> = Op::ALL.iter().map(|op| op.name()).collect();
-    _ = writeln!(out, "| kind | bits a key | rate (95 %), % | theory, % | {} |", ops.join(", ns | "));
+    _ = writeln!(
+        out,
+        "| kind | bits a key | rate (95 %), % | theory, % | {} |",
+        ops.join(", ns | ")
+    );
     _ = writeln!(out, "|{}", "---|".repeat(4 + ops.len()));
     for row in rows {
         let (low, high) = row.rate.interval();
         let percent = |rate: f64| format!("{:.4}", rate * 100.0);
         let theory = row.theory.map_or_else(String::new, percent);
         let (rate, low, high) = (percent(row.rate.rate()), percent(low), percent(high));
-        _ = write!(out, "| {} | {:.2} | {rate} ({low} to {high}) | {theory} |", row.who.name(), row.bits);
+        _ = write!(
+            out,
+            "| {} | {:.2} | {rate} ({low} to {high}) | {theory} |",
+            row.who.name(),
+            row.bits
+        );
         for op in Op::ALL {
             match (median(row.nanos[op as usize].clone()), ratio(rows, row.who, op)) {
                 (Some(nanos), Some(ratio)) => _ = write!(out, " {nanos:.1} ({ratio:.2}) |"),
@@ -72,7 +85,11 @@ pub(crate) fn time_bars(title: &str, rows: &[Row], is_large: bool) -> Vec<Bar> {
     let mut bars = Vec::new();
     let mut hold = |kind: Kind, op: Op, bar: f64| {
         if let Some(ratio) = ratio(rows, Who::Ours(kind), op) {
-            bars.push(Bar::at_most(&format!("{title}: {kind}, {}", op.name()), ratio, bar));
+            bars.push(Bar::at_most(
+                &format!("{title}: {kind}, {}", op.name()),
+                ratio,
+                bar,
+            ));
         }
     };
     for op in Op::ALL {
@@ -88,10 +105,18 @@ pub(crate) fn time_bars(title: &str, rows: &[Row], is_large: bool) -> Vec<Bar> {
         hold(Kind::Ribbon, Op::Hit, RIBBON_QUERY);
         hold(Kind::Ribbon, Op::Miss, RIBBON_QUERY);
         if let Some(row) = rows.iter().find(|row| row.who == Who::Ours(Kind::Ribbon)) {
-            bars.push(Bar::at_most(&format!("{title}: ribbon, bits a key"), row.bits, RIBBON_BITS));
+            bars.push(Bar::at_most(
+                &format!("{title}: ribbon, bits a key"),
+                row.bits,
+                RIBBON_BITS,
+            ));
             let value = format!("{:.4} %", row.rate.rate() * 100.0);
             let name = format!("{title}: ribbon, rate <= {} %", RIBBON_RATE * 100.0);
-            bars.push(Bar { name, value, met: row.rate.rate() <= RIBBON_RATE });
+            bars.push(Bar {
+                name,
+                value,
+                met: row.rate.rate() <= RIBBON_RATE,
+            });
         }
     }
     bars
@@ -102,8 +127,18 @@ pub(crate) fn rate_bar(row: &Row) -> Bar {
     let (low, high) = row.rate.interval();
     let theory = row.theory.unwrap_or(f64::NAN);
     Bar {
-        name: format!("rate of {} at {:.0} bits, {} positions", row.who.name(), row.bits, row.positions),
-        value: format!("{:.4} to {:.4} %, theory {:.4} %", low * 100.0, high * 100.0, theory * 100.0),
+        name: format!(
+            "rate of {} at {:.0} bits, {} positions",
+            row.who.name(),
+            row.bits,
+            row.positions
+        ),
+        value: format!(
+            "{:.4} to {:.4} %, theory {:.4} %",
+            low * 100.0,
+            high * 100.0,
+            theory * 100.0
+        ),
         met: (low..=high).contains(&theory),
     }
 }

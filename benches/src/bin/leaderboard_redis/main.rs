@@ -50,9 +50,15 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     let redis = Redis::connect(&Config::parse(&args.url)?).await?;
     let board = Arc::new(RedisBoard::new(redis, NAME, 20)?);
     // All participants are added before the measurement, so that both subjects use a board of this size.
-    let all: Vec<Score> =
-        (0..args.participants as u32).map(|participant| Score { points: 1, participant }).collect();
-    let mut bare = redis::Client::open(args.url.as_str())?.get_multiplexed_async_connection().await?;
+    let all: Vec<Score> = (0..args.participants as u32)
+        .map(|participant| Score {
+            points: 1,
+            participant,
+        })
+        .collect();
+    let mut bare = redis::Client::open(args.url.as_str())?
+        .get_multiplexed_async_connection()
+        .await?;
     for scores in all.chunks(8_192) {
         board.report(scores).await?;
         let mut add = redis::cmd("ZADD");
@@ -91,7 +97,10 @@ async fn report(args: &Args, board: &Arc<RedisBoard>, round: u64) -> Result<f64,
         let board = Arc::clone(&board);
         let score = |number| {
             let mut rng = Rng::new(round, index * together + number);
-            Score { points: 1 + rng.below(participants) as u32, participant: rng.below(participants) as u32 }
+            Score {
+                points: 1 + rng.below(participants) as u32,
+                participant: rng.below(participants) as u32,
+            }
         };
         let scores: Vec<Score> = (0..together).map(score).collect();
         async move { board.report(&scores).await }

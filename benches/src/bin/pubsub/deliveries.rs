@@ -36,7 +36,10 @@ pub(crate) fn in_place(subject: Subject, subscribers: usize, turn: Duration) -> 
                 }
                 for subscription in &mut subscriptions {
                     for _ in 0..LOT {
-                        assert!(matches!(black_box(subscription.try_next()), Some(Event::Message(_))));
+                        assert!(matches!(
+                            black_box(subscription.try_next()),
+                            Some(Event::Message(_))
+                        ));
                     }
                 }
             })
@@ -57,7 +60,10 @@ pub(crate) fn by_tasks(subject: Subject, subscribers: usize, turn: Duration, run
             let (bus, topic, subscriptions) = ours(subscribers, ROOM);
             let read = |mut subscription: Subscription| async move {
                 for _ in 0..each {
-                    assert!(matches!(black_box(subscription.next().await), Some(Event::Message(_))));
+                    assert!(matches!(
+                        black_box(subscription.next().await),
+                        Some(Event::Message(_))
+                    ));
                 }
             };
             let publish = move || bus.try_publish(message(&topic)).expect("the bus is open");
@@ -83,11 +89,17 @@ fn ours(subscribers: usize, capacity: usize) -> (Memory, Topic, Vec<Subscription
     let bus = Memory::new();
     let subscribe = |pattern: &str| {
         let pattern = pattern.parse().expect("a pattern");
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        runtime.block_on(bus.subscribe(&pattern, Options::new().capacity(capacity))).expect("a subscription")
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("a runtime");
+        runtime
+            .block_on(bus.subscribe(&pattern, Options::new().capacity(capacity)))
+            .expect("a subscription")
     };
     let subscriptions = (0..subscribers).map(|_| subscribe("orders.*.created")).collect();
-    let strangers: Vec<_> = (0..STRANGERS).map(|n| subscribe(&format!("orders.{n}.*"))).collect();
+    let strangers: Vec<_> = (0..STRANGERS)
+        .map(|n| subscribe(&format!("orders.{n}.*")))
+        .collect();
     // These subscriptions have to remain until the process ends. Dropping them would remove their patterns.
     Box::leak(strangers.into_boxed_slice());
     (bus, topic(), subscriptions)
@@ -95,14 +107,20 @@ fn ours(subscribers: usize, capacity: usize) -> (Memory, Topic, Vec<Subscription
 
 fn broadcast_in_place<T: Clone>(subscribers: usize, turn: Duration, message: impl Fn() -> T) -> f64 {
     let (sender, receiver) = broadcast::channel(4 * LOT);
-    let mut receivers: Vec<_> = (1..subscribers).map(|_| sender.subscribe()).chain([receiver]).collect();
+    let mut receivers: Vec<_> = (1..subscribers)
+        .map(|_| sender.subscribe())
+        .chain([receiver])
+        .collect();
     repeat(turn, subscribers, || {
         for _ in 0..LOT {
             assert!(sender.send(message()).is_ok());
         }
         for receiver in &mut receivers {
             for _ in 0..LOT {
-                assert!(!matches!(black_box(receiver.try_recv()), Err(TryRecvError::Lagged(_))));
+                assert!(!matches!(
+                    black_box(receiver.try_recv()),
+                    Err(TryRecvError::Lagged(_))
+                ));
             }
         }
     })
@@ -125,7 +143,12 @@ fn broadcast_by_tasks<T: Clone + Send + 'static>(
         };
         let message = message.clone();
         let receivers: Vec<_> = receivers.map(read).collect();
-        together(runtime, receivers.into_iter(), move || assert!(sender.send(message()).is_ok()), each)
+        together(
+            runtime,
+            receivers.into_iter(),
+            move || assert!(sender.send(message()).is_ok()),
+            each,
+        )
     })
 }
 

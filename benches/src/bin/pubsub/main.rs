@@ -15,7 +15,10 @@ use stalls::Stalls;
 
 /// Measures the bus in memory side by side with `tokio::sync::broadcast`, and says which bars were met
 #[derive(Parser)]
-#[command(name = "pubsub", after_help = "Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed")]
+#[command(
+    name = "pubsub",
+    after_help = "Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed"
+)]
 struct Args {
     /// Fewer and shorter rounds: for a first look
     #[arg(long)]
@@ -38,19 +41,38 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<Verdict, BoxError> {
     let (rounds, slot) = if args.quick { (3, 30) } else { (9, 150) };
-    let effort = Effort { rounds, slot: Duration::from_millis(slot), warmup: Duration::ZERO };
+    let effort = Effort {
+        rounds,
+        slot: Duration::from_millis(slot),
+        warmup: Duration::ZERO,
+    };
     let mut deliveries = Report::begin(&["tokio"], effort);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .build()?;
     for subscribers in [1, 10, 100] {
         // There is no target for a single subscriber, which is only shown for information.
         let bar = (subscribers > 1).then_some(1.0);
         let place = |subject| deliveries::in_place(subject, subscribers, effort.slot);
-        deliveries.cases.push(case(format!("{subscribers} subscribers, read in place"), bar, rounds, place));
+        deliveries.cases.push(case(
+            format!("{subscribers} subscribers, read in place"),
+            bar,
+            rounds,
+            place,
+        ));
         let tasks = |subject| deliveries::by_tasks(subject, subscribers, effort.slot, &runtime);
-        deliveries.cases.push(case(format!("{subscribers} subscribers, a task each"), bar, rounds, tasks));
+        deliveries.cases.push(case(
+            format!("{subscribers} subscribers, a task each"),
+            bar,
+            rounds,
+            tasks,
+        ));
     }
     deliveries.end();
-    let measured = Measured { deliveries, stalls: stalls::measure(rounds)? };
+    let measured = Measured {
+        deliveries,
+        stalls: stalls::measure(rounds)?,
+    };
     if let Some(path) = &args.json {
         let json = serde_json::to_vec_pretty(&measured)?;
         fs::write(path, json).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -58,8 +80,14 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
     bench::print(&measured.deliveries.to_string())?;
     bench::print("\np99 of a publish in ns beside two subscribers, medians of rounds\n\n")?;
     bench::print("| policy | both read: equal runs | one stands still | |\n|---|---|---|---|\n")?;
-    measured.stalls.iter().try_for_each(|stalls| bench::print(&stalls.to_string()))?;
-    Ok(measured.deliveries.verdict().and(measured.stalls.iter().all(Stalls::met).into()))
+    measured
+        .stalls
+        .iter()
+        .try_for_each(|stalls| bench::print(&stalls.to_string()))?;
+    Ok(measured
+        .deliveries
+        .verdict()
+        .and(measured.stalls.iter().all(Stalls::met).into()))
 }
 
 /// Measures the processor time per delivery of each subject, alternating between them.
@@ -77,6 +105,14 @@ fn case(name: String, bar: Option<f64>, rounds: usize, measure: impl Fn(Subject)
         }
     }
     let subjects = subjects.into_iter().zip(nanos);
-    let subjects = subjects.map(|((_, name, role), nanos)| SubjectReport { name: name.into(), role, nanos });
-    CaseReport { name, bar, subjects: subjects.collect() }
+    let subjects = subjects.map(|((_, name, role), nanos)| SubjectReport {
+        name: name.into(),
+        role,
+        nanos,
+    });
+    CaseReport {
+        name,
+        bar,
+        subjects: subjects.collect(),
+    }
 }

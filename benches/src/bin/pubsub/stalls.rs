@@ -9,8 +9,12 @@ use pubsub::{Bus, Memory, Message, Options, Overflow};
 use serde::Serialize;
 
 const MESSAGES: usize = 100_000;
-const POLICIES: [Overflow; 4] =
-    [Overflow::DropOldest, Overflow::DropNewest, Overflow::Conflate, Overflow::Disconnect];
+const POLICIES: [Overflow; 4] = [
+    Overflow::DropOldest,
+    Overflow::DropNewest,
+    Overflow::Conflate,
+    Overflow::Disconnect,
+];
 
 /// The 99th percentile of the time of `publish` with two subscribers, in nanoseconds, for each round.
 #[derive(Debug, Serialize)]
@@ -24,8 +28,11 @@ pub(crate) struct Stalls {
 
 pub(crate) fn measure(rounds: usize) -> Result<Vec<Stalls>, BoxError> {
     let policy = |overflow: Overflow| {
-        let mut stalls =
-            Stalls { policy: overflow.as_str(), reads: [Vec::new(), Vec::new()], stands: Vec::new() };
+        let mut stalls = Stalls {
+            policy: overflow.as_str(),
+            reads: [Vec::new(), Vec::new()],
+            stands: Vec::new(),
+        };
         for _ in 0..rounds {
             stalls.reads[0].push(p99(overflow, true)?);
             stalls.stands.push(p99(overflow, false)?);
@@ -76,7 +83,11 @@ impl fmt::Display for Stalls {
         let (low, high) = (equal.iter().min().unwrap_or(&0), equal.iter().max().unwrap_or(&0));
         let verdict = if self.met() { "met" } else { "MISSED" };
         let (equal, stands) = (median(&equal), median(&self.stands));
-        writeln!(f, "| {} | {equal} ({low} to {high}) | {stands} | {verdict} |", self.policy)
+        writeln!(
+            f,
+            "| {} | {equal} ({low} to {high}) | {stands} | {verdict} |",
+            self.policy
+        )
     }
 }
 

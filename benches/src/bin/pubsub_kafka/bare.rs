@@ -32,7 +32,10 @@ pub(crate) fn publish(args: &Args, brokers: &str, topic: &str) -> Result<Measure
         let id = format!("{:016x}-{number}", 0x0123_4567_89ab_cdef_u64);
         let partition = (number % u64::from(args.partitions)) as i32;
         loop {
-            let text = |key, value| Header { key, value: Some(value) };
+            let text = |key, value| Header {
+                key,
+                value: Some(value),
+            };
             let headers = OwnedHeaders::new_with_capacity(8)
                 .insert(text("ce_specversion", "1.0"))
                 .insert(text("ce_type", topic_name.as_str()))
@@ -71,7 +74,9 @@ pub(crate) fn consume(args: &Args, brokers: &str, topic: &str) -> Result<Measure
     let (mut watch, mut got, mut bytes) = (Watch::start(), 0, 0);
     let mut copy = Vec::new();
     while got < count {
-        let Some(record) = consumer.poll(Duration::from_millis(100)) else { continue };
+        let Some(record) = consumer.poll(Duration::from_millis(100)) else {
+            continue;
+        };
         let record = record?;
         if got == 0 {
             watch = Watch::start();

@@ -58,7 +58,10 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     let config = Config::parse(&args.url)?.request_timeout(Duration::from_secs(60));
     let prefix = format!("peers-{:x}.", std::process::id());
     let builder = KafkaBus::builder().prefix(&prefix).partitions(args.partitions);
-    let bus = builder.in_flight(args.in_flight).linger(LINGER).build(Kafka::connect(&config).await?)?;
+    let bus = builder
+        .in_flight(args.in_flight)
+        .linger(LINGER)
+        .build(Kafka::connect(&config).await?)?;
     let bus = Arc::new(bus);
     // The topics are created before the measurement.
     for subject in ["ours", "bare", "tool"] {
@@ -117,13 +120,20 @@ struct Watch {
 impl Watch {
     fn start() -> Self {
         let clock = clock::PreciseClock::new();
-        Self { start: clock::Clock::now(&clock), clock, cpu: processor_time() }
+        Self {
+            start: clock::Clock::now(&clock),
+            clock,
+            cpu: processor_time(),
+        }
     }
 
     fn stop(&self, messages: u64) -> Measured {
         let elapsed = clock::Clock::now(&self.clock).since(self.start).as_secs_f64();
         let cpu = (processor_time() - self.cpu) * 1e9 / messages as f64;
-        Measured { per_second: messages as f64 / elapsed, cpu }
+        Measured {
+            per_second: messages as f64 / elapsed,
+            cpu,
+        }
     }
 }
 
@@ -134,8 +144,11 @@ fn processor_time() -> f64 {
 }
 
 fn row(what: &str, ours: &[Measured], theirs: &[Measured], bar: Option<f64>) -> Result<bool, BoxError> {
-    let mut ratios: Vec<f64> =
-        ours.iter().zip(theirs).map(|(ours, theirs)| ours.per_second / theirs.per_second).collect();
+    let mut ratios: Vec<f64> = ours
+        .iter()
+        .zip(theirs)
+        .map(|(ours, theirs)| ours.per_second / theirs.per_second)
+        .collect();
     ratios.sort_by(f64::total_cmp);
     let (low, middle, high) = (ratios[0], ratios[ratios.len() / 2], ratios[ratios.len() - 1]);
     let met = bar.is_none_or(|bar| middle >= bar);

@@ -9,7 +9,9 @@ use crate::{Args, Measured, Watch};
 /// Publishes several batches concurrently.
 pub(crate) async fn publish(args: &Args, bus: &Arc<KafkaBus>) -> Result<Measured, BoxError> {
     let payload = Bytes::from(vec![b'x'; args.payload]);
-    let topics: Vec<Topic> = (0..64).map(|n| format!("ours.topic-{n}").parse()).collect::<Result<_, _>>()?;
+    let topics: Vec<Topic> = (0..64)
+        .map(|n| format!("ours.topic-{n}").parse())
+        .collect::<Result<_, _>>()?;
     let topics: Arc<[Topic]> = topics.into();
     let tasks = u64::from(args.in_flight) / args.batch;
     let each = args.messages / tasks;
@@ -40,7 +42,10 @@ pub(crate) async fn publish(args: &Args, bus: &Arc<KafkaBus>) -> Result<Measured
 
 /// Reads all published messages from the beginning. Fails if one is lost.
 pub(crate) async fn consume(args: &Args, bus: &KafkaBus) -> Result<Measured, BoxError> {
-    let options = Options::new().start(Start::Beginning).overflow(Overflow::Block).capacity(10_000);
+    let options = Options::new()
+        .start(Start::Beginning)
+        .overflow(Overflow::Block)
+        .capacity(10_000);
     let mut subscription = bus.subscribe(&"ours.>".parse()?, options).await?;
     let count = args.messages / 2;
     let reading = tokio::spawn(async move {

@@ -18,11 +18,19 @@ pub(crate) fn publish(args: &Args, brokers: &str, topic: &str) -> Result<Measure
     let size = args.payload.to_string();
     let mut command = tool("ProducerPerformance");
     command.args(["--topic", topic, "--num-records", &count, "--record-size", &size]);
-    command.args(["--throughput", "-1", "--producer-props"]).args(properties);
+    command
+        .args(["--throughput", "-1", "--producer-props"])
+        .args(properties);
     let output = run(&mut command)?;
     // 1000000 records sent, 400000.0 records/sec (38.15 MB/sec), ..
-    let last = output.lines().rfind(|line| line.contains("records sent")).unwrap_or_default();
-    let rate = last.split(", ").nth(1).and_then(|part| part.split(' ').next()?.parse().ok());
+    let last = output
+        .lines()
+        .rfind(|line| line.contains("records sent"))
+        .unwrap_or_default();
+    let rate = last
+        .split(", ")
+        .nth(1)
+        .and_then(|part| part.split(' ').next()?.parse().ok());
     measured(rate, &output)
 }
 
@@ -30,11 +38,22 @@ pub(crate) fn publish(args: &Args, brokers: &str, topic: &str) -> Result<Measure
 pub(crate) fn consume(args: &Args, brokers: &str, topic: &str) -> Result<Measured, BoxError> {
     let mut command = tool("ConsumerPerformance");
     command.args(["--bootstrap-server", brokers, "--topic", topic]);
-    command.args(["--messages", &(args.messages / 2).to_string(), "--timeout", "60000"]);
+    command.args([
+        "--messages",
+        &(args.messages / 2).to_string(),
+        "--timeout",
+        "60000",
+    ]);
     let output = run(&mut command)?;
     // .., fetch.nMsg.sec
-    let last = output.lines().rfind(|line| line.contains(", ")).unwrap_or_default();
-    measured(last.rsplit(", ").next().and_then(|rate| rate.trim().parse().ok()), &output)
+    let last = output
+        .lines()
+        .rfind(|line| line.contains(", "))
+        .unwrap_or_default();
+    measured(
+        last.rsplit(", ").next().and_then(|rate| rate.trim().parse().ok()),
+        &output,
+    )
 }
 
 /// Deletes the topics with this prefix, in which dots are the only special characters.
@@ -47,7 +66,10 @@ pub(crate) fn delete(brokers: &str, prefix: &str) -> Result<(), BoxError> {
 
 fn measured(rate: Option<f64>, output: &str) -> Result<Measured, BoxError> {
     let per_second = rate.ok_or_else(|| format!("Kafka's tool said something else: {output}"))?;
-    Ok(Measured { per_second, cpu: f64::NAN })
+    Ok(Measured {
+        per_second,
+        cpu: f64::NAN,
+    })
 }
 
 /// A tool of the Kafka distribution that `scripts/backends up kafka` has downloaded.

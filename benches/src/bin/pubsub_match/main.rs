@@ -49,10 +49,16 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<Verdict, BoxError> {
     let slot = Duration::from_millis(args.slot_ms);
-    let effort = Effort { rounds: args.rounds as usize, slot, warmup: Duration::ZERO };
+    let effort = Effort {
+        rounds: args.rounds as usize,
+        slot,
+        warmup: Duration::ZERO,
+    };
     let program = sublist::build()?;
     let mut report = Report::begin(&[], effort);
-    report.peers.push(("nats-server".to_owned(), sublist::version().to_owned()));
+    report
+        .peers
+        .push(("nats-server".to_owned(), sublist::version().to_owned()));
     for set in Set::all().filter(|set| set.name.contains(&args.only)) {
         let theirs = Sublist::start(&program, &set)?;
         report.cases.extend(compare(&set, theirs, effort)?);
@@ -95,11 +101,23 @@ fn compare(set: &Set, mut theirs: Sublist, effort: Effort) -> Result<[CaseReport
         role,
         nanos: nanos.clone(),
     };
-    let case = |what: &str, bar, subjects| CaseReport { name: format!("{}{what}", set.name), bar, subjects };
+    let case = |what: &str, bar, subjects| CaseReport {
+        name: format!("{}{what}", set.name),
+        bar,
+        subjects,
+    };
     let sublist = |role| subject("Sublist", role, &their_one);
     Ok([
-        case("", Some(BAR), vec![subject("ours", Role::Ours, &one), sublist(Role::Rival)]),
-        case(", from text", None, vec![subject("ours", Role::Ours, &parsed), sublist(Role::Rival)]),
+        case(
+            "",
+            Some(BAR),
+            vec![subject("ours", Role::Ours, &one), sublist(Role::Rival)],
+        ),
+        case(
+            ", from text",
+            None,
+            vec![subject("ours", Role::Ours, &parsed), sublist(Role::Rival)],
+        ),
         case(
             ", two threads",
             Some(BAR_OF_TWO),

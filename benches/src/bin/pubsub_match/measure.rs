@@ -48,10 +48,17 @@ pub(crate) fn turn(
     let work = |thread: usize| {
         start.wait();
         let (mut nanos, mut matches) = (0.0, 0);
-        let blocks = set.topics.chunks_exact(BLOCK).cycle().skip(thread * set.topics.len() / BLOCK / threads);
+        let blocks = set
+            .topics
+            .chunks_exact(BLOCK)
+            .cycle()
+            .skip(thread * set.topics.len() / BLOCK / threads);
         for block in blocks {
             // In a service, the topic was just received from a publisher, and is in the processor cache.
-            let topics = block.iter().map(|topic| Topic::parse(topic)).collect::<Result<Vec<_>>>()?;
+            let topics = block
+                .iter()
+                .map(|topic| Topic::parse(topic))
+                .collect::<Result<Vec<_>>>()?;
             let visit = |value: &Arc<usize>| _ = black_box(value);
             let begun = processor_nanos();
             match turn {
@@ -73,8 +80,13 @@ pub(crate) fn turn(
     };
     let each: Vec<Result<f64>> = thread::scope(|scope| {
         let work = &work;
-        let threads: Vec<_> = (0..threads).map(|thread| scope.spawn(move || work(thread))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a match does not panic")).collect()
+        let threads: Vec<_> = (0..threads)
+            .map(|thread| scope.spawn(move || work(thread)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a match does not panic"))
+            .collect()
     });
     let sum: f64 = each.into_iter().sum::<Result<f64>>()?;
     Ok(sum / threads as f64)

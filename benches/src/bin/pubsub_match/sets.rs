@@ -21,7 +21,11 @@ impl Set {
         let of = |name, make: fn() -> (Vec<String>, Vec<String>)| {
             iter::once_with(move || {
                 let (patterns, topics) = make();
-                Self { name, patterns, topics: draw(&topics) }
+                Self {
+                    name,
+                    patterns,
+                    topics: draw(&topics),
+                }
             })
         };
         of("37k of nats-server's benchmark", words)
@@ -35,12 +39,23 @@ impl Set {
 /// Draws a sequence of topics uniformly at random.
 fn draw(topics: &[String]) -> Vec<String> {
     let mut random = Rng::new(SEED, 0);
-    (0..TOPICS).map(|_| topics[random.below(topics.len() as u64) as usize].clone()).collect()
+    (0..TOPICS)
+        .map(|_| topics[random.below(topics.len() as u64) as usize].clone())
+        .collect()
 }
 
 /// Subscriptions with up to five of eight words and three wildcards, and all matching topics.
 fn words() -> (Vec<String>, Vec<String>) {
-    const WORDS: [&str; 8] = ["synadia", "nats", "jetstream", "nkeys", "jwt", "deny", "auth", "drain"];
+    const WORDS: [&str; 8] = [
+        "synadia",
+        "nats",
+        "jetstream",
+        "nkeys",
+        "jwt",
+        "deny",
+        "auth",
+        "drain",
+    ];
     let mut topics: Vec<_> = WORDS.map(str::to_owned).into();
     let mut first = 0;
     for _ in 1..5 {
@@ -56,7 +71,9 @@ fn words() -> (Vec<String>, Vec<String>) {
 
 /// Two subscriptions for each of 5,000 instruments, and two for all instruments.
 fn prices() -> (Vec<String>, Vec<String>) {
-    let topics: Vec<_> = (0..5_000).map(|number| format!("market.{number}.price")).collect();
+    let topics: Vec<_> = (0..5_000)
+        .map(|number| format!("market.{number}.price"))
+        .collect();
     let open = (0..5_000).map(|number| format!("market.{number}.>"));
     let all = ["market.*.price", ">"].map(str::to_owned);
     (topics.iter().cloned().chain(open).chain(all).collect(), topics)

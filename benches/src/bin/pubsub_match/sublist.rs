@@ -27,7 +27,12 @@ pub(crate) struct Sublist {
 pub(crate) fn build() -> Result<PathBuf, BoxError> {
     let program = env::current_exe()?.with_file_name("sublist");
     let mut go = Command::new("go");
-    let built = go.current_dir(SOURCE).args(["build", "-o"]).arg(&program).arg(".").status();
+    let built = go
+        .current_dir(SOURCE)
+        .args(["build", "-o"])
+        .arg(&program)
+        .arg(".")
+        .status();
     match built.map_err(|error| format!("go, which builds the peer: {error}"))? {
         status if status.success() => Ok(program),
         status => Err(format!("go build in {SOURCE}: {status}").into()),
@@ -37,21 +42,34 @@ pub(crate) fn build() -> Result<PathBuf, BoxError> {
 /// The version of nats-server that the program uses.
 pub(crate) fn version() -> &'static str {
     let required = include_str!("sublist/go.mod").split("nats-server/v2 v").nth(1);
-    required.and_then(|rest| rest.split_whitespace().next()).unwrap_or("unknown")
+    required
+        .and_then(|rest| rest.split_whitespace().next())
+        .unwrap_or("unknown")
 }
 
 impl Sublist {
     /// Starts the program with the subscriptions of `set`.
     pub(crate) fn start(program: &Path, set: &Set) -> Result<Self, BoxError> {
         let file = program.with_extension("txt");
-        fs::write(&file, format!("{}\n\n{}\n", set.patterns.join("\n"), set.topics.join("\n")))?;
+        fs::write(
+            &file,
+            format!("{}\n\n{}\n", set.patterns.join("\n"), set.topics.join("\n")),
+        )?;
         let mut command = Command::new(program);
-        command.arg(&file).arg(BLOCK.to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .arg(&file)
+            .arg(BLOCK.to_string())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut process = command.spawn()?;
         let (Some(questions), Some(answers)) = (process.stdin.take(), process.stdout.take()) else {
             return Err("the peer has no pipes".into());
         };
-        Ok(Self { process, questions: Some(questions), answers: BufReader::new(answers) })
+        Ok(Self {
+            process,
+            questions: Some(questions),
+            answers: BufReader::new(answers),
+        })
     }
 
     /// The total number of matches of all topics.
@@ -61,7 +79,9 @@ impl Sublist {
 
     /// Measures like [`turn`](crate::measure::turn).
     pub(crate) fn turn(&mut self, threads: usize, slot: Duration) -> Result<f64, BoxError> {
-        Ok(self.ask(&format!("turn {threads} {}", slot.as_nanos()))?.parse()?)
+        Ok(self
+            .ask(&format!("turn {threads} {}", slot.as_nanos()))?
+            .parse()?)
     }
 
     fn ask(&mut self, question: &str) -> Result<String, BoxError> {

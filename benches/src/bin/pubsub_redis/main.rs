@@ -63,9 +63,12 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
         Ok::<_, BoxError>(RedisBus::with_prefix(redis, PREFIX)?)
     };
     let (bus, cluster) = (connect(&args.url).await?, connect(&args.cluster).await?);
-    let bare = redis::Client::open(args.url.as_str())?.get_multiplexed_async_connection().await?;
-    let topics =
-        (0..TOPICS).map(|n| Topic::parse(&format!("topic{n:03}.x"))).collect::<Result<Vec<_>, _>>()?;
+    let bare = redis::Client::open(args.url.as_str())?
+        .get_multiplexed_async_connection()
+        .await?;
+    let topics = (0..TOPICS)
+        .map(|n| Topic::parse(&format!("topic{n:03}.x")))
+        .collect::<Result<Vec<_>, _>>()?;
     let payload = Bytes::from(vec![b'x'; args.payload]);
     let message: Messages = Arc::new(move |n| Message::new(&topics[(n % TOPICS) as usize], payload.clone()));
     // All subjects send the same number of bytes.
@@ -136,7 +139,13 @@ async fn batches(args: &Args, at_once: u64, bus: &RedisBus, message: &Messages) 
     let publish = move |index: u64| {
         let bus = bus.clone();
         let batch = (index * depth..(index + 1) * depth).map(|n| message(n)).collect();
-        async move { bus.publish_batch(batch).await.into_iter().collect::<Result<Vec<_>, _>>().map(drop) }
+        async move {
+            bus.publish_batch(batch)
+                .await
+                .into_iter()
+                .collect::<Result<Vec<_>, _>>()
+                .map(drop)
+        }
     };
     timed(each * at_once * depth, in_flight(at_once, each, publish)).await
 }

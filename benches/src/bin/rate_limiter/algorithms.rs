@@ -18,7 +18,10 @@ pub(crate) fn cases(
 ) -> Result<(), BoxError> {
     let inputs = Inputs::new((0..KEYS).collect(), KeyDistribution::Uniform, 1)?;
     for outcome in [Outcome::Allow, Outcome::Deny] {
-        for algorithm in Algorithm::ALL.into_iter().filter(|algorithm| *algorithm != Algorithm::TokenBucket) {
+        for algorithm in Algorithm::ALL
+            .into_iter()
+            .filter(|algorithm| *algorithm != Algorithm::TokenBucket)
+        {
             let name =
                 format!("algorithms, {algorithm}, u64, uniform, 1 thr, precise, {outcome:?}").to_lowercase();
             if wanted(&name) {
@@ -27,7 +30,14 @@ pub(crate) fn cases(
                     subject(Algorithm::TokenBucket, Role::Rival, outcome)?,
                 ];
                 reports.push(
-                    Case { name, inputs: &inputs, outcome, subjects, bar: bar(algorithm) }.run(effort)?,
+                    Case {
+                        name,
+                        inputs: &inputs,
+                        outcome,
+                        subjects,
+                        bar: bar(algorithm),
+                    }
+                    .run(effort)?,
                 );
             }
         }
@@ -47,15 +57,21 @@ fn bar(algorithm: Algorithm) -> Option<f64> {
 fn subject(algorithm: Algorithm, role: Role, outcome: Outcome) -> Result<Subject<u64>, BoxError> {
     let amount = match (algorithm, outcome) {
         // Each of the 100,000 keys is requested every few milliseconds, so the log of a key has about five entries.
-        (Algorithm::SlidingWindowLog, Outcome::Allow) => {
-            Amount { burst: 1_000, tokens: 1_000, period: Duration::from_millis(20) }
-        }
-        (_, Outcome::Allow) if algorithm.is_windowed() => {
-            Amount { burst: 1_000_000, tokens: 1_000_000, period: HOUR }
-        }
+        (Algorithm::SlidingWindowLog, Outcome::Allow) => Amount {
+            burst: 1_000,
+            tokens: 1_000,
+            period: Duration::from_millis(20),
+        },
+        (_, Outcome::Allow) if algorithm.is_windowed() => Amount {
+            burst: 1_000_000,
+            tokens: 1_000_000,
+            period: HOUR,
+        },
         _ => always(outcome),
     };
     let limit = Limit::new(algorithm, amount.ours()?)?;
     let limiter = RateLimiter::new(Memory::builder().build::<u64, Limit>()?, limit);
-    Ok(Subject::new(algorithm.as_str(), role, move |key| limiter.try_allow(key).unwrap_or(false)))
+    Ok(Subject::new(algorithm.as_str(), role, move |key| {
+        limiter.try_allow(key).unwrap_or(false)
+    }))
 }

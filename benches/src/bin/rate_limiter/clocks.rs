@@ -14,7 +14,10 @@ impl Clocks {
     pub(crate) fn start() -> Result<Self, BoxError> {
         let interval = Duration::from_millis(1);
         let upkeep = QuantaUpkeepClock::from_interval(interval).map_err(|error| error.to_string())?;
-        Ok(Self { coarse: CoarseClock::start(interval)?, upkeep })
+        Ok(Self {
+            coarse: CoarseClock::start(interval)?,
+            upkeep,
+        })
     }
 }
 

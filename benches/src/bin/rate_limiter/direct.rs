@@ -27,9 +27,18 @@ pub(crate) fn cases(
             for clock in ["precise", "coarse"] {
                 let name = format!("direct, {clock}, {outcome:?}, {threads} thr").to_lowercase();
                 if wanted(&name) {
-                    let subjects =
-                        if clock == "precise" { precise(outcome) } else { coarse(clocks, outcome) };
-                    let case = Case { name, inputs: &inputs, outcome, subjects: subjects?, bar: Some(BAR) };
+                    let subjects = if clock == "precise" {
+                        precise(outcome)
+                    } else {
+                        coarse(clocks, outcome)
+                    };
+                    let case = Case {
+                        name,
+                        inputs: &inputs,
+                        outcome,
+                        subjects: subjects?,
+                        bar: Some(BAR),
+                    };
                     reports.push(case.run(effort)?);
                 }
             }
@@ -61,7 +70,9 @@ fn coarse(clocks: &Clocks, outcome: Outcome) -> Result<Vec<Subject<()>>, BoxErro
 
 fn ours(clock: impl Clock, amount: Amount) -> Result<Vec<Subject<()>>, BoxError> {
     let limiter = Direct::with_clock(Limit::token_bucket(amount.ours()?)?, clock);
-    Ok(vec![Subject::new("Direct", Role::Ours, move |()| limiter.try_allow())])
+    Ok(vec![Subject::new("Direct", Role::Ours, move |()| {
+        limiter.try_allow()
+    })])
 }
 
 fn governor(
@@ -69,7 +80,9 @@ fn governor(
     amount: Amount,
 ) -> Result<Subject<()>, BoxError> {
     let limiter = Governor::direct_with_clock(amount.governor()?, clock);
-    Ok(Subject::new("governor", Role::Rival, move |()| limiter.check().is_ok()))
+    Ok(Subject::new("governor", Role::Rival, move |()| {
+        limiter.check().is_ok()
+    }))
 }
 
 fn leaky_bucket(amount: Amount) -> Subject<()> {
@@ -91,13 +104,17 @@ fn ratelimit(
         .max_tokens(amount.burst.into())
         .initial_available(amount.burst.into())
         .build()?;
-    Ok(Subject::new("ratelimit", Role::Other, move |()| limiter.try_wait().is_ok()))
+    Ok(Subject::new("ratelimit", Role::Other, move |()| {
+        limiter.try_wait().is_ok()
+    }))
 }
 
 /// The minimum cost of a decision: a reading of the clock, and an access to a word that other threads change.
 fn floor(clock: impl Clock, outcome: Outcome) -> Subject<()> {
     let word = AtomicU64::new(0);
-    Subject::new("floor", Role::Other, move |()| touch(&word, clock.now().as_micros(), outcome))
+    Subject::new("floor", Role::Other, move |()| {
+        touch(&word, clock.now().as_micros(), outcome)
+    })
 }
 
 /// Performs a compare-and-swap for an allowed request, and a load for a denied one.

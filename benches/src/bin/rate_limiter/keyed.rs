@@ -79,14 +79,24 @@ fn of_keys<K: Key>(
 ) -> Result<(), BoxError> {
     for outcome in [Outcome::Allow, Outcome::Deny] {
         for clock in ["precise", "coarse"] {
-            let outcome_name = if outcome == Outcome::Allow { "allow" } else { "deny" };
+            let outcome_name = if outcome == Outcome::Allow {
+                "allow"
+            } else {
+                "deny"
+            };
             let name = format!("{name}, {clock}, {outcome_name}");
             if wanted(&name) {
                 let subjects = match clock {
                     "precise" => precise(inputs, outcome),
                     _ => subjects(inputs, outcome, &clocks.coarse, &clocks.upkeep),
                 };
-                let case = Case { name, inputs, outcome, subjects: subjects?, bar: Some(BAR) };
+                let case = Case {
+                    name,
+                    inputs,
+                    outcome,
+                    subjects: subjects?,
+                    bar: Some(BAR),
+                };
                 reports.push(case.run(effort)?);
             }
         }
@@ -131,7 +141,9 @@ pub(crate) fn ours<K: Key>(
     let limiter = RateLimiter::new(memory().build::<K, Limit>()?, Limit::token_bucket(quota)?);
     let (typed, rule) = (memory().build::<K, TokenBucket>()?, TokenBucket::new(&quota)?);
     Ok(vec![
-        Subject::new("RateLimiter", Role::Ours, move |key: &K| limiter.try_allow(key).unwrap_or(false)),
+        Subject::new("RateLimiter", Role::Ours, move |key: &K| {
+            limiter.try_allow(key).unwrap_or(false)
+        }),
         Subject::new("Memory, typed", Role::Ours, move |key: &K| {
             typed.try_allow(key, &rule).unwrap_or(false)
         }),
@@ -148,8 +160,12 @@ where
     let hasher = foldhash::fast::RandomState::default();
     let hashed = Governor::dashmap_with_clock_and_hasher(quota, clock.clone(), hasher);
     Ok([
-        Subject::new("governor dashmap", Role::Rival, move |key: &K| dashmap.check_key(key).is_ok()),
-        Subject::new("governor hashmap", Role::Rival, move |key: &K| hashmap.check_key(key).is_ok()),
+        Subject::new("governor dashmap", Role::Rival, move |key: &K| {
+            dashmap.check_key(key).is_ok()
+        }),
+        Subject::new("governor hashmap", Role::Rival, move |key: &K| {
+            hashmap.check_key(key).is_ok()
+        }),
         Subject::new("governor dashmap with our hash", Role::Other, move |key: &K| {
             hashed.check_key(key).is_ok()
         }),
@@ -166,7 +182,10 @@ fn throttlecrab<K: Key>(amount: Amount) -> Subject<K> {
         #[expect(clippy::disallowed_methods, reason = "the time that this peer asks for")]
         let now = std::time::SystemTime::now();
         let key = key.text().unwrap_or_default();
-        limiter.lock().rate_limit(key, burst, tokens, period, 1, now).is_ok_and(|(allowed, _)| allowed)
+        limiter
+            .lock()
+            .rate_limit(key, burst, tokens, period, 1, now)
+            .is_ok_and(|(allowed, _)| allowed)
     })
 }
 

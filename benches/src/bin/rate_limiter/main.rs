@@ -14,7 +14,13 @@ mod quotas;
 
 use clocks::Clocks;
 
-const PEERS: [&str; 5] = ["governor", "leaky-bucket", "ratelimit", "throttlecrab", "foldhash"];
+const PEERS: [&str; 5] = [
+    "governor",
+    "leaky-bucket",
+    "ratelimit",
+    "throttlecrab",
+    "foldhash",
+];
 
 /// Measures the rate limiter side by side with its peers, and says which bars were met
 #[derive(Parser)]
@@ -41,7 +47,11 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<Verdict, BoxError> {
     let (rounds, slot, warmup) = if args.quick { (5, 8, 4) } else { (9, 30, 12) };
     let millis = Duration::from_millis;
-    let effort = Effort { rounds, slot: millis(slot), warmup: millis(warmup) };
+    let effort = Effort {
+        rounds,
+        slot: millis(slot),
+        warmup: millis(warmup),
+    };
     let mut report = Report::begin(&PEERS, effort);
     let clocks = Clocks::start()?;
     let wanted = |name: &str| name.contains(&args.only);

@@ -19,8 +19,16 @@ pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
 /// A quota that gives the answer `outcome` to every request of a run after the first one.
 pub(crate) const fn always(outcome: Outcome) -> Amount {
     match outcome {
-        Outcome::Allow => Amount { burst: u32::MAX, tokens: 1_000, period: Duration::from_secs(1) },
-        Outcome::Deny => Amount { burst: 1, tokens: 1, period: HOUR },
+        Outcome::Allow => Amount {
+            burst: u32::MAX,
+            tokens: 1_000,
+            period: Duration::from_secs(1),
+        },
+        Outcome::Deny => Amount {
+            burst: 1,
+            tokens: 1,
+            period: HOUR,
+        },
     }
 }
 

@@ -85,14 +85,22 @@ fn run(args: &Args) -> Result<bool, BoxError> {
 
 fn flood(args: &Args, quota: Quota, on_full: OnFull) -> Result<Flood, BoxError> {
     let clock = PreciseClock::new();
-    let (rule, used_up) =
-        (Watched(Limit::token_bucket(quota)?), Watched(Limit::token_bucket("1/day".parse()?)?));
+    let (rule, used_up) = (
+        Watched(Limit::token_bucket(quota)?),
+        Watched(Limit::token_bucket("1/day".parse()?)?),
+    );
     let before = rss()?;
     let max_keys = usize::try_from(args.max_keys)?;
-    let store = Memory::builder().max_keys(max_keys).on_full(on_full).build::<u64, Watched>()?;
+    let store = Memory::builder()
+        .max_keys(max_keys)
+        .on_full(on_full)
+        .build::<u64, Watched>()?;
     store.try_acquire(&IN_USE, &used_up, 1)?;
     let histogram = || Histogram::new_with_max(60_000_000_000, 3);
-    let mut pauses = Pauses { all: histogram()?, rebuilds: histogram()? };
+    let mut pauses = Pauses {
+        all: histogram()?,
+        rebuilds: histogram()?,
+    };
     let mut held = [0; 3];
     was_rebuilt();
     let start = clock.now();
@@ -122,11 +130,21 @@ fn flood(args: &Args, quota: Quota, on_full: OnFull) -> Result<Flood, BoxError> 
     if stats.keys > max_keys {
         return Err(Broken("more keys are remembered than there are places".to_owned()).into());
     }
-    Ok(Flood { pauses, held, stats, nanos })
+    Ok(Flood {
+        pauses,
+        held,
+        stats,
+        nanos,
+    })
 }
 
 fn row(quota: Quota, on_full: OnFull, flood: &Flood, kept: bool) -> String {
-    let Flood { pauses, held, stats, nanos } = flood;
+    let Flood {
+        pauses,
+        held,
+        stats,
+        nanos,
+    } = flood;
     let micros = |histogram: &Histogram<u64>, quantiles: &[f64]| {
         let at = |quantile: &f64| format!("{:.1}", histogram.value_at_quantile(*quantile) as f64 / 1e3);
         quantiles.iter().map(at).collect::<Vec<_>>().join(", ")
@@ -147,6 +165,8 @@ fn row(quota: Quota, on_full: OnFull, flood: &Flood, kept: bool) -> String {
 fn rss() -> Result<u64, BoxError> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix("kB")).ok_or("no VmRSS in /proc/self/status")?;
+    let kib = line
+        .and_then(|line| line.trim().strip_suffix("kB"))
+        .ok_or("no VmRSS in /proc/self/status")?;
     Ok(kib.trim().parse::<u64>()? * 1024)
 }

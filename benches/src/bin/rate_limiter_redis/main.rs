@@ -77,10 +77,14 @@ async fn compare(args: &Args, algorithm: Algorithm) -> Result<bool, BoxError> {
     let limit = Limit::new(algorithm, Quota::per_second(1_000_000)?)?;
     let prefix = format!("peers:{algorithm}:");
     let redis = Redis::connect(&Config::parse(&args.url)?).await?;
-    let limiter =
-        Arc::new(RateLimiter::new(RedisStore::builder().prefix(&prefix).build(redis), limit.clone()));
-    let arguments: Vec<String> =
-        script::arguments(&limit, Request::Ask(Ask::Take(1)), None)?.iter().map(u64::to_string).collect();
+    let limiter = Arc::new(RateLimiter::new(
+        RedisStore::builder().prefix(&prefix).build(redis),
+        limit.clone(),
+    ));
+    let arguments: Vec<String> = script::arguments(&limit, Request::Ask(Ask::Take(1)), None)?
+        .iter()
+        .map(u64::to_string)
+        .collect();
     let script = redis::Script::new(Script::of(&limit).text());
     let client = redis::Client::open(args.url.as_str())?;
     let mut bare = client.get_multiplexed_async_connection().await?;
@@ -139,7 +143,10 @@ async fn timed(requests: u64, work: impl Future<Output = Result<(), BoxError>>) 
 
 fn figures(requests: u64, elapsed: Duration, used: Duration) -> Figures {
     let requests = requests as f64;
-    Figures { per_second: requests / elapsed.as_secs_f64(), processor: used.as_secs_f64() * 1e6 / requests }
+    Figures {
+        per_second: requests / elapsed.as_secs_f64(),
+        processor: used.as_secs_f64() * 1e6 / requests,
+    }
 }
 
 /// The processor time of all threads of this process so far.
@@ -167,14 +174,26 @@ async fn bare_loop(
     arguments: &[String],
 ) -> Result<Figures, BoxError> {
     let each = args.requests / args.depth;
-    let shared = Arc::new((connection.clone(), hash.to_owned(), prefix.to_owned(), arguments.to_vec()));
+    let shared = Arc::new((
+        connection.clone(),
+        hash.to_owned(),
+        prefix.to_owned(),
+        arguments.to_vec(),
+    ));
     let call = move |index| {
         let shared = Arc::clone(&shared);
         async move {
             let (connection, hash, prefix, arguments) = &*shared;
             let mut command = redis::cmd("EVALSHA");
-            command.arg(hash).arg(1).arg(format!("{prefix}{}", key(index))).arg(arguments);
-            command.query_async::<redis::Value>(&mut connection.clone()).await.map(drop)
+            command
+                .arg(hash)
+                .arg(1)
+                .arg(format!("{prefix}{}", key(index)))
+                .arg(arguments);
+            command
+                .query_async::<redis::Value>(&mut connection.clone())
+                .await
+                .map(drop)
         }
     };
     timed(each * args.depth, in_flight(args.depth, each, call)).await
@@ -205,5 +224,8 @@ fn benchmark(args: &Args, hash: &str, prefix: &str, arguments: &[String]) -> Res
     let mut command = vec!["EVALSHA", hash, "1", &key];
     command.extend(arguments.iter().map(String::as_str));
     let (per_second, used) = redis_benchmark(&args.url, args.requests, args.depth, KEYS, &command)?;
-    Ok(Figures { per_second, processor: used * 1e6 / args.requests as f64 })
+    Ok(Figures {
+        per_second,
+        processor: used * 1e6 / args.requests as f64,
+    })
 }

@@ -87,7 +87,12 @@ async fn rate(args: &Args, service: &Arc<Service>, round: u64) -> Result<f64, Bo
     let each = args.requests.div_ceil(args.connections);
     let follow_all = async {
         let follow = |(connection, stream)| {
-            tokio::spawn(follow(stream, Arc::clone(service), each, Rng::new(round, connection)))
+            tokio::spawn(follow(
+                stream,
+                Arc::clone(service),
+                each,
+                Rng::new(round, connection),
+            ))
         };
         let tasks: Vec<_> = (0..).zip(streams).map(follow).collect();
         for task in tasks {
@@ -128,10 +133,14 @@ async fn follow(
 
 /// Whether the response is complete: its head, and a body of the announced length.
 fn is_whole(answer: &[u8]) -> bool {
-    let Some(end) = answer.windows(4).position(|end| end == b"\r\n\r\n") else { return false };
+    let Some(end) = answer.windows(4).position(|end| end == b"\r\n\r\n") else {
+        return false;
+    };
     let length = answer[..end].split(|byte| *byte == b'\n').find_map(|line| {
         let (name, value) = line.split_at_checked("content-length:".len())?;
-        let value = name.eq_ignore_ascii_case(b"content-length:").then(|| str::from_utf8(value).ok())??;
+        let value = name
+            .eq_ignore_ascii_case(b"content-length:")
+            .then(|| str::from_utf8(value).ok())??;
         value.trim().parse::<usize>().ok()
     });
     answer.len() >= end + 4 + length.unwrap_or(0)
@@ -152,6 +161,9 @@ impl Service {
         let request =
             |(address, path): &(String, String)| format!("GET /{path} HTTP/1.1\r\nhost: {address}\r\n\r\n");
         let requests = links.iter().map(request).collect();
-        Ok(Arc::new(Self { address: links[0].0.clone(), requests }))
+        Ok(Arc::new(Self {
+            address: links[0].0.clone(),
+            requests,
+        }))
     }
 }

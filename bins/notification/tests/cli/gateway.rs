@@ -21,6 +21,7 @@ impl Gateway {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let messages = Arc::<Mutex<Vec<Value>>>::default();
         let seen = Arc::clone(&messages);
+
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let seen = Arc::clone(&seen);
@@ -28,6 +29,7 @@ impl Gateway {
                 thread::spawn(move || answer(stream, &seen).ok());
             }
         });
+
         Self { url, messages }
     }
 
@@ -45,26 +47,33 @@ fn answer(stream: TcpStream, seen: &Mutex<Vec<Value>>) -> io::Result<()> {
     loop {
         let (_, body) = read(&mut stream)?;
         seen.lock().unwrap().push(serde_json::from_slice(&body)?);
-        stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")?;
+        stream
+            .get_mut()
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")?;
     }
 }
 
 /// The first line of a request or an answer, and its body.
 fn read(stream: &mut impl BufRead) -> io::Result<(String, Vec<u8>)> {
-    let (mut first, mut length) = (String::new(), 0);
+    let mut first = String::new();
+    let mut length = 0;
     stream.read_line(&mut first)?;
+
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
             length = value.trim().parse().map_err(io::Error::other)?;
         }
+
         if line == "\r\n" {
             break;
         }
     }
+
     let mut body = vec![0; length];
     stream.read_exact(&mut body)?;
     Ok((first, body))
@@ -78,7 +87,11 @@ pub(crate) fn ask(address: SocketAddr, method: &str, path: &str, body: &Value) -
     let request =
         format!("{method} {path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {length}\r\n\r\n{body}");
     stream.get_mut().write_all(request.as_bytes())?;
+
     let (first, body) = read(&mut stream)?;
     let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
-    Ok((status.unwrap_or_default(), serde_json::from_slice(&body).unwrap_or_default()))
+    Ok((
+        status.unwrap_or_default(),
+        serde_json::from_slice(&body).unwrap_or_default(),
+    ))
 }

@@ -40,8 +40,14 @@ pub(crate) fn trials() -> Trials {
         a_second_service_in_a_folder_stands_by_and_takes_over,
         after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes_again_and_says_so,
     ]
-    .and(on_redis.on(Backend::Redis, Test::setup().at(RedisServer::find(Backend::Redis))))
-    .and(on_postgres.on(Backend::Postgres, Test::setup_if(cfg!(feature = "postgres"), "postgres")))
+    .and(on_redis.on(
+        Backend::Redis,
+        Test::setup().at(RedisServer::find(Backend::Redis)),
+    ))
+    .and(on_postgres.on(
+        Backend::Postgres,
+        Test::setup_if(cfg!(feature = "postgres"), "postgres"),
+    ))
     .into()
 }
 
@@ -61,7 +67,14 @@ impl Waiting {
     fn start(place: &str, gateway: &Gateway) -> Self {
         let flags = format!("serve {place} --listen 127.0.0.1:0 --sms {}", gateway.url);
         let command = &mut BINARY.command(&flags);
-        Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+
+        Self(
+            command
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        )
     }
 
     /// Waits until it stands by, and checks that it says so to its clients.
@@ -69,13 +82,21 @@ impl Waiting {
         let mut line = String::new();
         let mut said = BufReader::new(self.0.stderr.take().unwrap());
         said.read_line(&mut line).unwrap();
-        assert!(line.contains("standing by") && line.contains("with another process"), "{line}");
+        assert!(
+            line.contains("standing by") && line.contains("with another process"),
+            "{line}"
+        );
+
         let address = line.trim().split_once("address=").unwrap().1.parse().unwrap();
         for (path, expected) in [("/notifications/7", 503), ("/readyz", 503), ("/healthz", 200)] {
             let (status, answer) = ask(address, "GET", path, &Value::Null).unwrap();
             assert_eq!(status, expected);
-            assert!(status == 200 || answer["detail"].as_str().unwrap().contains("standing by"), "{answer}");
+            assert!(
+                status == 200 || answer["detail"].as_str().unwrap().contains("standing by"),
+                "{answer}"
+            );
         }
+
         // The rest of the output has to be read, too.
         thread::spawn(move || std::io::copy(&mut said, &mut std::io::sink()));
         self
@@ -84,7 +105,9 @@ impl Waiting {
     /// Waits until the service answers.
     fn answers(mut self) -> Service {
         let mut line = String::new();
-        BufReader::new(self.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        BufReader::new(self.0.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
         let address = line.trim().strip_prefix("http://").map(str::parse);
         Service(self.0, address.unwrap_or_else(|| panic!("{line:?}")).unwrap())
     }
@@ -115,7 +138,10 @@ fn a_service_is_not_ready_while_its_server_is_down(program: &str) {
 }
 
 fn a_service_that_stands_by_takes_over_what_is_in_postgres(url: &str) {
-    takes_over(&format!("--backend {url} --lease 6s --name {}", testkit::unique("notification")));
+    takes_over(&format!(
+        "--backend {url} --lease 6s --name {}",
+        testkit::unique("notification")
+    ));
 }
 
 fn takes_over(place: &str) {
@@ -124,17 +150,25 @@ fn takes_over(place: &str) {
     let second = Waiting::start(place, &gateway).stands_by();
     let reach = json!({ "phone": "+491234" });
     assert_eq!(ask(first.1, "PUT", "/people/ada", &reach).unwrap().0, 200);
+
     let mut client = Client::default();
-    client.waiting.extend((0..BATCH).map(|place| (place.to_string(), Fate::Sent)));
+    client
+        .waiting
+        .extend((0..BATCH).map(|place| (place.to_string(), Fate::Sent)));
     client.post(first.1);
     assert!(client.waiting.is_empty());
     drop(first);
+
     let second = second.answers();
     client.waiting.push_back(("last".to_owned(), Fate::Sent));
     client.post(second.1);
     eventually(LONG, "everything arrives", || by_key(&gateway).len() == BATCH + 1);
+
     for (key, messages) in by_key(&gateway) {
-        assert!(messages[1..].iter().all(|message| message["repeat"] == true), "{key}: {messages:?}");
+        assert!(
+            messages[1..].iter().all(|message| message["repeat"] == true),
+            "{key}: {messages:?}"
+        );
     }
 }
 
@@ -164,7 +198,10 @@ impl Fate {
             Self::Sent => Value::Null,
             Self::Reminder | Self::Cancelled => {
                 let soon = WallClock.now().as_nanos() / 1_000_000_000 + 2;
-                jiff::Timestamp::from_second(soon as i64).unwrap().to_string().into()
+                jiff::Timestamp::from_second(soon as i64)
+                    .unwrap()
+                    .to_string()
+                    .into()
             }
             Self::Scheduled => "2199-01-01T00:00:00Z".into(),
         }
@@ -188,17 +225,25 @@ struct Client {
 }
 
 impl Client {
-    /// Posts what is waiting until the service is gone. If an answer is lost, the request is sent again with the same key.
+    /// Posts what is waiting until the service is gone. If an answer is lost, the request is sent again with
+    /// the same key.
     fn post(&mut self, address: SocketAddr) {
         while let Some((text, fate)) = self.waiting.front().cloned() {
             let order =
                 json!({ "to": "ada", "text": text, "key": text, "channels": ["sms"], "at": fate.at() });
-            let Ok((status, receipt)) = ask(address, "POST", "/notifications", &order) else { return };
+            let Ok((status, receipt)) = ask(address, "POST", "/notifications", &order) else {
+                return;
+            };
+
             assert_eq!(status, 202, "{receipt}");
             let id = receipt["id"].as_u64().unwrap();
+
             if fate == Fate::Cancelled {
                 let path = format!("/notifications/{id}");
-                let Ok((status, _)) = ask(address, "DELETE", &path, &Value::Null) else { return };
+                let Ok((status, _)) = ask(address, "DELETE", &path, &Value::Null) else {
+                    return;
+                };
+
                 // After a lost answer, it may have been cancelled or sent before.
                 if status == 200 {
                     self.acknowledged.push((id, text, fate));
@@ -206,6 +251,7 @@ impl Client {
             } else {
                 self.acknowledged.push((id, text, fate));
             }
+
             self.waiting.pop_front();
         }
     }
@@ -214,8 +260,10 @@ impl Client {
 /// `NOTIFICATION_KILLS` sets the number of kills.
 fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes_again_and_says_so() {
     let kills: usize = env::var("NOTIFICATION_KILLS").map_or(20, |kills| kills.parse().unwrap());
-    let (scratch, gateway) = (Scratch::new().unwrap(), Gateway::start());
+    let scratch = Scratch::new().unwrap();
+    let gateway = Gateway::start();
     let mut random = SplitMix64(1);
+
     let mut clients: [Client; 4] = Default::default();
     for life in 0..kills {
         let service = Service::start(scratch.path(), &gateway);
@@ -223,6 +271,7 @@ fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes
             let reach = json!({ "phone": "+491234" });
             assert_eq!(ask(service.1, "PUT", "/people/ada", &reach).unwrap().0, 200);
         }
+
         for place in 0..BATCH {
             let fate = match place / clients.len() % 8 {
                 5 => Fate::Reminder,
@@ -230,10 +279,15 @@ fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes
                 7 => Fate::Scheduled,
                 _ => Fate::Sent,
             };
-            clients[place % clients.len()].waiting.push_back((format!("{life}.{place}"), fate));
+
+            clients[place % clients.len()]
+                .waiting
+                .push_back((format!("{life}.{place}"), fate));
         }
+
         let end = gateway.count() + 1 + random.below(BATCH as u64 / 2) as usize;
         let address = service.1;
+
         thread::scope(|scope| {
             for client in &mut clients {
                 scope.spawn(move || client.post(address));
@@ -242,16 +296,19 @@ fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes
             drop(service);
         });
     }
+
     let service = Service::start(scratch.path(), &gateway);
     // Once it has arrived, all others were due.
     clients[0].waiting.push_back(("last".to_owned(), Fate::Reminder));
     clients.iter_mut().for_each(|client| client.post(service.1));
     assert!(clients.iter().all(|client| client.waiting.is_empty()));
+
     let (sent, others): (Vec<_>, Vec<_>) = clients
         .into_iter()
         .flat_map(|client| client.acknowledged)
         .partition(|(_, _, fate)| fate.state() == "sent");
     assert!(others.len() > kills * BATCH / 8, "few were cancelled");
+
     for (id, text, fate) in sent.iter().chain(&others) {
         eventually(LONG, &format!("{text} ends as {fate:?}"), || {
             let path = format!("/notifications/{id}");
@@ -259,10 +316,16 @@ fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes
             status == 200 && answer["channels"]["sms"]["state"] == fate.state()
         });
     }
+
     let arrived = by_key(&gateway);
     for (_, text, fate) in sent.iter().chain(&others) {
-        assert_eq!(arrived.contains_key(text), fate.state() == "sent", "{text}: {fate:?}");
+        assert_eq!(
+            arrived.contains_key(text),
+            fate.state() == "sent",
+            "{text}: {fate:?}"
+        );
     }
+
     let mut repeated = 0;
     for (key, messages) in arrived {
         repeated += messages.len() - 1;
@@ -270,13 +333,20 @@ fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes
         let marked = messages[1..].iter().all(|message| message["repeat"] == true);
         assert!(names && marked, "{key}: {messages:?}");
     }
-    assert!(repeated <= kills * WORKERS, "{repeated} came again after {kills} kills");
+
+    assert!(
+        repeated <= kills * WORKERS,
+        "{repeated} came again after {kills} kills"
+    );
 }
 
 fn by_key(gateway: &Gateway) -> BTreeMap<String, Vec<Value>> {
     let mut keys = BTreeMap::<String, Vec<Value>>::new();
     for message in gateway.messages() {
-        keys.entry(message["text"].as_str().unwrap().to_owned()).or_default().push(message);
+        keys.entry(message["text"].as_str().unwrap().to_owned())
+            .or_default()
+            .push(message);
     }
+
     keys
 }

@@ -37,13 +37,19 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("bench --faults 'often 10%'", "the faults are later"),
         ("serve --memory --folder x", "cannot be used with"),
         ("serve --url scylla://127.0.0.1", "--backend takes redis://"),
-        ("serve --memory --listen 127.0.0.1:0 --public-url example.com", "--public-url"),
+        (
+            "serve --memory --listen 127.0.0.1:0 --public-url example.com",
+            "--public-url",
+        ),
         ("serve --memory --listen 127.0.0.1:0 --categories ''", "category"),
         ("serve --sms-authorization x", "--sms"),
     ] {
         let ended = BINARY.run(args);
         assert!(matches!(ended.code, Some(1 | 2)), "{args}: {ended:?}");
-        assert!(ended.stderr.contains(why) && ended.stderr.lines().count() == 1, "{args}: {ended:?}");
+        assert!(
+            ended.stderr.contains(why) && ended.stderr.lines().count() == 1,
+            "{args}: {ended:?}"
+        );
     }
 }
 
@@ -51,6 +57,7 @@ fn a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out() {
     // No mail is sent in this test.
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = format!("--smtp smtp://{}", server.local_addr().unwrap());
+
     for (flags, is_reported) in [
         ("", false),
         (&*server, true),
@@ -58,12 +65,24 @@ fn a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out() {
         (&format!("{server} --public-url https://example.com/news"), false),
     ] {
         let mut command = BINARY.command(&format!("serve --memory --listen 127.0.0.1:0 {flags}"));
-        let mut service = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut service = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+
         // The address comes last.
-        BufReader::new(service.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+        BufReader::new(service.stdout.take().unwrap())
+            .read_line(&mut String::new())
+            .unwrap();
         service.kill().unwrap();
+
         let said = String::from_utf8(service.wait_with_output().unwrap().stderr).unwrap();
-        assert_eq!(said.contains("recipients cannot open"), is_reported, "{flags}: {said}");
+        assert_eq!(
+            said.contains("recipients cannot open"),
+            is_reported,
+            "{flags}: {said}"
+        );
     }
 }
 
@@ -76,6 +95,7 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
     ] {
         let (code, report, said) = BINARY.report(&format!("bench {args}"));
         assert_eq!(code, 0, "{args}: {said} {report:#}");
+
         let invariants = report["invariants"].as_array().unwrap();
         assert!(
             invariants.len() == 3 && invariants.iter().all(|invariant| invariant["held"] == true),
@@ -87,5 +107,12 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY.start("bench --duration 1h").under_way().interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
-    assert!(ended.stdout.contains("held    no message was sent after an opt-out"), "{}", ended.stdout);
+
+    assert!(
+        ended
+            .stdout
+            .contains("held    no message was sent after an opt-out"),
+        "{}",
+        ended.stdout
+    );
 }

@@ -6,7 +6,11 @@ use crate::topics::Patterns;
 /// Two publishers and two topics, of which the first pattern matches one.
 fn published() -> Published {
     let topics = Topics::new("a.b,c".parse::<Patterns>().unwrap().list(), 2, 1);
-    Published { ledger: Ledger::new(2, topics.names.len()), topics, payloads: Payloads::new(40) }
+    Published {
+        ledger: Ledger::new(2, topics.names.len()),
+        topics,
+        payloads: Payloads::new(40),
+    }
 }
 
 /// An event of a test: a message by its publisher and number, or a loss.
@@ -19,12 +23,14 @@ enum Step {
 
 use Step::{Gap, Got, Lagged};
 
-/// The figures after the first publisher has published four messages, the second one two, and a subscriber got `steps`.
+/// The figures after the first publisher has published four messages, the second one two, and a subscriber
+/// got `steps`.
 fn tally(is_shared: bool, steps: &[Step]) -> Tally {
     let published = published();
     for publisher in [0, 0, 0, 0, 1, 1] {
         publish(&published, publisher);
     }
+
     let mut account = DeliveryCheck::new(0, is_shared, Overflow::default(), &published);
     for step in steps {
         let event = match *step {
@@ -34,6 +40,7 @@ fn tally(is_shared: bool, steps: &[Step]) -> Tally {
         };
         account.enter(&event, &published, true);
     }
+
     account.close(&published, false)
 }
 
@@ -45,7 +52,12 @@ fn publish(published: &Published, publisher: usize) -> u64 {
 }
 
 fn message(published: &Published, publisher: usize, topic: usize, number: u64) -> Message {
-    let stamp = Stamp { publisher, topic, number, times: None };
+    let stamp = Stamp {
+        publisher,
+        topic,
+        number,
+        times: None,
+    };
     Message::new(&published.topics.names[topic], published.payloads.write(stamp))
 }
 
@@ -58,27 +70,68 @@ fn holds(tally: &Tally) -> [bool; 3] {
 fn what_a_bus_may_not_do_is_found() {
     let all = [Got(0, 1), Got(0, 2), Got(1, 1), Got(0, 3), Got(0, 4), Got(1, 2)];
     let without = |missing: &[usize]| -> Vec<Step> {
-        (0..all.len()).filter(|place| !missing.contains(place)).map(|place| all[place]).collect()
+        (0..all.len())
+            .filter(|place| !missing.contains(place))
+            .map(|place| all[place])
+            .collect()
     };
+
     let with = |place: usize, step: Step, mut steps: Vec<Step>| {
         steps.insert(place, step);
         steps
     };
+
     for (what, steps, expected) in [
         ("all of it", all.to_vec(), [true; 3]),
-        ("one is missing in the middle", without(&[1]), [false, false, true]),
+        (
+            "one is missing in the middle",
+            without(&[1]),
+            [false, false, true],
+        ),
         ("the first is missing", without(&[0]), [false, false, true]),
         ("the last is missing", without(&[5]), [false, false, true]),
         ("nothing came", Vec::new(), [false, false, true]),
-        ("one is reported as lost at its place", with(1, Lagged(1), without(&[1])), [true; 3]),
-        ("the last is reported as lost", with(5, Lagged(1), without(&[5])), [true; 3]),
-        ("one is reported as lost elsewhere", with(0, Lagged(1), without(&[3])), [true, false, true]),
-        ("too many are reported as lost", with(1, Lagged(2), without(&[1])), [false, true, true]),
-        ("too few are reported as lost", with(1, Lagged(1), without(&[1, 5])), [false, false, true]),
-        ("one is reported as lost that came", with(1, Lagged(1), all.to_vec()), [false, true, true]),
-        ("two are missing in a gap", with(1, Gap, without(&[1, 5])), [true, false, true]),
+        (
+            "one is reported as lost at its place",
+            with(1, Lagged(1), without(&[1])),
+            [true; 3],
+        ),
+        (
+            "the last is reported as lost",
+            with(5, Lagged(1), without(&[5])),
+            [true; 3],
+        ),
+        (
+            "one is reported as lost elsewhere",
+            with(0, Lagged(1), without(&[3])),
+            [true, false, true],
+        ),
+        (
+            "too many are reported as lost",
+            with(1, Lagged(2), without(&[1])),
+            [false, true, true],
+        ),
+        (
+            "too few are reported as lost",
+            with(1, Lagged(1), without(&[1, 5])),
+            [false, false, true],
+        ),
+        (
+            "one is reported as lost that came",
+            with(1, Lagged(1), all.to_vec()),
+            [false, true, true],
+        ),
+        (
+            "two are missing in a gap",
+            with(1, Gap, without(&[1, 5])),
+            [true, false, true],
+        ),
         ("one is missing in a gap", with(1, Gap, without(&[1])), [true; 3]),
-        ("one came twice", with(3, Got(0, 2), all.to_vec()), [true, true, false]),
+        (
+            "one came twice",
+            with(3, Got(0, 2), all.to_vec()),
+            [true, true, false],
+        ),
         (
             "two changed places",
             vec![Got(0, 2), Got(0, 1), Got(0, 3), Got(0, 4), Got(1, 1), Got(1, 2)],
@@ -103,13 +156,20 @@ fn what_was_perhaps_published_may_be_missing() {
     let published = published();
     let first = publish(&published, 0);
     published.ledger.begin(0, 0);
+
     for last in [first, first + 1] {
         let mut account = DeliveryCheck::new(0, false, Overflow::default(), &published);
         for number in first..=last {
-            account.enter(&Event::Message(message(&published, 0, 0, number)), &published, true);
+            account.enter(
+                &Event::Message(message(&published, 0, 0, number)),
+                &published,
+                true,
+            );
         }
+
         assert_eq!(holds(&account.close(&published, false)), [true; 3]);
     }
+
     let nothing = DeliveryCheck::new(0, false, Overflow::default(), &published).close(&published, false);
     assert_eq!(holds(&nothing), [false, false, true]);
 }
@@ -119,9 +179,14 @@ fn what_is_of_another_topic_or_damaged_is_found() {
     let published = published();
     let mut account = DeliveryCheck::new(0, false, Overflow::default(), &published);
     let right = message(&published, 0, 0, 1);
-    for message in [message(&published, 0, 1, 1), Message::new(right.topic(), right.payload().slice(1..))] {
+
+    for message in [
+        message(&published, 0, 1, 1),
+        Message::new(right.topic(), right.payload().slice(1..)),
+    ] {
         account.enter(&Event::Message(message), &published, false);
     }
+
     account.enter(&Event::Message(right), &published, false);
     assert_eq!((account.tally.wrong, account.tally.delivered), (2, 1));
 }
@@ -130,17 +195,25 @@ fn what_is_of_another_topic_or_damaged_is_found() {
 fn one_that_was_disconnected_is_held_to_what_there_was() {
     let published = published();
     let publish = |count: u64| (0..count).map(|_| publish(&published, 0)).max();
+
     for (told, complete) in [(3, true), (2, false), (4, false)] {
         let mut account = DeliveryCheck::new(0, false, Overflow::Disconnect, &published);
         let before = published.ledger.bounds(0, 0).most;
         publish(5);
+
         let missed = Event::Lagged(before + told);
         for number in before + 1..=before + 2 {
-            account.enter(&Event::Message(message(&published, 0, 0, number)), &published, false);
+            account.enter(
+                &Event::Message(message(&published, 0, 0, number)),
+                &published,
+                false,
+            );
         }
+
         account.enter(&missed, &published, false);
         account.enter(&Event::Closed, &published, false);
         publish(5);
+
         let tally = account.close(&published, false);
         assert!(tally.is_cut);
         assert_eq!(tally.is_complete(), complete, "{told}: {tally:?}");

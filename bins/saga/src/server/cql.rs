@@ -26,12 +26,17 @@ impl Keyspace {
             }
             return Ok(Self { cql, own: None });
         }
+
         if !is_own {
             let text = format!("--url: the url names no keyspace, like {}/shop", backend.url());
             anyhow::bail!(Usage(text));
         }
+
         let own = OwnKeyspace::make(url, "saga").await?;
-        Ok(Self { cql: connect(own.url()).await?, own: Some(own) })
+        Ok(Self {
+            cql: connect(own.url()).await?,
+            own: Some(own),
+        })
     }
 
     pub(super) fn open(&self, name: &str) -> saga::Result<CqlLog> {
@@ -42,7 +47,11 @@ impl Keyspace {
     pub(super) fn url(&self, backend: Backend, is_given: bool) -> String {
         // The URL may have a password.
         let server = if is_given { "URL" } else { backend.url() };
-        let own = self.own.as_ref().map(|own| format!("/{}", own.name())).unwrap_or_default();
+        let own = self
+            .own
+            .as_ref()
+            .map(|own| format!("/{}", own.name()))
+            .unwrap_or_default();
         format!(" --url {server}{own}")
     }
 
@@ -57,7 +66,8 @@ impl Keyspace {
 /// Whether there is a table of sagas. An operator only reads, but opening a log would create its tables.
 fn has_sagas(cql: &Cql) -> anyhow::Result<bool> {
     let session = cql.session()?;
-    let (keyspace, state) = (session.get_keyspace(), session.get_cluster_state());
+    let keyspace = session.get_keyspace();
+    let state = session.get_cluster_state();
     let keyspace = keyspace.and_then(|keyspace| state.get_keyspace(&*keyspace));
     Ok(keyspace.is_some_and(|keyspace| keyspace.tables.contains_key("sagas1")))
 }

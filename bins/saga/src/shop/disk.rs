@@ -1,5 +1,5 @@
-//! Accounts and stock in tables beside the log. A row has what was taken from an item or an account, so there are no
-//! rows at the start.
+//! Accounts and stock in tables beside the log. A row has what was taken from an item or an account, so there
+//! are no rows at the start.
 
 use backends::{
     Disk,
@@ -28,6 +28,7 @@ pub(crate) struct OnDisk {
 impl OnDisk {
     pub(crate) async fn open(disk: &Disk, args: &ShopArgs) -> saga::Result<Self> {
         disk.migrate("shop", STEPS).await?;
+
         Ok(Self {
             disk: disk.clone(),
             stock: DiskBarrier::open(disk.clone(), "stock").await?,
@@ -41,7 +42,9 @@ impl OnDisk {
 /// Adds to a row; returns whether it is still at most `most`.
 fn add(connection: &Connection, sql: &str, id: u64, count: i64, most: i64) -> rusqlite::Result<bool> {
     let values = params![id.cast_signed(), count];
-    let now: i64 = connection.prepare_cached(sql)?.query_row(values, |row| row.get(0))?;
+    let now: i64 = connection
+        .prepare_cached(sql)?
+        .query_row(values, |row| row.get(0))?;
     Ok(now <= most)
 }
 
@@ -55,26 +58,41 @@ impl OnDisk {
         let pieces = self.pieces;
         let reserve = move |connection: &Connection| {
             let is_there = add(connection, SELL, item, 1, pieces)?;
-            Ok(if is_there { Ok(()) } else { Err(Fail::refused("sold out")) })
+            Ok(if is_there {
+                Ok(())
+            } else {
+                Err(Fail::refused("sold out"))
+            })
         };
+
         self.stock.act(key, reserve).await
     }
 
     pub(super) async fn release(&self, key: Key<'_>, item: u64) -> StepResult {
         self.stock
-            .undo(key, move |connection, ()| add(connection, SELL, item, -1, i64::MAX).map(|_| Ok(())))
+            .undo(key, move |connection, ()| {
+                add(connection, SELL, item, -1, i64::MAX).map(|_| Ok(()))
+            })
             .await
     }
 
     pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, Fail> {
         let charge = move |connection: &Connection| {
-            if !add(connection, SPEND, customer, cents.cast_signed(), PURSE.cast_signed())? {
+            if !add(
+                connection,
+                SPEND,
+                customer,
+                cents.cast_signed(),
+                PURSE.cast_signed(),
+            )? {
                 return Ok(Err(Fail::refused("not enough money")));
             }
+
             let sql = "INSERT INTO shop_payments (cents) VALUES (?1)";
             connection.prepare_cached(sql)?.execute([cents.cast_signed()])?;
             Ok(Ok(connection.last_insert_rowid().cast_unsigned()))
         };
+
         self.bank.act(key, charge).await
     }
 
@@ -85,31 +103,38 @@ impl OnDisk {
             let cents: i64 = delete.query_row([payment.cast_signed()], |row| row.get(0))?;
             add(connection, SPEND, customer, -cents, i64::MAX).map(|_| Ok(()))
         };
+
         self.bank.undo(key, refund).await
     }
 
     pub(super) async fn sums(&self) -> saga::Result<Sums> {
-        let (customers, pieces) = (self.customers, self.pieces);
+        let customers = self.customers;
+        let pieces = self.pieces;
+
         self.disk
             .read("sums", move |connection| {
                 let sum = |sql| connection.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)));
                 let (spent, least, most): (i64, i64, i64) =
                     sum("SELECT coalesce(sum(cents), 0), coalesce(min(cents), 0), coalesce(max(cents), 0) FROM shop_spent")?;
                 let (till, _, _) = sum("SELECT coalesce(sum(cents), 0), 0, 0 FROM shop_payments")?;
+
                 let mut sums = Sums {
                     purses: customers * PURSE.cast_signed() - spent,
                     till,
                     is_overdrawn: least < 0 || most > PURSE.cast_signed(),
                     ..Sums::default()
                 };
+
                 let mut items = connection.prepare("SELECT item, pieces FROM shop_sold")?;
                 let mut rows = items.query([])?;
                 while let Some(row) = rows.next()? {
-                    let (item, sold): (i64, i64) = (row.get(0)?, row.get(1)?);
+                    let item: i64 = row.get(0)?;
+let sold: i64 = row.get(1)?;
                     sums.sold += sold;
                     sums.worth += sold * price(item.cast_unsigned()).cast_signed();
                     sums.is_overdrawn |= sold < 0 || sold > pieces;
                 }
+
                 Ok(sums)
             })
             .await

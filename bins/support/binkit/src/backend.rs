@@ -37,12 +37,15 @@ impl Backend {
         Self::among_or(names, [])
     }
 
-    /// The same, and also parses backends that the binary refuses: users who try one get the reason instead of "invalid value".
+    /// The same, and also parses backends that the binary refuses: users who try one get the reason instead
+    /// of "invalid value".
     pub fn among_or<const N: usize, const M: usize>(
         names: [&'static str; N],
         refused: [&'static str; M],
     ) -> impl TypedValueParser<Value = Self> {
-        let refused = refused.into_iter().map(|name| PossibleValue::new(name).hide(true));
+        let refused = refused
+            .into_iter()
+            .map(|name| PossibleValue::new(name).hide(true));
         let all = names.into_iter().map(PossibleValue::new).chain(refused);
         // The caller has decided already whether letter case matters.
         PossibleValuesParser::new(all).try_map(|name| Self::from_str(&name, true))
@@ -78,8 +81,8 @@ impl Backend {
         servers::config("--url", url.unwrap_or(self.url()))
     }
 
-    /// Checks that the backend can be used with `url`; otherwise the error names a command that works. `has` returns
-    /// whether `binary` was built with a feature.
+    /// Checks that the backend can be used with `url`; otherwise the error names a command that works. `has`
+    /// returns whether `binary` was built with a feature.
     ///
     /// # Errors
     ///
@@ -95,9 +98,11 @@ impl Backend {
             Self::Scylla | Self::ScyllaCluster => "scylla",
             Self::Postgres => "postgres",
         };
+
         if has(feature) {
             return Ok(());
         }
+
         let command = format!("cargo run --release --bin {binary} --features");
         Err(format!(
             "{feature} is not built in; install with --features {feature}, or in a checkout run: {command} {feature} -- --backend {self}"

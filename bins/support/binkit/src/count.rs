@@ -29,6 +29,9 @@ pub fn positive(text: &str) -> Result<u64, String> {
 #[test]
 fn a_count_is_within_its_range() {
     let small = count_in::<u8>(1..=1_000);
-    assert_eq!((small("200"), small("1001")), (Ok(200), Err("1001: use 1 to 1000".to_owned())));
+    assert_eq!(
+        (small("200"), small("1001")),
+        (Ok(200), Err("1001: use 1 to 1000".to_owned()))
+    );
     assert!(small("300").is_err() && small("0").is_err() && small("many").is_err());
 }

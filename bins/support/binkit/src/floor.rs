@@ -24,7 +24,10 @@ pub trait Part: Send + Sync + 'static {
 pub fn alone(config: &Config, name: &str, part: impl Part) -> anyhow::Result<Ceiling> {
     let config = config.alone(Amount::Duration(Duration::from_millis(300)));
     let run = bench::run(Loop(part), &config).map_err(anyhow::Error::from_boxed)?;
-    Ok(Ceiling { name: name.to_owned(), ops_per_s: run.ops_per_s() })
+    Ok(Ceiling {
+        name: name.to_owned(),
+        ops_per_s: run.ops_per_s(),
+    })
 }
 
 struct Loop<P>(P);
@@ -35,7 +38,16 @@ impl<P: Part> Workload for Loop<P> {
     type Output = bool;
 
     fn classes(&self) -> &'static [Class] {
-        &[Class { name: "done", kind: ClassKind::Success }, Class { name: "failed", kind: ClassKind::Error }]
+        &[
+            Class {
+                name: "done",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
+        ]
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {

@@ -12,8 +12,8 @@ use rustix::{
     io::{Errno, retry_on_intr},
 };
 
-/// Locks a folder until the result is dropped, and creates it if it is missing. Waits while another run uses the folder,
-/// since each run would mistake the orders and rows of the other for its own.
+/// Locks a folder until the result is dropped, and creates it if it is missing. Waits while another run uses
+/// the folder, since each run would mistake the orders and rows of the other for its own.
 ///
 /// # Errors
 ///
@@ -33,5 +33,6 @@ fn lock(folder: &Path) -> io::Result<File> {
         }
         taken => taken?,
     }
+
     Ok(file)
 }

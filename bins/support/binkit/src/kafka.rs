@@ -19,5 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub async fn bus(url: &str, name: &str) -> anyhow::Result<KafkaBus> {
     let config = servers::config("--url", url)?.request_timeout(PATIENCE);
     let prefix = format!("{}.", servers::run_name(name).replace(':', "-"));
-    Ok(KafkaBus::builder().prefix(prefix).build(Kafka::connect(&config).await?)?)
+    Ok(KafkaBus::builder()
+        .prefix(prefix)
+        .build(Kafka::connect(&config).await?)?)
 }

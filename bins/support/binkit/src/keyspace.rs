@@ -18,13 +18,15 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub fn split(url: &str) -> (String, Option<&str>) {
     let (server, options) = url.split_at(url.find('?').unwrap_or(url.len()));
     let from = server.find("://").map_or(0, |scheme| scheme + 3);
-    let end = server[from..].find('/').map_or(server.len(), |nodes| from + nodes);
+    let end = server[from..]
+        .find('/')
+        .map_or(server.len(), |nodes| from + nodes);
     let keyspace = server.get(end + 1..).filter(|keyspace| !keyspace.is_empty());
     (format!("{}{options}", &server[..end]), keyspace)
 }
 
-/// Creates a keyspace if it is missing, on the server of a URL without one. Returns the connection, and the number of replicas in each
-/// datacentre for a new keyspace.
+/// Creates a keyspace if it is missing, on the server of a URL without one. Returns the connection, and the
+/// number of replicas in each datacentre for a new keyspace.
 ///
 /// # Errors
 ///
@@ -32,26 +34,38 @@ pub fn split(url: &str) -> (String, Option<&str>) {
 pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)> {
     let cql = Cql::connect(&Config::parse(server)?.request_timeout(PATIENCE)).await?;
     let session = cql.session()?;
+
     let mut nodes: HashMap<_, usize> = HashMap::new();
     for node in session.get_cluster_state().get_nodes_info() {
         *nodes.entry(node.datacenter.clone()).or_default() += 1;
     }
+
     let replicas = nodes.into_values().min().unwrap_or(1).min(REPLICAS);
     let create = format!(
         "CREATE KEYSPACE IF NOT EXISTS \"{keyspace}\" WITH replication = \
          {{'class': 'NetworkTopologyStrategy', 'replication_factor': {replicas}}}"
     );
-    // Some releases of ScyllaDB do not support transactions with tablets. Servers without tablets reject this option.
+
+    // Some releases of ScyllaDB do not support transactions with tablets. Servers without tablets reject this
+    // option.
     let without_tablets = format!("{create} AND tablets = {{'enabled': false}}");
     let made = async {
-        match session.query_unpaged(without_tablets, ()).await.map_err(|error| cql_error("create", error)) {
-            Err(error) if error.kind() == ErrorKind::Invalid => {
-                session.query_unpaged(create, ()).await.map_err(|error| cql_error("create", error)).map(drop)
-            }
+        match session
+            .query_unpaged(without_tablets, ())
+            .await
+            .map_err(|error| cql_error("create", error))
+        {
+            Err(error) if error.kind() == ErrorKind::Invalid => session
+                .query_unpaged(create, ())
+                .await
+                .map_err(|error| cql_error("create", error))
+                .map(drop),
             made => made.map(drop),
         }
     };
-    made.await.with_context(|| format!("cannot create the keyspace {keyspace}"))?;
+
+    made.await
+        .with_context(|| format!("cannot create the keyspace {keyspace}"))?;
     Ok((cql, replicas))
 }
 
@@ -74,11 +88,17 @@ impl OwnKeyspace {
             let text = "--url: each run creates its own keyspace; remove the keyspace from the URL";
             return Err(Usage(text.to_owned()).into());
         };
+
         let name = servers::run_name(binary).replace([':', '-'], "_");
         servers::config("--url", &server)?;
         let (admin, _) = create(&server, &name).await?;
         let (nodes, options) = server.split_at(server.find('?').unwrap_or(server.len()));
-        Ok(Self { admin, url: format!("{nodes}/{name}{options}"), name })
+
+        Ok(Self {
+            admin,
+            url: format!("{nodes}/{name}{options}"),
+            name,
+        })
     }
 
     /// The name of the keyspace.
@@ -99,7 +119,12 @@ impl OwnKeyspace {
     ///
     /// The errors of the server.
     pub async fn remove(&self) -> anyhow::Result<()> {
-        let dropped = self.admin.session()?.query_unpaged(format!("DROP KEYSPACE {}", self.name), ()).await;
+        let dropped = self
+            .admin
+            .session()?
+            .query_unpaged(format!("DROP KEYSPACE {}", self.name), ())
+            .await;
+
         dropped.with_context(|| format!("the keyspace {} was not dropped", self.name))?;
         Ok(())
     }
@@ -110,7 +135,11 @@ fn a_keyspace_is_apart_from_its_server() {
     for (url, server, keyspace) in [
         ("scylla://h:1,i", "scylla://h:1,i", None),
         ("scylla://h/?timeout=1s", "scylla://h?timeout=1s", None),
-        ("scylla://ann:pw@h,i/shop?timeout=2s", "scylla://ann:pw@h,i?timeout=2s", Some("shop")),
+        (
+            "scylla://ann:pw@h,i/shop?timeout=2s",
+            "scylla://ann:pw@h,i?timeout=2s",
+            Some("shop"),
+        ),
         ("h/shop", "h", Some("shop")),
     ] {
         assert_eq!(split(url), (server.to_owned(), keyspace), "{url}");

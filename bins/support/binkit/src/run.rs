@@ -17,7 +17,8 @@ pub fn drive(
     workload: impl Workload,
     complete: impl FnOnce(&mut Report),
 ) -> anyhow::Result<ExitStatus> {
-    args.drive(name, VERSION, config, workload, complete).map_err(anyhow::Error::from_boxed)
+    args.drive(name, VERSION, config, workload, complete)
+        .map_err(anyhow::Error::from_boxed)
 }
 
 /// Like [`drive`], but returns the report instead of printing and writing it.
@@ -32,7 +33,8 @@ pub fn measure(
     workload: impl Workload,
     complete: impl FnOnce(&mut Report),
 ) -> anyhow::Result<(Report, Run, ExitStatus)> {
-    args.measure(name, VERSION, config, workload, complete).map_err(anyhow::Error::from_boxed)
+    args.measure(name, VERSION, config, workload, complete)
+        .map_err(anyhow::Error::from_boxed)
 }
 
 /// Creates the keys that the flags describe.

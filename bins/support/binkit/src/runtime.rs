@@ -33,7 +33,11 @@ impl Runtime {
     ///
     /// See [`new`](Self::new).
     pub fn with_threads(threads: usize) -> io::Result<Self> {
-        Builder::new_multi_thread().worker_threads(threads).enable_all().build().map(Self)
+        Builder::new_multi_thread()
+            .worker_threads(threads)
+            .enable_all()
+            .build()
+            .map(Self)
     }
 
     /// Returns a handle to the runtime.
@@ -61,14 +65,16 @@ pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static
     tokio::spawn(Box::pin(future) as BoxFuture<'static, T>)
 }
 
-/// Waits for a future in synchronous code that the runner calls, such as [`Workload::verify`](bench::Workload::verify).
+/// Waits for a future in synchronous code that the runner calls, such as
+/// [`Workload::verify`](bench::Workload::verify).
 pub fn wait<T>(future: impl Future<Output = T>) -> T {
     wait_on(&Handle::current(), future)
 }
 
 /// Like [`wait`], but the timers and tasks of the future belong to `runtime`.
 pub fn wait_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
-    let (future, mut output) = (pin!(future), None);
+    let future = pin!(future);
+    let mut output = None;
     block_on(runtime, pin!(async { output = Some(future.await) }));
     output.unwrap_or_else(|| unreachable!("the future has completed"))
 }

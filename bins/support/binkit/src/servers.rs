@@ -14,7 +14,8 @@ pub fn config(flag: &str, url: &str) -> Result<Config, Usage> {
     Config::parse_with_env(url, env).map_err(|error| Usage(format!("{flag}: {error}")))
 }
 
-/// Looks up an environment variable. Bytes that are not UTF-8 are replaced, so that such a value is refused rather than ignored.
+/// Looks up an environment variable. Bytes that are not UTF-8 are replaced, so that such a value is refused
+/// rather than ignored.
 #[must_use]
 pub fn env(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
@@ -33,7 +34,8 @@ async fn ask_memory(config: &Config) -> Vec<Fact> {
         Ok(nodes) => nodes
             .into_iter()
             .map(|node| {
-                let (used, resident) = (megabytes(node.used), megabytes(node.resident));
+                let used = megabytes(node.used);
+                let resident = megabytes(node.resident);
                 let value = format!("{used:.1} MB of data and buffers, {resident:.1} MB resident");
                 Fact::new(&format!("memory of {}", node.node), value)
             })

@@ -55,15 +55,24 @@ impl EntryArgs {
     /// Returns an error if the store would be too large.
     pub fn memory<V: Clone + Send + Sync + 'static>(&self, rows: u64) -> anyhow::Result<Arc<Memory<u64, V>>> {
         let capacity = usize::try_from(self.capacity(rows)).context("too many entries for this machine")?;
-        Ok(Arc::new(Memory::builder().capacity(capacity).policy(self.policy.unwrap_or_default()).build()?))
+        Ok(Arc::new(
+            Memory::builder()
+                .capacity(capacity)
+                .policy(self.policy.unwrap_or_default())
+                .build()?,
+        ))
     }
 
     /// The number of entries in a store that [`memory`](Self::memory) has created for this many rows.
     #[must_use]
     pub fn fact<V: Clone + Send + Sync + 'static>(&self, rows: u64, store: &Memory<u64, V>) -> Fact {
-        let (stats, capacity) = (store.stats(), self.capacity(rows));
-        let value =
-            format!("{} of {capacity}; {} evicted, {} expired", stats.entries, stats.evicted, stats.expired);
+        let stats = store.stats();
+        let capacity = self.capacity(rows);
+        let value = format!(
+            "{} of {capacity}; {} evicted, {} expired",
+            stats.entries, stats.evicted, stats.expired
+        );
+
         Fact::new("entries in memory", value)
     }
 
@@ -85,7 +94,11 @@ impl EntryArgs {
     /// The name of the eviction policy.
     #[must_use]
     pub fn policy_name(&self) -> &'static str {
-        if self.policy == Some(Policy::Lru) { "lru" } else { "s3-fifo" }
+        if self.policy == Some(Policy::Lru) {
+            "lru"
+        } else {
+            "s3-fifo"
+        }
     }
 }
 
@@ -97,8 +110,11 @@ impl SizeArgs {
     /// Returns one line for the user.
     pub fn check(&self, least_payload: usize) -> Result<(), String> {
         if !(least_payload..=1 << 20).contains(&self.payload) {
-            return Err(format!("--payload: from {least_payload} bytes, for the key, to 1,048,576"));
+            return Err(format!(
+                "--payload: from {least_payload} bytes, for the key, to 1,048,576"
+            ));
         }
+
         if !(1..=10_000).contains(&self.batch) {
             return Err("--batch: from 1 to 10,000 keys".to_owned());
         }
@@ -114,7 +130,12 @@ impl SizeArgs {
     /// Measures bare reads on a Redis server, with as many in flight as this many workers have.
     #[must_use]
     pub fn ceiling(&self, server: &Config, concurrency: usize) -> Option<Ceiling> {
-        resp::gets(&server.to_string(), self.payload, concurrency * self.batch, self.batch)
+        resp::gets(
+            &server.to_string(),
+            self.payload,
+            concurrency * self.batch,
+            self.batch,
+        )
     }
 
     /// The number of keys a second, if an operation has several.
@@ -139,7 +160,8 @@ pub fn check_run(args: &RunArgs) -> Result<(), String> {
     args.require_real_time("loads and leases take the time of a real clock")
 }
 
-/// Refuses the first of `flags` that conflicts with the flag `other`. Each has its name, whether it conflicts, and advice.
+/// Refuses the first of `flags` that conflicts with the flag `other`. Each has its name, whether it
+/// conflicts, and advice.
 ///
 /// # Errors
 ///

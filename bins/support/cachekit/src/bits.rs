@@ -13,7 +13,9 @@ impl Bits {
 
     /// Sets the bit of a number; returns `false` if there is no room for it.
     pub fn set(&self, number: u64) -> bool {
-        let Some(word) = self.word(number) else { return false };
+        let Some(word) = self.word(number) else {
+            return false;
+        };
         word.fetch_or(1 << (number % 64), Ordering::Release);
         true
     }
@@ -22,7 +24,8 @@ impl Bits {
     #[must_use]
     #[inline]
     pub fn has(&self, number: u64) -> bool {
-        self.word(number).is_some_and(|word| word.load(Ordering::Acquire) & (1 << (number % 64)) != 0)
+        self.word(number)
+            .is_some_and(|word| word.load(Ordering::Acquire) & (1 << (number % 64)) != 0)
     }
 
     /// One past the highest number.

@@ -51,15 +51,15 @@ impl Db {
             Self::Kafka => Err(format!(
                 "kafka cannot be the database, since a log has no look-up by key; {run} -- --backend memory --db memory"
             )),
-            Self::Scylla | Self::ScyllaCluster if !has_scylla => {
-                Err(format!("scylla is not built in; {run} --features scylla -- --db {self}"))
-            }
+            Self::Scylla | Self::ScyllaCluster if !has_scylla => Err(format!(
+                "scylla is not built in; {run} --features scylla -- --db {self}"
+            )),
             Self::Postgres if has_postgres.is_none() => {
                 Err(format!("{binary} has no rows in postgres; {run} -- --db memory"))
             }
-            Self::Postgres if has_postgres == Some(false) => {
-                Err(format!("postgres is not built in; {run} --features postgres -- --db postgres"))
-            }
+            Self::Postgres if has_postgres == Some(false) => Err(format!(
+                "postgres is not built in; {run} --features postgres -- --db postgres"
+            )),
             Self::Memory | Self::Scylla | Self::ScyllaCluster | Self::Postgres => Ok(()),
         }
     }

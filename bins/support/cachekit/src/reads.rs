@@ -23,10 +23,29 @@ impl<V, T: Store<u64, V>> EntryReads<T, V> {
     ///
     /// The errors of the store.
     pub async fn of(store: T, batch: usize, value: impl FnOnce(u64) -> V) -> cache::Result<Self> {
-        let (fresh, load_time) = (Duration::from_secs(60), Duration::ZERO);
-        let (value, version) = (Some(value(KEY)), Version::default());
-        store.put(&KEY, Fill { value, version, fresh, keep: fresh, load_time }).await?;
-        Ok(Self { store, keys: vec![KEY; batch], value: PhantomData })
+        let fresh = Duration::from_secs(60);
+        let load_time = Duration::ZERO;
+        let value = Some(value(KEY));
+        let version = Version::default();
+
+        store
+            .put(
+                &KEY,
+                Fill {
+                    value,
+                    version,
+                    fresh,
+                    keep: fresh,
+                    load_time,
+                },
+            )
+            .await?;
+
+        Ok(Self {
+            store,
+            keys: vec![KEY; batch],
+            value: PhantomData,
+        })
     }
 }
 

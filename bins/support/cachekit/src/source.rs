@@ -29,13 +29,23 @@ impl<S> TimedSource<S> {
     ///
     /// Returns an error if there is not enough memory for the histograms.
     pub fn new(inner: S, every: u64) -> Result<Self, BoxError> {
-        let (loads, writes) = (Stage::new(every)?, Stage::new(every)?);
-        Ok(Self { inner, loads, writes, failed_writes: AtomicU64::new(0) })
+        let loads = Stage::new(every)?;
+        let writes = Stage::new(every)?;
+
+        Ok(Self {
+            inner,
+            loads,
+            writes,
+            failed_writes: AtomicU64::new(0),
+        })
     }
 
     /// The time that the calls took.
     pub fn facts(&self) -> impl Iterator<Item = Fact> {
-        self.loads.fact("database: loads").into_iter().chain(self.writes.fact("database: writes"))
+        self.loads
+            .fact("database: loads")
+            .into_iter()
+            .chain(self.writes.fact("database: writes"))
     }
 }
 
@@ -49,9 +59,12 @@ impl<V: Send + Sync + 'static, S: Source<u64, V>> Source<u64, V> for TimedSource
     }
 
     async fn store(&self, key: &u64, value: Option<&V>) -> Result<Floor, SourceError> {
-        self.writes.time(self.inner.store(key, value)).await.inspect_err(|_| {
-            self.failed_writes.fetch_add(1, Ordering::Relaxed);
-        })
+        self.writes
+            .time(self.inner.store(key, value))
+            .await
+            .inspect_err(|_| {
+                self.failed_writes.fetch_add(1, Ordering::Relaxed);
+            })
     }
 }
 
@@ -68,15 +81,24 @@ where
 {
     let clock = PreciseClock::new();
     let began = clock.now();
+
     loop {
         // An interrupted run leaves writes in progress, each of which ends with its invalidation.
         let source = cache.source();
-        let written = source.writes.calls().saturating_sub(source.failed_writes.load(Ordering::Relaxed));
+        let written = source
+            .writes
+            .calls()
+            .saturating_sub(source.failed_writes.load(Ordering::Relaxed));
         let waiting = cache.pending() as u64 + written.saturating_sub(cache.stats().writes);
+
         match cache.health().await {
             Ok(()) if waiting == 0 => return Ok(()),
             _ if clock.now().since(began) < PATIENCE => tokio::time::sleep(PAUSE).await,
-            Ok(()) => return Err(format!("{waiting} invalidations were not delivered within {PATIENCE:?}")),
+            Ok(()) => {
+                return Err(format!(
+                    "{waiting} invalidations were not delivered within {PATIENCE:?}"
+                ));
+            }
             Err(error) => return Err(format!("the store does not answer: {error}")),
         }
     }

@@ -39,13 +39,28 @@ impl<T> TimedStore<T> {
     pub fn new(inner: T, every: u64, on_hit: fn()) -> Result<Self, BoxError> {
         let stage = || Stage::new(every);
         let loss = Loss::default();
-        Ok(Self { inner, reads: stage()?, fills: stage()?, invalidations: stage()?, on_hit, loss })
+
+        Ok(Self {
+            inner,
+            reads: stage()?,
+            fills: stage()?,
+            invalidations: stage()?,
+            on_hit,
+            loss,
+        })
     }
 
     /// Loses this share of the invalidations until [`recover`](Self::recover).
     #[must_use]
     pub fn losing(self, share: f64, seed: u64) -> Self {
-        Self { loss: Loss { share, seed, ..Loss::default() }, ..self }
+        Self {
+            loss: Loss {
+                share,
+                seed,
+                ..Loss::default()
+            },
+            ..self
+        }
     }
 
     /// The number of lost invalidations.
@@ -74,6 +89,7 @@ impl Loss {
         if self.share <= 0.0 || self.over.load(Ordering::Relaxed) {
             return false;
         }
+
         let draw = self.drawn.fetch_add(1, Ordering::Relaxed);
         let lost = Rng::new(self.seed ^ 0x6c6f_7365, draw).unit() < self.share;
         self.lost.fetch_add(u64::from(lost), Ordering::Relaxed);
@@ -118,7 +134,9 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
         if self.loss.strikes() {
             return Ok(Acks::new(u32::MAX, true));
         }
-        self.invalidations.time(self.inner.invalidate(key, floor, keep, ack)).await
+        self.invalidations
+            .time(self.inner.invalidate(key, floor, keep, ack))
+            .await
     }
 
     async fn put(&self, key: &u64, fill: Fill<V>) -> Result<()> {

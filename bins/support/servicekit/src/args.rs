@@ -38,8 +38,8 @@ pub struct ServiceArgs {
     /// Take client addresses from this proxy (X-Forwarded-For); may be repeated
     #[arg(long, value_name = "ADDRESSES")]
     pub trust_proxy: Vec<String>,
-    /// File with a name, a token and its roles (read, write, operate) on each line; only their owners may use the service
-    /// [default: no restriction]
+    /// File with a name, a token and its roles (read, write, operate) on each line; only their owners may use
+    /// the service [default: no restriction]
     #[arg(long, value_name = "FILE", alias = "owners")]
     pub tokens: Option<PathBuf>,
     /// Format of log messages on standard error
@@ -48,20 +48,28 @@ pub struct ServiceArgs {
 }
 
 impl Service {
-    /// Completes the help of a flag of [`ServiceArgs`] by what this service supports, as `#[command(mut_args(|arg| SERVICE.explain(arg)))]`.
+    /// Completes the help of a flag of [`ServiceArgs`] by what this service supports, as
+    /// `#[command(mut_args(|arg| SERVICE.explain(arg)))]`.
     #[must_use]
     pub fn explain(&self, arg: Arg) -> Arg {
         let urls: Vec<_> = self.servers.iter().copied().map(example).collect();
         let help = match (arg.get_id().as_str(), &*urls) {
-            ("data", _) => format!("Folder for data, unless --backend is given [default: {}]", self.folder),
+            ("data", _) => format!(
+                "Folder for data, unless --backend is given [default: {}]",
+                self.folder
+            ),
             ("backend", []) => "memory: keeps nothing after the end of the process".to_owned(),
             ("backend", urls) => {
-                format!("Storage for data: memory:, or the URL of a server, like {}", urls.join(" or "))
+                format!(
+                    "Storage for data: memory:, or the URL of a server, like {}",
+                    urls.join(" or ")
+                )
             }
             ("name", []) => format!("Name of the file in the folder [default: {}]", self.name),
             ("name", _) => format!("Name of this service's data on a server [default: {}]", self.name),
             _ => return arg,
         };
+
         arg.help(help)
     }
 
@@ -74,11 +82,14 @@ impl Service {
                 Err(_) => return Ok(()),
             }
         }
+
         if kinds.is_empty() || kinds.iter().any(|kind| self.servers.contains(kind)) {
             return Ok(());
         }
+
         let known: Vec<_> = self.servers.iter().copied().map(example).collect();
-        let (kinds, known) = (kinds.join(" and "), known.join(", "));
+        let kinds = kinds.join(" and ");
+        let known = known.join(", ");
         Err(Usage(format!(
             "--backend: {kinds} cannot store the data of this service; use {known}, or a folder by --data"
         )))
@@ -105,6 +116,7 @@ impl ServiceArgs {
         if self.memory {
             return Ok(Backend::open("memory:").await?);
         }
+
         if let Some(text) = &self.backend {
             // As for other binaries, the name of a server means the one that scripts/backends starts.
             let named = binkit::Backend::from_str(text, true).ok();
@@ -113,14 +125,17 @@ impl ServiceArgs {
                 Some(server) => server.url(),
                 None => text,
             };
+
             service.check(url)?;
-            return Backend::open_with_env(url, binkit::servers::env).await.map_err(|error| {
-                match error.kind() {
+
+            return Backend::open_with_env(url, binkit::servers::env)
+                .await
+                .map_err(|error| match error.kind() {
                     backends::ErrorKind::Config => Usage(format!("--backend: {error}")).into(),
                     _ => error.into(),
-                }
-            });
+                });
         }
+
         // The path may have spaces, which separate storages in a text.
         Ok(Disk::open(self.folder(service)).await?.into())
     }
@@ -151,7 +166,11 @@ impl ServiceArgs {
     /// Checks `--public-url`, `--trust-proxy` and `--tokens`.
     pub(crate) fn access(&self, service: &Service, address: SocketAddr) -> anyhow::Result<Access> {
         let usage = |flag: &str, error: backends::Error| Usage(format!("{flag}: {error}"));
-        let public = self.public_url.clone().unwrap_or_else(|| format!("http://{address}"));
+        let public = self
+            .public_url
+            .clone()
+            .unwrap_or_else(|| format!("http://{address}"));
+
         let public = PublicUrl::parse(&public).map_err(|error| usage("--public-url", error))?;
         let access = Access::new(public, service.cookie)
             .proxies(&self.trust_proxy)
@@ -162,7 +181,11 @@ impl ServiceArgs {
                      add --trust-proxy {address}"
                 );
             });
-        let Some(path) = &self.tokens else { return Ok(access) };
+
+        let Some(path) = &self.tokens else {
+            return Ok(access);
+        };
+
         let text = fs::read_to_string(path).with_context(|| format!("--tokens: {}", path.display()))?;
         Ok(access.tokens(Tokens::parse(&text).map_err(|error| usage("--tokens", error))?))
     }

@@ -19,7 +19,8 @@ use tokio::{
 /// How long responses in progress may take after the process was asked to end.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// Parses the address of a flag: `10.0.0.1:8090`, `localhost:8090`, or only a port, which other machines cannot reach.
+/// Parses the address of a flag: `10.0.0.1:8090`, `localhost:8090`, or only a port, which other machines
+/// cannot reach.
 ///
 /// # Errors
 ///
@@ -44,8 +45,8 @@ pub async fn listen(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListen
     listening.with_context(|| format!("{flag}: cannot listen on {address}; name another port, or 0 for any"))
 }
 
-/// Serves requests until `ended` completes, and then finishes responses in progress for at most three seconds: the
-/// event stream of a page never ends by itself.
+/// Serves requests until `ended` completes, and then finishes responses in progress for at most three
+/// seconds: the event stream of a page never ends by itself.
 ///
 /// # Errors
 ///
@@ -69,12 +70,14 @@ async fn serve_until(
         ended.await;
         drop(tell);
     };
+
     let app = app.into_make_service_with_connect_info::<SocketAddr>();
     let listener = listener.tap_io(|stream| {
         // An event is a small packet, which must not be delayed.
         let _ = stream.set_nodelay(true);
     });
     let serving = axum::serve(listener, app).with_graceful_shutdown(ended);
+
     tokio::select! {
         served = serving => served.context("the listener failed"),
         () = async { while told.changed().await.is_ok() {} sleep(DRAIN).await } => Ok(()),
@@ -92,7 +95,10 @@ pub fn asked_to_end() -> impl Future<Output = ()> {
             }
         }
     };
-    let (interrupt, terminate) = (wait(SignalKind::interrupt()), wait(SignalKind::terminate()));
+
+    let interrupt = wait(SignalKind::interrupt());
+    let terminate = wait(SignalKind::terminate());
+
     async move {
         tokio::select! {
             () = interrupt => {}
@@ -109,9 +115,21 @@ fn an_address_may_be_a_port_of_this_machine() {
         ("0.0.0.0:80", "0.0.0.0:80"),
         ("[::1]:80", "[::1]:80"),
     ] {
-        assert_eq!(parse_address(text).map(|address| address.to_string()).as_deref(), Ok(address));
+        assert_eq!(
+            parse_address(text).map(|address| address.to_string()).as_deref(),
+            Ok(address)
+        );
     }
-    for text in ["", "localhost", ":8090", "10.0.0.1", "http://127.0.0.1:8090", "127.0.0.1:99999", "99999"] {
+
+    for text in [
+        "",
+        "localhost",
+        ":8090",
+        "10.0.0.1",
+        "http://127.0.0.1:8090",
+        "127.0.0.1:99999",
+        "99999",
+    ] {
         assert!(parse_address(text).is_err(), "{text}");
     }
 }

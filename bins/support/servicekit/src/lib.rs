@@ -43,8 +43,8 @@ pub use args::ServiceArgs;
 pub use log::LogFormat;
 pub use server::Server;
 
-/// The target for messages of a binary that its operators always see, such as `tracing::info!(target: servicekit::LOG, ..)`. Of other
-/// targets, only warnings and errors are logged.
+/// The target for messages of a binary that its operators always see, such as
+/// `tracing::info!(target: servicekit::LOG, ..)`. Of other targets, only warnings and errors are logged.
 pub const LOG: &str = env!("CARGO_PKG_NAME");
 
 /// What the service of a binary is called, and its defaults.
@@ -60,6 +60,7 @@ pub struct Service {
     pub cookie: &'static str,
     /// What anyone who reaches a service without tokens may do, such as `create, see and remove all links`.
     pub open: &'static str,
-    /// The servers that can store its data, by their names in URLs. Without any, `--backend` takes only `memory:`.
+    /// The servers that can store its data, by their names in URLs. Without any, `--backend` takes only
+    /// `memory:`.
     pub servers: &'static [&'static str],
 }

@@ -34,7 +34,10 @@ impl LogFormat {
             Self::Text => lines.boxed(),
             Self::Json => lines.json().boxed(),
         };
+
         // A program that calls this may have a subscriber of its own.
-        let _ = tracing_subscriber::registry().with(lines.with_filter(levels)).try_init();
+        let _ = tracing_subscriber::registry()
+            .with(lines.with_filter(levels))
+            .try_init();
     }
 }

@@ -16,8 +16,11 @@ pub(crate) const UPKEEP: Duration = Duration::from_secs(5);
 /// Installs the recorder. Returns `None` if the program has another one.
 pub(crate) fn start() -> Result<Option<PrometheusHandle>, BuildError> {
     const SECONDS: [f64; 9] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5];
+
     let seconds = Matcher::Suffix("seconds".to_owned());
-    let recorder = PrometheusBuilder::new().set_buckets_for_metric(seconds, &SECONDS)?.build_recorder();
+    let recorder = PrometheusBuilder::new()
+        .set_buckets_for_metric(seconds, &SECONDS)?
+        .build_recorder();
     let handle = recorder.handle();
     Ok(set_global_recorder(recorder).is_ok().then_some(handle))
 }
@@ -31,6 +34,7 @@ pub(crate) fn record(status: StatusCode, began: Instant) {
         4 => "4xx",
         _ => "5xx",
     };
+
     counter!("patterns.http.requests", "status" => class).increment(1);
     histogram!("patterns.http.seconds").record(began.elapsed().as_secs_f64());
 }

@@ -25,7 +25,8 @@ use tower_service::Service as _;
 
 use crate::{Service, ServiceArgs, http, metrics};
 
-/// The HTTP server of a service. It answers as soon as it has started, also while the service itself still waits.
+/// The HTTP server of a service. It answers as soon as it has started, also while the service itself still
+/// waits.
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
@@ -84,19 +85,23 @@ impl Server {
 
     async fn listen(args: &ServiceArgs, service: &Service) -> anyhow::Result<Self> {
         args.log.start();
-        // The first process of a container ignores signals that have no handler, so this one is there from the beginning.
+        // The first process of a container ignores signals that have no handler, so this one is there from
+        // the beginning.
         let (ask, is_asked_to_end) = watch::channel(false);
         let asked = http::asked_to_end();
         binkit::spawn(async move {
             asked.await;
             ask.send_replace(true);
         });
+
         let listener = http::listen("--listen", args.listen).await?;
         let listens = listener.local_addr()?;
+
         let mut address = listens;
         if address.ip().is_unspecified() {
             address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
         }
+
         let access = args.access(service, address)?;
         if access.is_open() && !listens.ip().is_loopback() {
             tracing::warn!(
@@ -104,9 +109,15 @@ impl Server {
                 service.open
             );
         }
+
         let phase = RwLock::new(Phase::Waiting("the service is starting".into()));
-        let shared =
-            Arc::new(ServerState { access, metrics: metrics::start()?, phase, failures: Mutex::default() });
+        let shared = Arc::new(ServerState {
+            access,
+            metrics: metrics::start()?,
+            phase,
+            failures: Mutex::default(),
+        });
+
         if let Some(metrics) = shared.metrics.clone() {
             let mut ticks = interval(metrics::UPKEEP);
             binkit::spawn(async move {
@@ -116,10 +127,23 @@ impl Server {
                 }
             });
         }
+
         let (end, ended) = oneshot::channel();
         let router = Router::new().fallback(answer).with_state(Arc::clone(&shared));
-        let serving = binkit::spawn(http::serve(listener, router, Box::pin(async { drop(ended.await) })));
-        Ok(Self { address, shared, serving, end, is_asked_to_end })
+
+        let serving = binkit::spawn(http::serve(
+            listener,
+            router,
+            Box::pin(async { drop(ended.await) }),
+        ));
+
+        Ok(Self {
+            address,
+            shared,
+            serving,
+            end,
+            is_asked_to_end,
+        })
     }
 
     /// The address by which this machine reaches the server.
@@ -141,7 +165,8 @@ impl Server {
         tracing::info!(address = %self.address, "{reason}");
     }
 
-    /// Repeats `open` while it fails because another process has locked a file, and answers with 503 and that reason meanwhile.
+    /// Repeats `open` while it fails because another process has locked a file, and answers with 503 and that
+    /// reason meanwhile.
     ///
     /// # Errors
     ///
@@ -153,11 +178,13 @@ impl Server {
                 Err(error) if is_locked(&error) => error,
                 opened => return opened,
             };
+
             let reason = format!("standing by: {error}");
             if reason != told {
                 self.wait_for(&*reason);
                 told = reason;
             }
+
             sleep(STANDBY_PAUSE).await;
         }
     }
@@ -211,13 +238,16 @@ async fn asked(mut is_asked: watch::Receiver<bool>) {
 }
 
 fn is_locked(error: &anyhow::Error) -> bool {
-    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let mut causes = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>());
     causes.any(|cause| cause.kind() == io::ErrorKind::WouldBlock)
 }
 
 async fn answer(State(shared): State<Arc<ServerState>>, mut request: Request) -> Response {
     strip(request.uri_mut(), shared.access.public_url().path());
     let phase = || shared.phase.read().clone();
+
     match request.uri().path() {
         "/healthz" => return "ok\n".into_response(),
         "/readyz" => return phase().ready(&shared.failures).await,
@@ -229,6 +259,7 @@ async fn answer(State(shared): State<Arc<ServerState>>, mut request: Request) ->
         }
         _ => {}
     }
+
     let began = Instant::now();
     let response = match phase() {
         Phase::Waiting(reason) => Problem::unavailable(&*reason).into_response(),
@@ -237,11 +268,13 @@ async fn answer(State(shared): State<Arc<ServerState>>, mut request: Request) ->
             response
         }
     };
+
     if response.status().is_server_error()
         && let Some(cause) = response.extensions().get::<Arc<Error>>()
     {
         shared.failures.lock().log(cause);
     }
+
     metrics::record(response.status(), began);
     response
 }
@@ -249,9 +282,14 @@ async fn answer(State(shared): State<Arc<ServerState>>, mut request: Request) ->
 impl Failures {
     fn log(&mut self, cause: &Error) {
         self.since += 1;
+
         if self.logged.is_none_or(|logged| logged.elapsed() >= QUIET) {
             tracing::warn!(requests = self.since, "requests fail: {cause}");
-            *self = Self { logged: Some(Instant::now()), since: 0, ..*self };
+            *self = Self {
+                logged: Some(Instant::now()),
+                since: 0,
+                ..*self
+            };
         }
     }
 }
@@ -291,12 +329,20 @@ fn strip(uri: &mut Uri, path: &str) {
     if path.is_empty() {
         return;
     }
-    let Some(rest) = uri.path_and_query().and_then(|all| all.as_str().strip_prefix(path)) else { return };
+
+    let Some(rest) = uri
+        .path_and_query()
+        .and_then(|all| all.as_str().strip_prefix(path))
+    else {
+        return;
+    };
+
     let rest = match rest.as_bytes().first() {
         Some(b'/') => rest.to_owned(),
         None | Some(b'?') => format!("/{rest}"),
         Some(_) => return,
     };
+
     if let Ok(rest) = PathAndQuery::try_from(rest) {
         let mut parts = mem::take(uri).into_parts();
         parts.path_and_query = Some(rest);

@@ -62,11 +62,20 @@ impl Write for Log {
 #[tokio::test]
 async fn a_service_answers_while_it_waits_and_says_when_it_is_ready() {
     tracing_subscriber::fmt().with_writer(|| Log).init();
-    let flags = ["boards", "--listen", "127.0.0.1:0", "--public-url", "https://example.com/go"];
+
+    let flags = [
+        "boards",
+        "--listen",
+        "127.0.0.1:0",
+        "--public-url",
+        "https://example.com/go",
+    ];
+
     let args = Args::parse_from(flags).service;
     let server = Server::start(&args, &SERVICE).await.unwrap();
     let address = server.address();
     server.wait_for("standing by");
+
     for (path, status) in [("/", 503), ("/readyz", 503), ("/healthz", 200)] {
         let (answered, text) = ask(address, path).await;
         assert_eq!(answered, status, "{text}");
@@ -78,16 +87,30 @@ async fn a_service_answers_while_it_waits_and_says_when_it_is_ready() {
         let error = Error::new(ErrorKind::Unavailable, "disk", "put", "the disk is full");
         (StatusCode::SERVICE_UNAVAILABLE, Extension(Arc::new(error)))
     };
-    let routes = Router::new().route("/hello", get(async || "hello")).route("/full", get(full));
+
+    let routes = Router::new()
+        .route("/hello", get(async || "hello"))
+        .route("/full", get(full));
+
     server.serve(routes, move || {
         let is_up = *storage.borrow();
-        async move { is_up.then_some(()).ok_or_else(|| Error::new(ErrorKind::Unavailable, "any", "ping", "")) }
+        async move {
+            is_up
+                .then_some(())
+                .ok_or_else(|| Error::new(ErrorKind::Unavailable, "any", "ping", ""))
+        }
     });
-    for (path, status) in
-        [("/hello", 200), ("/go/hello", 200), ("/go/healthz", 200), ("/readyz", 200), ("/", 404)]
-    {
+
+    for (path, status) in [
+        ("/hello", 200),
+        ("/go/hello", 200),
+        ("/go/healthz", 200),
+        ("/readyz", 200),
+        ("/", 404),
+    ] {
         assert_eq!(ask(address, path).await.0, status, "{path}");
     }
+
     is_up.send_replace(false);
     assert_eq!(ask(address, "/readyz").await.0, 503);
     is_up.send_replace(true);
@@ -101,13 +124,20 @@ async fn a_service_answers_while_it_waits_and_says_when_it_is_ready() {
     ] {
         assert!(metrics.contains(line), "{metrics}");
     }
+
     for _ in 0..3 {
         assert_eq!(ask(address, "/full").await.0, 503);
     }
+
     let log = LOG.lock().unwrap().clone();
-    for line in ["not ready: ", "ready again", "requests fail: disk put: the disk is full"] {
+    for line in [
+        "not ready: ",
+        "ready again",
+        "requests fail: disk put: the disk is full",
+    ] {
         assert_eq!(log.matches(line).count(), 1, "{line}: {log}");
     }
+
     server.close().await.unwrap();
     assert!(TcpStream::connect(address).await.is_err());
 }

@@ -32,16 +32,20 @@ impl Client {
             "{what} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
         );
         self.0.get_mut().write_all(request.as_bytes())?;
+
         let mut line = String::new();
         self.0.read_line(&mut line)?;
         let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "no answer"))?;
-        let (mut length, mut location) = (0, String::new());
+        let mut length = 0;
+
+        let mut location = String::new();
         loop {
             line.clear();
             if self.0.read_line(&mut line)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+
             match line.trim_end().split_once(": ") {
                 None => break,
                 Some(("content-length", value)) => length = value.parse().map_err(io::Error::other)?,
@@ -49,10 +53,16 @@ impl Client {
                 Some(_) => {}
             }
         }
+
         let mut body = vec![0; length];
         self.0.read_exact(&mut body)?;
         let body = String::from_utf8(body).map_err(io::Error::other)?;
-        Ok(Answer { status, location, body })
+
+        Ok(Answer {
+            status,
+            location,
+            body,
+        })
     }
 
     /// Sends a request that changes something; returns an error if that was not acknowledged.
@@ -83,6 +93,7 @@ impl Client {
 
     /// The URL that a code must lead to.
     pub(crate) fn follow(&mut self, code: &str) -> io::Result<String> {
-        self.target(code)?.ok_or_else(|| io::Error::other(format!("{code} leads nowhere")))
+        self.target(code)?
+            .ok_or_else(|| io::Error::other(format!("{code} leads nowhere")))
     }
 }

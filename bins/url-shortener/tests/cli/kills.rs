@@ -28,7 +28,8 @@ fn kills() -> usize {
     env::var("URL_SHORTENER_KILLS").map_or(20, |kills| kills.parse().unwrap())
 }
 
-/// A link, and where it may lead: to the target of the last acknowledged change, or to that of a later one. `None` is nowhere.
+/// A link, and where it may lead: to the target of the last acknowledged change, or to that of a later one.
+/// `None` is nowhere.
 struct Known {
     code: String,
     targets: Vec<Option<String>>,
@@ -45,10 +46,14 @@ impl Known {
     }
 }
 
-/// Creates links, and changes or removes most of them, until the service is killed. Returns those whose code is known.
+/// Creates links, and changes or removes most of them, until the service is killed. Returns those whose code
+/// is known.
 fn work(address: SocketAddr, name: &str, acknowledged: &AtomicUsize) -> Vec<Known> {
     let mut links = Vec::new();
-    let Ok(mut connection) = Client::new(address) else { return links };
+    let Ok(mut connection) = Client::new(address) else {
+        return links;
+    };
+
     for number in 0.. {
         let is_alive = work_on(&mut connection, name, number, &mut links);
         acknowledged.fetch_add(1, SeqCst);
@@ -56,6 +61,7 @@ fn work(address: SocketAddr, name: &str, acknowledged: &AtomicUsize) -> Vec<Know
             break;
         }
     }
+
     links
 }
 
@@ -63,13 +69,26 @@ fn work_on(connection: &mut Client, name: &str, number: usize, links: &mut Vec<K
     let url = format!("https://example.com/{name}/{number}");
     let other = format!("{url}/changed");
     let alias = (number % 4 == 3).then(|| format!("{name}-{number}"));
+
     let made = connection.command("POST /api/links", &json!({"url": url, "alias": alias}));
-    let code = made.as_ref().ok().and_then(|made| made["code"].as_str()).map(str::to_owned);
+    let code = made
+        .as_ref()
+        .ok()
+        .and_then(|made| made["code"].as_str())
+        .map(str::to_owned);
+
     // The code of a link that was not acknowledged is unknown, unless it is a name.
-    let Some(code) = code.or_else(|| alias.clone()) else { return false };
-    let mut link = Known { code, targets: vec![None] };
+    let Some(code) = code.or_else(|| alias.clone()) else {
+        return false;
+    };
+
+    let mut link = Known {
+        code,
+        targets: vec![None],
+    };
     let mut is_alive = link.leads(Some(&url), &made);
     let path = format!("/api/links/{}", link.code);
+
     is_alive = is_alive
         && match number % 4 {
             0 => true,
@@ -86,17 +105,21 @@ fn work_on(connection: &mut Client, name: &str, number: usize, links: &mut Vec<K
                     && link.leads(Some(&other), &connection.command("POST /api/links", &again))
             }
         };
+
     if is_alive && let Ok(found) = connection.target(&link.code) {
         assert_eq!([found], *link.targets, "{}", link.code);
     }
+
     links.push(link);
     is_alive
 }
 
 fn nothing_acknowledged_is_lost_and_no_link_leads_elsewhere() {
-    let (kills, mut random) = (kills(), SplitMix64(22));
+    let kills = kills();
+    let mut random = SplitMix64(22);
     let mut server = start();
     let address = server.addr();
+
     let mut all: HashMap<String, Option<String>> = HashMap::new();
     for kill in 0..kills {
         let acknowledged = AtomicUsize::new(0);
@@ -104,31 +127,48 @@ fn nothing_acknowledged_is_lost_and_no_link_leads_elsewhere() {
             let acknowledged = &acknowledged;
             let start =
                 |client| scope.spawn(move || work(address, &format!("{kill}-{client}"), acknowledged));
+
             let clients: Vec<_> = (0..CLIENTS).map(start).collect();
             let enough = 1 + random.below(50) as usize;
-            eventually(Duration::from_secs(60), "links are made", || acknowledged.load(SeqCst) >= enough);
+            eventually(Duration::from_secs(60), "links are made", || {
+                acknowledged.load(SeqCst) >= enough
+            });
             server.kill().unwrap();
-            clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+            clients
+                .into_iter()
+                .flat_map(|client| client.join().unwrap())
+                .collect()
         });
+
         server.restart().unwrap();
         let mut client = Client::new(address).unwrap();
         for Known { code, targets } in links {
             let found = client.target(&code).unwrap();
-            assert!(targets.contains(&found), "{code} after kill {kill}: {found:?}, not {targets:?}");
+            assert!(
+                targets.contains(&found),
+                "{code} after kill {kill}: {found:?}, not {targets:?}"
+            );
+
             if let [Some(url)] = &targets[..]
                 && !url.ends_with("changed")
             {
                 assert_eq!(client.make(url).unwrap(), code, "the way back is there too");
             }
+
             let before = all.insert(code.clone(), found);
             assert_eq!(before, None, "{code} was given out twice");
         }
     }
+
     let mut client = Client::new(address).unwrap();
     for (code, target) in &all {
         assert_eq!(client.target(code).unwrap(), *target, "{code}");
     }
+
     let [offered, counted, dropped, waiting, open_writers] = totals(address);
     assert_eq!(offered, counted + dropped + waiting);
-    assert!(open_writers >= 1 && open_writers <= kills as u64 + 1, "{open_writers}");
+    assert!(
+        open_writers >= 1 && open_writers <= kills as u64 + 1,
+        "{open_writers}"
+    );
 }

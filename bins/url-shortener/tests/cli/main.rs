@@ -41,18 +41,41 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("bench --json out.json", "choose one --work"),
         ("bench --distribution hot", "zipf:EXPONENT"),
         ("serve --listen here", "--listen"),
-        ("serve --memory --listen 127.0.0.1:0 --base-url ftp://sho.rt", "write it like https://example.com"),
+        (
+            "serve --memory --listen 127.0.0.1:0 --base-url ftp://sho.rt",
+            "write it like https://example.com",
+        ),
         ("serve --memory --listen 127.0.0.1:0 --create-quota many", "100/s"),
-        ("serve --memory --listen 127.0.0.1:0 --trust-proxy proxy", "10.0.0.0/8"),
+        (
+            "serve --memory --listen 127.0.0.1:0 --trust-proxy proxy",
+            "10.0.0.0/8",
+        ),
         ("serve --memory --data x", "cannot be used with"),
-        ("serve --listen 127.0.0.1:0 --url kafka://127.0.0.1", "takes clicks, by --clicks"),
-        ("serve --listen 127.0.0.1:0 --url redis://127.0.0.1 --name 'a b'", "is not a valid name of links"),
-        ("serve --listen 127.0.0.1:0 --clicks kafka://127.0.0.1", "--backend"),
-        ("serve --listen 127.0.0.1:0 --backend memory: --clicks kafka://127.0.0.1", "on a server"),
+        (
+            "serve --listen 127.0.0.1:0 --url kafka://127.0.0.1",
+            "takes clicks, by --clicks",
+        ),
+        (
+            "serve --listen 127.0.0.1:0 --url redis://127.0.0.1 --name 'a b'",
+            "is not a valid name of links",
+        ),
+        (
+            "serve --listen 127.0.0.1:0 --clicks kafka://127.0.0.1",
+            "--backend",
+        ),
+        (
+            "serve --listen 127.0.0.1:0 --backend memory: --clicks kafka://127.0.0.1",
+            "on a server",
+        ),
     ] {
         BINARY.refuses(args, 2, why);
     }
-    BINARY.refuses("serve --memory --listen 127.0.0.1:0 --owners /nowhere", 1, "/nowhere");
+
+    BINARY.refuses(
+        "serve --memory --listen 127.0.0.1:0 --owners /nowhere",
+        1,
+        "/nowhere",
+    );
 }
 
 fn links_are_made_and_followed_and_each_is_checked() {
@@ -65,17 +88,26 @@ fn links_are_made_and_followed_and_each_is_checked() {
         let (code, report, _) = BINARY.report(&format!("bench --requests 10k --work {work} {more}"));
         let operations = if more.contains("batch") { 157 } else { 10_000 };
         assert_eq!((code, report.count(class)), (0, operations), "{report:#}");
+
         if work == "create" {
             assert_eq!(report.held("no code was given out twice"), Some(true));
             assert_eq!(report.held("every code leads to its URL"), Some(true));
             assert!(report.fact("memory of links to 40 bytes").is_some());
         }
+
         let clicks = more.contains("clicks").then_some(true);
-        assert_eq!(report.held("every click was counted, or reported as dropped"), clicks);
+        assert_eq!(
+            report.held("every click was counted, or reported as dropped"),
+            clicks
+        );
     }
+
     let both = BINARY.run("bench --duration 100ms --quiet");
     assert_eq!(
-        (both.code, both.stdout.matches("held    no code was given out twice").count()),
+        (
+            both.code,
+            both.stdout.matches("held    no code was given out twice").count()
+        ),
         (Some(0), 1),
         "{}",
         both.stderr
@@ -85,32 +117,64 @@ fn links_are_made_and_followed_and_each_is_checked() {
 fn links_are_exported_and_imported_elsewhere() {
     let scratch = Scratch::new().unwrap();
     let path = |name: &str| scratch.path().join(name).display().to_string();
-    let (file, one, other) = (path("links.csv"), path("one"), path("other"));
+    let file = path("links.csv");
+    let one = path("one");
+    let other = path("other");
+
     fs::write(&file, "keyword,url,title\nsale,https://example.com/sale,Summer\n").unwrap();
     let imported = BINARY.run(&format!("import '{file}' --data '{one}' --owner ann"));
+
     assert_eq!(
         (imported.code, &*imported.stdout),
         (Some(0), "1 new short URLs, 0 existed already\n"),
         "{}",
         imported.stderr
     );
-    assert_eq!(BINARY.run(&format!("export --data '{one}'")).stdout.lines().count(), 1, "they are ann's");
-    let exported =
-        BINARY.run(&format!("export --data '{one}' --owner ann --public-url https://example.com/go"));
-    assert!(
-        exported.stdout.contains("\r\nsale,https://example.com/go/sale,https://example.com/sale,Summer,")
+
+    assert_eq!(
+        BINARY
+            .run(&format!("export --data '{one}'"))
+            .stdout
+            .lines()
+            .count(),
+        1,
+        "they are ann's"
     );
+
+    let exported = BINARY.run(&format!(
+        "export --data '{one}' --owner ann --public-url https://example.com/go"
+    ));
+
+    assert!(
+        exported
+            .stdout
+            .contains("\r\nsale,https://example.com/go/sale,https://example.com/sale,Summer,")
+    );
+
     fs::write(&file, &exported.stdout).unwrap();
     let imported = BINARY.run(&format!("import '{file}' --data '{other}'"));
-    assert_eq!(&*imported.stdout, "1 new short URLs, 0 existed already\n", "{}", imported.stderr);
+
+    assert_eq!(
+        &*imported.stdout, "1 new short URLs, 0 existed already\n",
+        "{}",
+        imported.stderr
+    );
+
     fs::write(&file, "url\nhttps://example.com/\nnothing\n").unwrap();
-    BINARY.refuses(&format!("import '{file}' --data '{other}'"), 1, "links.csv: line 3: ");
+
+    BINARY.refuses(
+        &format!("import '{file}' --data '{other}'"),
+        1,
+        "links.csv: line 3: ",
+    );
 }
 
 fn links_on_disk_are_made_in_a_folder_of_their_own() {
     let scratch = Scratch::new().unwrap();
-    let args =
-        format!("bench --requests 500 --concurrency 50 --data '{}'", scratch.path().join("new").display());
+    let args = format!(
+        "bench --requests 500 --concurrency 50 --data '{}'",
+        scratch.path().join("new").display()
+    );
     let first = BINARY.run(&format!("{args} --quiet"));
     assert_eq!(first.code, Some(0), "{}", first.stderr);
     BINARY.refuses(&args, 2, "has links already");

@@ -16,7 +16,10 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn trials() -> Trials {
-    let urls = Backend::Redis.locate().and_then(|redis| Ok(format!("{redis} {}", Backend::Kafka.locate()?)));
+    let urls = Backend::Redis
+        .locate()
+        .and_then(|redis| Ok(format!("{redis} {}", Backend::Kafka.locate()?)));
+
     tests![|test, urls| test(urls);
         services_share_links_and_count_each_click_once_though_one_is_killed,
     ]
@@ -35,23 +38,40 @@ fn services_share_links_and_count_each_click_once_though_one_is_killed(urls: &st
     let (redis, kafka) = urls.split_once(' ').unwrap();
 
     let name = unique("links");
-    let start =
-        || start_with(|_| ["--url", redis, "--name", &name, "--clicks", kafka].map(str::to_owned).to_vec());
-    let (mut one, mut other) = (start(), start());
-    let code = Client::new(one.addr()).unwrap().make("https://example.com/").unwrap();
+    let start = || {
+        start_with(|_| {
+            ["--url", redis, "--name", &name, "--clicks", kafka]
+                .map(str::to_owned)
+                .to_vec()
+        })
+    };
+
+    let mut one = start();
+    let mut other = start();
+    let code = Client::new(one.addr())
+        .unwrap()
+        .make("https://example.com/")
+        .unwrap();
+
     follow(one.addr(), &code, 20);
     follow(other.addr(), &code, 30);
+
     // A killed service loses unsent clicks, so wait until they are counted.
     let counted = |address, clicks| {
         eventually(PATIENCE, "clicks are counted", || {
             let [offered, counted, dropped, ..] = totals(address);
-            assert!((counted..=clicks).contains(&offered) && dropped == 0, "{offered} {counted} {dropped}");
+            assert!(
+                (counted..=clicks).contains(&offered) && dropped == 0,
+                "{offered} {counted} {dropped}"
+            );
             counted == clicks
         });
     };
+
     counted(one.addr(), 50);
     one.kill().unwrap();
     follow(other.addr(), &code, 5);
+
     // At shutdown, the service sends its last clicks, which may not be counted yet.
     other.terminate().unwrap();
     one.restart().unwrap();
@@ -61,9 +81,12 @@ fn services_share_links_and_count_each_click_once_though_one_is_killed(urls: &st
 
     let remove = async {
         let kafka = Kafka::connect(&Config::parse(kafka)?).await?;
-        let bus = KafkaBus::builder().prefix(format!("short-clicks.{name}")).build(kafka)?;
+        let bus = KafkaBus::builder()
+            .prefix(format!("short-clicks.{name}"))
+            .build(kafka)?;
         bus.remove_topics().await?;
         bus.close().await
     };
+
     Runtime::new().unwrap().block_on(remove).unwrap();
 }

@@ -37,18 +37,29 @@ const SERVERS: [&str; 14] = [
     "localhost",
 ];
 
-/// The addresses in `text`, separated by white space. No message repeats an address, which may contain a password.
+/// The addresses in `text`, separated by white space. No message repeats an address, which may contain a
+/// password.
 pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
     if is_keyword_string(text) {
         return Ok(vec![Address::Server(Config::parse_with_env(text, env)?.into())]);
     }
 
-    let addresses = text.split_whitespace().map(|word| parse_one(word, env)).collect::<Result<Vec<_>>>()?;
+    let addresses = text
+        .split_whitespace()
+        .map(|word| parse_one(word, env))
+        .collect::<Result<Vec<_>>>()?;
+
     if addresses.is_empty() {
-        return Err(config("no storage is named: use memory:, a folder such as ./data, or redis://host"));
+        return Err(config(
+            "no storage is named: use memory:, a folder such as ./data, or redis://host",
+        ));
     }
+
     for (place, address) in addresses.iter().enumerate() {
-        if addresses[..place].iter().any(|other| other.kind() == address.kind()) {
+        if addresses[..place]
+            .iter()
+            .any(|other| other.kind() == address.kind())
+        {
             return Err(config(match address {
                 Address::Folder(_) => {
                     "two folders are named, but only one can be used; write a space in a path as file:///srv/my%20data"
@@ -59,6 +70,7 @@ pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
             }));
         }
     }
+
     Ok(addresses)
 }
 
@@ -68,10 +80,12 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
             "keyword=value pairs of PostgreSQL have to be the whole text; beside other storages, write a URL: postgres://host/database",
         ));
     }
+
     let lower = text.to_ascii_lowercase();
     if matches!(&*lower, "memory" | "memory:" | "memory://") {
         return Ok(Address::Memory);
     }
+
     if lower.starts_with("file:") {
         let path = &text["file:".len()..];
         let path = decode(path.strip_prefix("//").unwrap_or(path)).filter(|path| path.starts_with('/'));
@@ -79,6 +93,7 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
             path.ok_or_else(|| config("the URL of a folder needs an absolute path: file:///srv/data"))?;
         return Ok(Address::Folder(path.into()));
     }
+
     // A path that begins like this is never taken for a URL.
     let is_path = text.starts_with(['.', '/']);
     if text.contains("://") {
@@ -89,6 +104,7 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
         }
         return Config::parse_with_env(text, env).map(|config| Address::Server(config.into()));
     }
+
     let (first, rest) = lower.split_at(lower.find([':', '/']).unwrap_or(lower.len()));
     if !is_path
         && SERVERS.contains(&first)
@@ -97,11 +113,13 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
         let text = "a server is named by a URL with ://, such as redis://localhost; for a folder of this name, begin with ./";
         return Err(config(&format!("{text}{first}")));
     }
+
     if !is_path && rest.starts_with(':') {
         return Err(config(
             "neither a folder nor the URL of a server, such as redis://localhost:6379; a folder with a colon begins with ./",
         ));
     }
+
     if first == "~" {
         return Err(config("only a shell expands ~: write the absolute path"));
     }
@@ -140,6 +158,7 @@ mod tests {
     fn folders_and_servers_are_told_apart() {
         let folder = |path: &str| Address::Folder(path.into());
         let server = |url: &str| Address::Server(Config::parse(url).unwrap().into());
+
         for (text, address) in [
             ("memory:", Address::Memory),
             ("Memory", Address::Memory),
@@ -152,15 +171,22 @@ mod tests {
             ("file:///srv/my%20data", folder("/srv/my data")),
             ("file:/srv/data", folder("/srv/data")),
             ("redis://u:p@h/2", server("redis://u:p@h/2")),
-            ("host=h password='a b' dbname=shop", server("postgres://:a%20b@h/shop")),
+            (
+                "host=h password='a b' dbname=shop",
+                server("postgres://:a%20b@h/shop"),
+            ),
             ("./host=h", folder("./host=h")),
             ("Redis://h", server("redis://h")),
             ("SCYLLA://h/Shop", server("scylla://h/Shop")),
         ] {
             assert_eq!(parse(text).unwrap(), [address], "{text}");
         }
+
         let several = parse("  scylla://db/shop\tkafka://broker\n memory: ").unwrap();
-        assert_eq!(several.iter().map(Address::kind).collect::<Vec<_>>(), ["scylla", "kafka", "memory"]);
+        assert_eq!(
+            several.iter().map(Address::kind).collect::<Vec<_>>(),
+            ["scylla", "kafka", "memory"]
+        );
     }
 
     #[test]

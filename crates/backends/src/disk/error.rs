@@ -10,29 +10,43 @@ pub fn disk_error(op: &'static str, error: Sqlite) -> Error {
         Sqlite::SqliteFailure(failure, message) => {
             let (kind, retry, what) = classify(*failure);
             let detail = message.as_deref().unwrap_or_default();
-            let message = if detail.is_empty() { what.to_owned() } else { format!("{what}: {detail}") };
+            let message = if detail.is_empty() {
+                what.to_owned()
+            } else {
+                format!("{what}: {detail}")
+            };
+
             (kind, retry, message)
         }
         Sqlite::FromSqlConversionFailure(..)
         | Sqlite::IntegralValueOutOfRange(..)
         | Sqlite::Utf8Error(..)
-        | Sqlite::InvalidColumnType(..) => {
-            (ErrorKind::Corrupt, Retry::Never, format!("a stored value cannot be read: {error}"))
-        }
+        | Sqlite::InvalidColumnType(..) => (
+            ErrorKind::Corrupt,
+            Retry::Never,
+            format!("a stored value cannot be read: {error}"),
+        ),
         _ => (ErrorKind::Invalid, Retry::Never, error.to_string()),
     };
-    Error::new(kind, BACKEND, op, message).with_retry(retry).with_source(error)
+
+    Error::new(kind, BACKEND, op, message)
+        .with_retry(retry)
+        .with_source(error)
 }
 
 fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
     match failure.code {
-        ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked => {
-            (ErrorKind::Unavailable, Retry::Safe, "another process holds the file")
-        }
+        ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked => (
+            ErrorKind::Unavailable,
+            Retry::Safe,
+            "another process holds the file",
+        ),
         ErrorCode::DiskFull => (ErrorKind::Unavailable, Retry::Safe, "the disk is full"),
-        ErrorCode::OperationAborted => {
-            (ErrorKind::Unavailable, Retry::Safe, "the transaction was rolled back")
-        }
+        ErrorCode::OperationAborted => (
+            ErrorKind::Unavailable,
+            Retry::Safe,
+            "the transaction was rolled back",
+        ),
         ErrorCode::OutOfMemory => (ErrorKind::Unavailable, Retry::Safe, "no memory is left"),
         // The index of the journal cannot grow. It is written last, so the journal may contain the change.
         ErrorCode::SystemIoFailure if failure.extended_code == ffi::SQLITE_IOERR_SHMSIZE => {
@@ -42,9 +56,11 @@ fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
         ErrorCode::SystemIoFailure => (ErrorKind::Unavailable, Retry::Ambiguous, "the disk failed"),
         ErrorCode::DatabaseCorrupt => (ErrorKind::Corrupt, Retry::Never, "the file is damaged"),
         ErrorCode::NotADatabase => (ErrorKind::Config, Retry::Never, "the file is not a database"),
-        ErrorCode::CannotOpen => {
-            (ErrorKind::Config, Retry::Never, "the file cannot be opened for reading and writing")
-        }
+        ErrorCode::CannotOpen => (
+            ErrorKind::Config,
+            Retry::Never,
+            "the file cannot be opened for reading and writing",
+        ),
         ErrorCode::ReadOnly | ErrorCode::PermissionDenied => {
             (ErrorKind::Config, Retry::Never, "the file cannot be written")
         }
@@ -60,8 +76,10 @@ mod tests {
 
     #[test]
     fn no_room_for_the_index_of_the_journal_is_a_full_disk() {
-        let error =
-            disk_error("append", Sqlite::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_SHMSIZE), None));
+        let error = disk_error(
+            "append",
+            Sqlite::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_SHMSIZE), None),
+        );
         assert!(error.to_string().contains("the disk is full"), "{error}");
         assert_eq!(error.retry(), Retry::Ambiguous);
     }

@@ -29,18 +29,32 @@ impl PendingWrite {
     #[cfg(feature = "rusqlite-0_39")]
     pub(super) fn new(op: &'static str, job: Job) -> (Self, oneshot::Receiver<Answer>) {
         let (answer, answered) = oneshot::channel();
-        (Self { op, job: Some(job), done: None, answer }, answered)
+        (
+            Self {
+                op,
+                job: Some(job),
+                done: None,
+                answer,
+            },
+            answered,
+        )
     }
 
-    /// Runs the job, and returns whether its changes are kept. Fails if SQLite has rolled back the whole transaction.
+    /// Runs the job, and returns whether its changes are kept. Fails if SQLite has rolled back the whole
+    /// transaction.
     fn run(&mut self, connection: &Connection) -> rusqlite::Result<bool> {
-        let Some(job) = self.job.take() else { return Ok(false) };
+        let Some(job) = self.job.take() else {
+            return Ok(false);
+        };
+
         let done = catch_unwind(AssertUnwindSafe(|| job(connection)));
         let stays = if connection.is_autocommit() {
             // SQLite aborts the transaction if the disk is full. The job may have hidden the reason.
             Err(match &done {
                 Ok(Err(error))
-                    if error.sqlite_error_code().is_some_and(|code| code != ErrorCode::Unknown) =>
+                    if error
+                        .sqlite_error_code()
+                        .is_some_and(|code| code != ErrorCode::Unknown) =>
                 {
                     again(error)
                 }
@@ -49,6 +63,7 @@ impl PendingWrite {
         } else {
             Ok(matches!(done, Ok(Ok(_))))
         };
+
         self.done = Some(done.map(|result| result.map_err(|error| disk_error(self.op, error))));
         stays
     }
@@ -60,13 +75,20 @@ impl PendingWrite {
             (Ok(()), Some(done)) => done,
             (Err(error), done) => {
                 let error = disk_error(self.op, again(error));
-                // The job was refused, perhaps because of a change that is now undone. It has changed nothing itself.
+                // The job was refused, perhaps because of a change that is now undone. It has changed nothing
+                // itself.
                 let is_refused = matches!(done, Some(Ok(Err(_))));
+
                 let is_safe = is_refused && error.retry() == Retry::Ambiguous;
-                Ok(Err(if is_safe { error.with_retry(Retry::Safe) } else { error }))
+                Ok(Err(if is_safe {
+                    error.with_retry(Retry::Safe)
+                } else {
+                    error
+                }))
             }
             (Ok(()), None) => return,
         };
+
         // The caller may no longer wait.
         let _ = self.answer.send(answer);
     }
@@ -77,11 +99,13 @@ pub(super) fn run(mut connection: Connection, mut jobs: mpsc::Receiver<PendingWr
     let mut batch = Vec::new();
     while let Some(job) = jobs.blocking_recv() {
         batch.push(job);
+
         while batch.len() < MOST
             && let Ok(job) = jobs.try_recv()
         {
             batch.push(job);
         }
+
         let committed = commit(&mut connection, &mut batch);
         for job in batch.drain(..) {
             job.answer(committed.as_ref().copied());
@@ -92,6 +116,7 @@ pub(super) fn run(mut connection: Connection, mut jobs: mpsc::Receiver<PendingWr
 fn commit(connection: &mut Connection, batch: &mut [PendingWrite]) -> rusqlite::Result<()> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     let execute = |sql| transaction.prepare_cached(sql)?.execute([]).map(|_| ());
+
     for job in batch {
         execute("SAVEPOINT job")?;
         if !job.run(&transaction)? {
@@ -99,6 +124,7 @@ fn commit(connection: &mut Connection, batch: &mut [PendingWrite]) -> rusqlite::
         }
         execute("RELEASE job")?;
     }
+
     transaction.commit()
 }
 

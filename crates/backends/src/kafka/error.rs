@@ -3,13 +3,14 @@ use rdkafka::{error::KafkaError, types::RDKafkaErrorCode as Code};
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
 
-/// Converts a driver error of `op`: `Safe` if a broker refused the request or the driver never sent it, `Ambiguous` if a record may be
-/// stored.
+/// Converts a driver error of `op`: `Safe` if a broker refused the request or the driver never sent it,
+/// `Ambiguous` if a record may be stored.
 pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
     let code = match &error {
         KafkaError::AdminOp(code) => Some(*code),
         other => other.rdkafka_error_code(),
     };
+
     let (kind, retry, text) = match (&error, code) {
         (_, Some(code)) => classify(code),
         (KafkaError::ClientConfig(_, what, key, _), _) => {
@@ -23,14 +24,19 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
         (KafkaError::Canceled, _) => (Kind::Closed, Retry::Ambiguous, "the producer was dropped"),
         _ => (Kind::Invalid, Retry::Never, "the driver refused the request"),
     };
-    Error::new(kind, BACKEND, op, text).with_retry(retry).with_source(error)
+
+    Error::new(kind, BACKEND, op, text)
+        .with_retry(retry)
+        .with_source(error)
 }
 
 fn classify(code: Code) -> (Kind, Retry, &'static str) {
     match code {
-        Code::Inconsistent => {
-            (Kind::Unavailable, Retry::Ambiguous, "the driver gave up, and no broker confirmed the record")
-        }
+        Code::Inconsistent => (
+            Kind::Unavailable,
+            Retry::Ambiguous,
+            "the driver gave up, and no broker confirmed the record",
+        ),
         Code::QueueFull => (Kind::Overloaded, Retry::Safe, "the queue of the producer is full"),
         Code::ThrottlingQuotaExceeded => (Kind::Overloaded, Retry::Safe, "the quota is used up"),
         Code::PurgeQueue => (Kind::Closed, Retry::Safe, "closed before it was sent"),
@@ -48,10 +54,18 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         | Code::WaitingForCoordinator
         | Code::NotCoordinator
         | Code::NotController
-        | Code::RebalanceInProgress => (Kind::Unavailable, Retry::Safe, "no broker leads the partition now"),
+        | Code::RebalanceInProgress => (
+            Kind::Unavailable,
+            Retry::Safe,
+            "no broker leads the partition now",
+        ),
         Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition => {
             // A newly created topic is not known to all brokers yet.
-            (Kind::Unavailable, Retry::Safe, "the topic or partition is unknown")
+            (
+                Kind::Unavailable,
+                Retry::Safe,
+                "the topic or partition is unknown",
+            )
         }
         Code::TopicAlreadyExists => (Kind::Conflict, Retry::Never, "the topic exists"),
         Code::ProducerFenced | Code::Fenced | Code::InvalidProducerEpoch => {
@@ -78,14 +92,20 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         Code::UnsupportedVersion
         | Code::UnsupportedFeature
         | Code::UnsupportedCompressionType
-        | Code::NotImplemented => {
-            (Kind::Unsupported, Retry::Never, "the broker does not support the request")
-        }
+        | Code::NotImplemented => (
+            Kind::Unsupported,
+            Retry::Never,
+            "the broker does not support the request",
+        ),
         Code::BadMessage | Code::BadCompression | Code::InvalidMessage => {
             (Kind::Corrupt, Retry::Never, "a record is damaged")
         }
         // Too few replicas after the append, a broken connection, or a fatal error: the record may be stored.
-        _ => (Kind::Unavailable, Retry::Ambiguous, "the connection or the broker failed"),
+        _ => (
+            Kind::Unavailable,
+            Retry::Ambiguous,
+            "the connection or the broker failed",
+        ),
     }
 }
 
@@ -102,10 +122,17 @@ mod tests {
             assert_eq!((error.kind(), error.retry()), (kind, retry), "{code:?}");
             assert!(error.source().is_some());
         };
+
         check(Code::QueueFull, Kind::Overloaded, Retry::Safe);
         check(Code::NotEnoughReplicas, Kind::Unavailable, Retry::Safe);
         check(Code::NotLeaderForPartition, Kind::Unavailable, Retry::Safe);
-        check(Code::NotEnoughReplicasAfterAppend, Kind::Unavailable, Retry::Ambiguous);
+
+        check(
+            Code::NotEnoughReplicasAfterAppend,
+            Kind::Unavailable,
+            Retry::Ambiguous,
+        );
+
         check(Code::MessageTimedOut, Kind::Timeout, Retry::Ambiguous);
         check(Code::BrokerTransportFailure, Kind::Unavailable, Retry::Ambiguous);
         check(Code::PurgeInflight, Kind::Closed, Retry::Ambiguous);
@@ -120,9 +147,14 @@ mod tests {
             .create::<rdkafka::producer::BaseProducer>()
             .map(|_| ())
             .unwrap_err();
+
         let error = kafka_error("connect", refused);
         assert_eq!(error.kind(), Kind::Config);
+
         let shown = format!("{error} {error:?}");
-        assert!(shown.contains("sasl.pasword") && !shown.contains("s3cret"), "{shown}");
+        assert!(
+            shown.contains("sasl.pasword") && !shown.contains("s3cret"),
+            "{shown}"
+        );
     }
 }

@@ -39,17 +39,20 @@ pub struct Record(rd_kafka_message_t);
 
 #[expect(unsafe_code, reason = "the safe interface makes an event of each record")]
 impl<C: ConsumerContext + 'static> Fetched<C> {
-    /// The records of all partitions. Only for consumers without a group: the events of a group arrive in the same queue and would be
-    /// lost.
+    /// The records of all partitions. Only for consumers without a group: the events of a group arrive in the
+    /// same queue and would be lost.
     #[must_use]
     pub fn of(consumer: &Arc<BaseConsumer<C>>) -> Self {
         // SAFETY: the client is alive.
         let queue = unsafe { rd_kafka_queue_get_consumer(consumer.client().native_ptr()) };
-        Self { queue, consumer: Arc::clone(consumer) }
+        Self {
+            queue,
+            consumer: Arc::clone(consumer),
+        }
     }
 
-    /// The records of one partition. From now on, polling the consumer does not return them. Must be called before the partition is
-    /// assigned. `None` if the name is not valid for a topic.
+    /// The records of one partition. From now on, polling the consumer does not return them. Must be called
+    /// before the partition is assigned. `None` if the name is not valid for a topic.
     #[must_use]
     pub fn of_partition(consumer: &Arc<BaseConsumer<C>>, topic: &str, partition: i32) -> Option<Self> {
         let topic = CString::new(topic).ok()?;
@@ -60,25 +63,34 @@ impl<C: ConsumerContext + 'static> Fetched<C> {
             if queue.is_null() {
                 return None;
             }
+
             rd_kafka_queue_forward(queue, ptr::null_mut());
             queue
         };
-        Some(Self { queue, consumer: Arc::clone(consumer) })
+
+        Some(Self {
+            queue,
+            consumer: Arc::clone(consumer),
+        })
     }
 
     /// Takes the available records, at most `most`.
     ///
-    /// The driver counts an error among them as a record that was read, and skips that record when it resumes the partition after a pause
-    /// or a rebalance. Seek back to the record after an error.
+    /// The driver counts an error among them as a record that was read, and skips that record when it resumes
+    /// the partition after a pause or a rebalance. Seek back to the record after an error.
     #[must_use]
     pub fn take(&self, most: usize) -> Taken<C> {
         let mut records = Vec::with_capacity(most);
-        // SAFETY: the buffer has room for `most` addresses. The driver writes at most that many, and returns their number.
+        // SAFETY: the buffer has room for `most` addresses. The driver writes at most that many, and returns
+        // their number.
         unsafe {
             let taken = rd_kafka_consume_batch_queue(self.queue, 0, records.as_mut_ptr(), most);
             records.set_len(usize::try_from(taken).unwrap_or_default());
         }
-        Taken { records, _consumer: Arc::clone(&self.consumer) }
+        Taken {
+            records,
+            _consumer: Arc::clone(&self.consumer),
+        }
     }
 }
 
@@ -102,7 +114,9 @@ impl<C: ConsumerContext + 'static> fmt::Debug for Fetched<C> {
 
 impl<C: ConsumerContext + 'static> fmt::Debug for Taken<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Taken").field("records", &self.records.len()).finish_non_exhaustive()
+        f.debug_struct("Taken")
+            .field("records", &self.records.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -111,7 +125,9 @@ impl<C: ConsumerContext + 'static> Taken<C> {
     /// The records, in their order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Record> {
         // SAFETY: they are valid until they are destroyed, and a record is one behind a name of ours.
-        self.records.iter().map(|record| unsafe { &*record.cast::<Record>() })
+        self.records
+            .iter()
+            .map(|record| unsafe { &*record.cast::<Record>() })
     }
 }
 
@@ -119,7 +135,9 @@ impl<C: ConsumerContext + 'static> Taken<C> {
 impl<C: ConsumerContext + 'static> Drop for Taken<C> {
     fn drop(&mut self) {
         // SAFETY: they are ours, and not used after this.
-        self.records.iter().for_each(|record| unsafe { rd_kafka_message_destroy(*record) });
+        self.records
+            .iter()
+            .for_each(|record| unsafe { rd_kafka_message_destroy(*record) });
     }
 }
 
@@ -144,8 +162,11 @@ impl Record {
         if self.0.rkt.is_null() {
             return "";
         }
+
         // SAFETY: it has a topic, whose name ends with a zero.
-        unsafe { CStr::from_ptr(rd_kafka_topic_name(self.0.rkt)) }.to_str().unwrap_or_default()
+        unsafe { CStr::from_ptr(rd_kafka_topic_name(self.0.rkt)) }
+            .to_str()
+            .unwrap_or_default()
     }
 
     /// Its partition, if it has a topic.
@@ -189,21 +210,34 @@ impl Record {
         let mut headers = ptr::null_mut();
         // SAFETY: the driver writes the address of headers that live as long as the record.
         let found = unsafe { rd_kafka_message_headers(&raw const self.0, &mut headers) };
+
         let count = if found.is_error() { 0 } else { usize::MAX };
         (0..count).map_while(move |index| {
-            let (mut name, mut value, mut len) = (ptr::null(), ptr::null(), 0);
-            // SAFETY: the record has headers, because the first call succeeded. For an index after the last header, the driver
-            // returns an error. Otherwise it writes the address of a name that ends with a zero, and the address and length of
-            // the value, which may be null.
+            let mut name = ptr::null();
+            let mut value = ptr::null();
+            let mut len = 0;
+
+            // SAFETY: the record has headers, because the first call succeeded. For an index after the last
+            // header, the driver returns an error. Otherwise it writes the address of a name that ends with a
+            // zero, and the address and length of the value, which may be null.
             unsafe {
                 if rd_kafka_header_get_all(headers, index, &mut name, &mut value, &mut len).is_error() {
                     return None;
                 }
-                let value = if value.is_null() { &[][..] } else { slice::from_raw_parts(value.cast(), len) };
+
+                let value = if value.is_null() {
+                    &[][..]
+                } else {
+                    slice::from_raw_parts(value.cast(), len)
+                };
+
                 Some((CStr::from_ptr(name).to_bytes(), value))
             }
         })
     }
 }
 
-crate::impl_debug!(Record { partition: partition(), offset: offset() });
+crate::impl_debug!(Record {
+    partition: partition(),
+    offset: offset()
+});

@@ -1,8 +1,9 @@
 //! Works around records that a broker loses although the driver reports them as stored.
 //!
-//! An idempotent producer numbers its requests to a partition, and has several in flight. Up to version 4.3, brokers accept any number
-//! from a producer that is new to a partition. If the first request arrives before the leader is ready, and the second one after that, the
-//! first one cannot be repeated: its number is outdated. The driver takes the second confirmation for both.
+//! An idempotent producer numbers its requests to a partition, and has several in flight. Up to version 4.3,
+//! brokers accept any number from a producer that is new to a partition. If the first request arrives before
+//! the leader is ready, and the second one after that, the first one cannot be repeated: its number is
+//! outdated. The driver takes the second confirmation for both.
 
 use std::{thread, time::Duration};
 
@@ -18,8 +19,8 @@ use tokio::time::Instant;
 /// Pause before the leaders are asked again.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Checks the offset that the driver reports for a stored record. Without a valid one, no broker has confirmed the record, and it may be
-/// lost.
+/// Checks the offset that the driver reports for a stored record. Without a valid one, no broker has
+/// confirmed the record, and it may be lost.
 ///
 /// # Errors
 ///
@@ -36,6 +37,7 @@ pub(super) fn wait(producer: &FutureProducer, topics: &[(String, i32)], at_most:
         // Only the leader of a partition can return the end of its log.
         (0..*count).for_each(|partition| _ = partitions.add_partition_offset(topic, partition, Offset::End));
     }
+
     loop {
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() || !is_early(ask(producer, &partitions, left)) {
@@ -59,13 +61,23 @@ fn is_early(answer: Result<(), Code>) -> bool {
     )
 }
 
-#[expect(unsafe_code, reason = "the driver's safe interface has it for consumers alone")]
+#[expect(
+    unsafe_code,
+    reason = "the driver's safe interface has it for consumers alone"
+)]
 fn ask(producer: &FutureProducer, partitions: &TopicPartitionList, at_most: Duration) -> Result<(), Code> {
-    let millis = i32::try_from(at_most.as_millis()).unwrap_or(i32::MAX).saturating_add(1);
+    let millis = i32::try_from(at_most.as_millis())
+        .unwrap_or(i32::MAX)
+        .saturating_add(1);
     let client = producer.client().native_ptr();
+
     // SAFETY: the client and the list are alive, and no other thread uses the list.
     let answer = unsafe { rd_kafka_offsets_for_times(client, partitions.ptr(), millis) };
-    if answer.is_error() { Err(answer.into()) } else { Ok(()) }
+    if answer.is_error() {
+        Err(answer.into())
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -83,18 +95,24 @@ mod tests {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 2, 1).unwrap();
         let servers = brokers.bootstrap_servers();
-        let producer = ClientConfig::new().set("bootstrap.servers", servers).create().unwrap();
+        let producer = ClientConfig::new()
+            .set("bootstrap.servers", servers)
+            .create()
+            .unwrap();
+
         let wait = |at_most| {
             let start = Instant::now();
             wait(&producer, &[("orders".to_owned(), 2)], at_most);
             start.elapsed()
         };
+
         // Enough errors for all requests within that time.
         let early = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION; 1_000];
         brokers.request_errors(RDKafkaApiKey::ListOffsets, &early);
         let short = Duration::from_millis(300);
         assert!(wait(short) >= short);
         brokers.clear_request_errors(RDKafkaApiKey::ListOffsets);
+
         let long = Duration::from_secs(60);
         assert!(wait(long) < long);
     }

@@ -13,8 +13,9 @@ use super::{Fetched, kafka_error, topic::Topic};
 use crate::Result;
 
 impl Topic<'_> {
-    /// Reads the only partition of the topic from `first` on, without joining a group. `arrived` is called when the first records arrive
-    /// after all earlier ones were taken. `settings` of the driver override the defaults.
+    /// Reads the only partition of the topic from `first` on, without joining a group. `arrived` is called
+    /// when the first records arrive after all earlier ones were taken. `settings` of the driver override the
+    /// defaults.
     ///
     /// # Errors
     ///
@@ -39,9 +40,11 @@ impl Topic<'_> {
             .set("queued.max.messages.kbytes", "16384")
             // When records are taken in batches, the driver prints its log messages.
             .set_log_level(RDKafkaLogLevel::Emerg);
+
         for (name, value) in settings {
             config.set(*name, *value);
         }
+
         let open = || -> KafkaResult<_> {
             let mut consumer: BaseConsumer = config.create()?;
             consumer.set_nonempty_callback(arrived);
@@ -50,6 +53,7 @@ impl Topic<'_> {
             consumer.assign(&partition)?;
             Ok(Fetched::of(&Arc::new(consumer)))
         };
+
         open().map_err(|error| kafka_error(self.op, error))
     }
 }

@@ -14,9 +14,10 @@ use super::{
 
 /// Follows the records and errors that a consumer takes from one partition.
 ///
-/// The position that the driver keeps is unreliable. In a batch, it counts an error as the record that could not be fetched. When it next
-/// pauses the partition, as it does in every rebalance, it resumes after that record. So after [`fail`](Self::fail), the owner has to
-/// rewind the partition before it accepts records from beyond a pause.
+/// The position that the driver keeps is unreliable. In a batch, it counts an error as the record that could
+/// not be fetched. When it next pauses the partition, as it does in every rebalance, it resumes after that
+/// record. So after [`fail`](Self::fail), the owner has to rewind the partition before it accepts records
+/// from beyond a pause.
 #[derive(Debug)]
 pub struct PartitionReader {
     next: i64,
@@ -39,10 +40,15 @@ pub enum Continuity {
 }
 
 impl PartitionReader {
-    /// A reader that expects the record at `next`, after one of this leader epoch. Either is negative if it is unknown.
+    /// A reader that expects the record at `next`, after one of this leader epoch. Either is negative if it
+    /// is unknown.
     #[must_use]
     pub fn new(next: i64, leader_epoch: i32) -> Self {
-        Self { next, leader_epoch, has_failed: false }
+        Self {
+            next,
+            leader_epoch,
+            has_failed: false,
+        }
     }
 
     /// The offset of the next record; negative if it is unknown.
@@ -66,7 +72,9 @@ impl PartitionReader {
     /// Tells how `record` follows the previous one. Does not contact a broker.
     #[inline]
     pub fn check<C: ConsumerContext>(&self, consumer: &BaseConsumer<C>, record: &Record) -> Continuity {
-        self.continuity(record.offset(), || first_kept(consumer, record.topic(), record.partition()))
+        self.continuity(record.offset(), || {
+            first_kept(consumer, record.topic(), record.partition())
+        })
     }
 
     /// Moves past `record`. That corrects the position of the driver, too.
@@ -86,22 +94,29 @@ impl PartitionReader {
         self.has_failed = true;
     }
 
-    /// The offset from which a failed partition has to be fetched again, for an owner that rewinds by assigning it anew. `None` if it has
-    /// not failed since the last call.
+    /// The offset from which a failed partition has to be fetched again, for an owner that rewinds by
+    /// assigning it anew. `None` if it has not failed since the last call.
     pub fn take_rewind(&mut self) -> Option<Offset> {
-        let offset = if self.next < 0 { Offset::Beginning } else { Offset::Offset(self.next) };
+        let offset = if self.next < 0 {
+            Offset::Beginning
+        } else {
+            Offset::Offset(self.next)
+        };
         mem::take(&mut self.has_failed).then_some(offset)
     }
 
-    /// Rewinds the partition if it has failed, without blocking. The driver discards what it has fetched, and reports a lasting error again.
+    /// Rewinds the partition if it has failed, without blocking. The driver discards what it has fetched, and
+    /// reports a lasting error again.
     pub fn rewind<C: ConsumerContext>(&mut self, consumer: &BaseConsumer<C>, topic: &str, partition: i32) {
         let Some(offset) = self.take_rewind() else { return };
 
         let mut position = TopicPartitionList::new();
-        let sought = position.add_partition_offset(topic, partition, offset).and_then(|()| {
-            set_leader_epochs(&mut position, &[self.leader_epoch]);
-            consumer.seek_partitions(position, Duration::ZERO)
-        });
+        let sought = position
+            .add_partition_offset(topic, partition, offset)
+            .and_then(|()| {
+                set_leader_epochs(&mut position, &[self.leader_epoch]);
+                consumer.seek_partitions(position, Duration::ZERO)
+            });
         self.has_failed = sought.is_err();
     }
 

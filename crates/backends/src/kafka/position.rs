@@ -1,4 +1,5 @@
-//! Positions of consumers in partitions whose records may be missing: deleted because of their age, or lost by the brokers.
+//! Positions of consumers in partitions whose records may be missing: deleted because of their age, or lost
+//! by the brokers.
 
 use std::ffi::CString;
 
@@ -19,17 +20,25 @@ pub fn first_kept<C: ConsumerContext>(
     topic: &str,
     partition: i32,
 ) -> Option<u64> {
-    let (topic, mut first, mut end) = (CString::new(topic).ok()?, -1, -1);
+    let topic = CString::new(topic).ok()?;
+    let mut first = -1;
+    let mut end = -1;
+
     // SAFETY: the client and the name are alive, and the driver writes two numbers.
     let told = unsafe {
         let client = consumer.client().native_ptr();
         rd_kafka_get_watermark_offsets(client, topic.as_ptr(), partition, &mut first, &mut end)
     };
-    if told.is_error() { None } else { u64::try_from(first).ok() }
+
+    if told.is_error() {
+        None
+    } else {
+        u64::try_from(first).ok()
+    }
 }
 
-/// The leader epochs of the elements, in their order; -1 if unknown. From an offset and the epoch of the record before it, brokers can
-/// tell whether they still have that record.
+/// The leader epochs of the elements, in their order; -1 if unknown. From an offset and the epoch of the
+/// record before it, brokers can tell whether they still have that record.
 #[must_use]
 pub fn leader_epochs(list: &TopicPartitionList) -> Vec<i32> {
     #[expect(unsafe_code, reason = "the driver's safe interface has no epochs")]

@@ -31,13 +31,14 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// A driver that has failed is replaced after this time at the earliest.
 const KEPT: Duration = Duration::from_secs(1);
 
-/// Sends records, and replaces a driver that has failed permanently. That happens when brokers refuse something that the driver requires;
-/// it then accepts no more records.
+/// Sends records, and replaces a driver that has failed permanently. That happens when brokers refuse
+/// something that the driver requires; it then accepts no more records.
 pub struct Producer {
     config: ClientConfig,
     /// `None` once it is closed.
     created: RwLock<Option<CreatedDriver>>,
-    /// Whether the producer was used. A client that only reads may lack the permission to send, which is not an error.
+    /// Whether the producer was used. A client that only reads may lack the permission to send, which is not
+    /// an error.
     is_wanted: AtomicBool,
 }
 
@@ -55,7 +56,11 @@ impl Producer {
     /// `Config` for settings that the driver does not accept.
     pub fn new(config: ClientConfig) -> Result<Self> {
         let created = RwLock::new(Some(CreatedDriver::new(&config, "connect")?));
-        Ok(Self { config, created, is_wanted: AtomicBool::new(false) })
+        Ok(Self {
+            config,
+            created,
+            is_wanted: AtomicBool::new(false),
+        })
     }
 
     /// The current driver, which answers metadata requests even if it has failed.
@@ -65,14 +70,18 @@ impl Producer {
     /// `Closed`.
     pub fn driver(&self, op: &'static str) -> Result<FutureProducer> {
         let created = self.created.read().unwrap_or_else(PoisonError::into_inner);
-        created.as_ref().map(|created| created.driver.clone()).ok_or_else(|| closed(op))
+        created
+            .as_ref()
+            .map(|created| created.driver.clone())
+            .ok_or_else(|| closed(op))
     }
 
     /// Checks for a permanent failure, without contacting a broker.
     ///
     /// # Errors
     ///
-    /// The reason of the failure, if the producer was used and its driver has failed permanently. The driver will be replaced.
+    /// The reason of the failure, if the producer was used and its driver has failed permanently. The driver
+    /// will be replaced.
     pub fn health(&self) -> Result<()> {
         if !self.is_wanted.load(Ordering::Relaxed) {
             return Ok(());
@@ -82,9 +91,14 @@ impl Producer {
         fault.map_or(Ok(()), Err)
     }
 
-    /// Accepts no more records, and returns the driver. Dropping the driver fails the records in progress, and takes a while.
+    /// Accepts no more records, and returns the driver. Dropping the driver fails the records in progress,
+    /// and takes a while.
     pub fn close(&self) -> Option<FutureProducer> {
-        let created = self.created.write().unwrap_or_else(PoisonError::into_inner).take();
+        let created = self
+            .created
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
         created.map(|created| created.driver)
     }
 
@@ -93,13 +107,19 @@ impl Producer {
         if fault(&self.driver(op)?, op).is_none() {
             return Ok(());
         }
+
         let mut created = self.created.write().unwrap_or_else(PoisonError::into_inner);
         let created = created.as_mut().ok_or_else(|| closed(op))?;
+
         // Another thread may have replaced it already.
-        let Some(fault) = fault(&created.driver, op) else { return Ok(()) };
+        let Some(fault) = fault(&created.driver, op) else {
+            return Ok(());
+        };
+
         if created.at.elapsed() < KEPT {
             return Err(fault);
         }
+
         let failed = mem::replace(created, CreatedDriver::new(&self.config, op)?);
         // Drop it on a separate thread, because that takes a while.
         drop_later(failed);
@@ -109,8 +129,8 @@ impl Producer {
 
 #[cfg(feature = "rdkafka-0_39")]
 impl Producer {
-    /// Passes a record to the driver, once its queue has room. The returned future resolves to the result, whose offset must be checked by
-    /// [`confirmed`](super::confirmed).
+    /// Passes a record to the driver, once its queue has room. The returned future resolves to the result,
+    /// whose offset must be checked by [`confirmed`](super::confirmed).
     ///
     /// # Errors
     ///
@@ -129,7 +149,9 @@ impl Producer {
                 Ok(delivery) => return Ok(delivery),
                 Err(refused) => refused,
             };
+
             record = refused;
+
             match error.rdkafka_error_code() {
                 Some(Code::QueueFull) => tokio::time::sleep(PAUSE).await,
                 Some(Code::Fatal) => {
@@ -141,7 +163,8 @@ impl Producer {
         }
     }
 
-    /// The driver for a caller that sends records itself. A failed driver is replaced, unless it was created too recently.
+    /// The driver for a caller that sends records itself. A failed driver is replaced, unless it was created
+    /// too recently.
     pub(super) fn wanted(&self, op: &'static str) -> Result<FutureProducer> {
         self.is_wanted.store(true, Ordering::Relaxed);
         let _ = self.renew(op);
@@ -152,34 +175,53 @@ impl Producer {
 impl CreatedDriver {
     fn new(config: &ClientConfig, op: &'static str) -> Result<Self> {
         let driver = config.create().map_err(|error| kafka_error(op, error))?;
-        Ok(Self { driver, at: Instant::now() })
+        Ok(Self {
+            driver,
+            at: Instant::now(),
+        })
     }
 }
 
 /// A clone is another handle on the same driver, and is closed separately.
 impl Clone for Producer {
     fn clone(&self) -> Self {
-        let created = self.created.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let created = self
+            .created
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+
         let is_wanted = AtomicBool::new(self.is_wanted.load(Ordering::Relaxed));
-        Self { config: self.config.clone(), created: RwLock::new(created), is_wanted }
+        Self {
+            config: self.config.clone(),
+            created: RwLock::new(created),
+            is_wanted,
+        }
     }
 }
 
 // Omits the settings, which may contain a password.
 crate::impl_debug!(Producer { is_wanted });
 
-/// Waits for up to `at_most` until all records have their results. The driver's safe interface checks only every 100 ms, also before it
-/// commits a transaction.
+/// Waits for up to `at_most` until all records have their results. The driver's safe interface checks only
+/// every 100 ms, also before it commits a transaction.
 ///
 /// # Errors
 ///
 /// If records are still in progress.
-#[expect(unsafe_code, reason = "the safe interface takes the results from the thread of the producer")]
+#[expect(
+    unsafe_code,
+    reason = "the safe interface takes the results from the thread of the producer"
+)]
 pub fn flush(driver: &FutureProducer, at_most: Duration) -> KafkaResult<()> {
     let millis = i32::try_from(at_most.as_millis()).unwrap_or(i32::MAX);
     // SAFETY: the client is alive.
     let flushed = unsafe { rd_kafka_flush(driver.client().native_ptr(), millis) };
-    if flushed.is_error() { Err(KafkaError::Flush(flushed.into())) } else { Ok(()) }
+    if flushed.is_error() {
+        Err(KafkaError::Flush(flushed.into()))
+    } else {
+        Ok(())
+    }
 }
 
 /// The reason why a driver accepts no more records.
@@ -210,11 +252,18 @@ mod tests {
         brokers.create_topic("orders", 1, 1).unwrap();
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED];
         brokers.request_errors(RDKafkaApiKey::InitProducerId, &refused);
+
         let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", brokers.bootstrap_servers()).set("enable.idempotence", "true");
+        config
+            .set("bootstrap.servers", brokers.bootstrap_servers())
+            .set("enable.idempotence", "true");
+
         let producer = Producer::new(config).unwrap();
         let has_failed = |driver: &FutureProducer| fault(driver, "send").is_some();
-        eventually(PATIENCE, "a failure", || has_failed(&producer.driver("send").unwrap()));
+        eventually(PATIENCE, "a failure", || {
+            has_failed(&producer.driver("send").unwrap())
+        });
+
         // A client that only reads may lack the permission to send.
         producer.health().unwrap();
 
@@ -225,7 +274,15 @@ mod tests {
         assert_eq!(producer.health().unwrap_err().kind(), ErrorKind::Config);
         advance(KEPT).await;
         assert!(!has_failed(&producer.wanted("send").unwrap()));
-        producer.send("send", record()).await.unwrap().await.unwrap().unwrap();
+
+        producer
+            .send("send", record())
+            .await
+            .unwrap()
+            .await
+            .unwrap()
+            .unwrap();
+
         producer.health().unwrap();
     }
 

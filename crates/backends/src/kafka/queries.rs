@@ -1,5 +1,5 @@
-//! Descriptions of selected topics, by a selected broker. The driver's safe interface always asks for all topics, and does not return their
-//! ids.
+//! Descriptions of selected topics, by a selected broker. The driver's safe interface always asks for all
+//! topics, and does not return their ids.
 
 use std::{
     ffi::{CString, c_int},
@@ -35,35 +35,48 @@ use super::TopicInfo;
 const HOUR: Duration = Duration::from_secs(3_600);
 /// If a broker is silent for this long, another one is asked.
 const SILENCE: Duration = Duration::from_secs(3);
-/// Used in place of a broker's id: the driver chooses a broker, and keeps using it for minutes, whether it is available or not.
+/// Used in place of a broker's id: the driver chooses a broker, and keeps using it for minutes, whether it is
+/// available or not.
 pub(super) const ANY: i32 = -1;
 /// The pause before brokers that do not know a topic yet are asked again.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Describes these topics, whose names must be unique. Asks the broker with this id, and stores the id of another one if it does not
-/// answer.
+/// Describes these topics, whose names must be unique. Asks the broker with this id, and stores the id of
+/// another one if it does not answer.
 pub(super) fn topics(
     producer: &FutureProducer,
     broker: &AtomicI32,
     names: &[String],
     deadline: Duration,
 ) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
-    let texts = names.iter().map(|name| CString::new(&**name)).collect::<Result<Vec<_>, _>>();
+    let texts = names
+        .iter()
+        .map(|name| CString::new(&**name))
+        .collect::<Result<Vec<_>, _>>();
     let texts = texts.map_err(|_| KafkaError::AdminOp(Code::InvalidTopic))?;
     let until = Instant::now() + deadline.min(HOUR);
+
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        let answer = ask(producer, broker.load(Ordering::Relaxed), &texts, left.min(SILENCE));
+        let answer = ask(
+            producer,
+            broker.load(Ordering::Relaxed),
+            &texts,
+            left.min(SILENCE),
+        );
+
         let is_silent = matches!(
             answer,
             Err(KafkaError::AdminOp(
                 Code::OperationTimedOut | Code::RequestTimedOut | Code::BrokerTransportFailure
             ))
         );
+
         let left = until.saturating_duration_since(Instant::now());
         if !is_silent || left.is_zero() {
             return read_all(&answer?, names);
         }
+
         let all = producer.client().fetch_metadata(None, left)?;
         broker.store(all.orig_broker_id(), Ordering::Relaxed);
     }
@@ -71,19 +84,28 @@ pub(super) fn topics(
 
 /// Returns once all brokers know these topics, whose names must be unique, or after `at_most`.
 ///
-/// The leader of a consumer group asks one broker which partitions there are. If this broker does not know a new topic yet, no member reads
-/// it, and nothing makes the driver assign it later.
+/// The leader of a consumer group asks one broker which partitions there are. If this broker does not know a
+/// new topic yet, no member reads it, and nothing makes the driver assign it later.
 pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], at_most: Duration) {
     let until = Instant::now() + at_most;
     let left = || until.saturating_duration_since(Instant::now());
-    let Ok(mut brokers) = brokers(producer, left()) else { return };
-    let Ok(texts) = names.iter().map(|name| CString::new(&**name)).collect::<Result<Vec<_>, _>>() else {
+    let Ok(mut brokers) = brokers(producer, left()) else {
         return;
     };
+
+    let Ok(texts) = names
+        .iter()
+        .map(|name| CString::new(&**name))
+        .collect::<Result<Vec<_>, _>>()
+    else {
+        return;
+    };
+
     let is_late = |broker: &i32| {
         let answer = ask(producer, *broker, &texts, left()).and_then(|answer| read_all(&answer, names));
         answer.is_ok_and(|topics| topics.iter().any(|topic| matches!(topic, Ok(None))))
     };
+
     loop {
         brokers.retain(is_late);
         if brokers.is_empty() || left().is_zero() {
@@ -98,18 +120,30 @@ fn brokers(producer: &FutureProducer, deadline: Duration) -> KafkaResult<Vec<i32
     #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
     // SAFETY: the client, the options and the queue are alive.
     let send = |client, options, queue| unsafe { rd_kafka_DescribeCluster(client, options, queue) };
-    let answer = request(producer, Question::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER, ANY, deadline, send)?;
+
+    let answer = request(
+        producer,
+        Question::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER,
+        ANY,
+        deadline,
+        send,
+    )?;
+
     let mut count = 0;
     #[expect(unsafe_code, reason = "the driver has the descriptions")]
-    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses there are, and all
-    // that is read of them lives as long as the answer.
+    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses
+    // there are, and all that is read of them lives as long as the answer.
     unsafe {
         let result = rd_kafka_event_DescribeCluster_result(answer.0);
         let nodes = rd_kafka_DescribeCluster_result_nodes(result, &mut count);
         if nodes.is_null() {
             return Ok(Vec::new());
         }
-        Ok(slice::from_raw_parts(nodes, count).iter().map(|&node| rd_kafka_Node_id(node)).collect())
+
+        Ok(slice::from_raw_parts(nodes, count)
+            .iter()
+            .map(|&node| rd_kafka_Node_id(node))
+            .collect())
     }
 }
 
@@ -119,16 +153,21 @@ fn read_all(
     names: &[String],
 ) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
     let mut count = 0;
-    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses there are, and all
-    // that is read of them lives as long as the answer.
+    // SAFETY: the reply belongs to this request, since it is not an error; the driver says how many addresses
+    // there are, and all that is read of them lives as long as the answer.
     unsafe {
         let result = rd_kafka_event_DescribeTopics_result(answer.0);
         let topics = rd_kafka_DescribeTopics_result_topics(result, &mut count);
         if topics.is_null() || count != names.len() {
             return Err(KafkaError::AdminOp(Code::BadMessage));
         }
+
         let topics = slice::from_raw_parts(topics, count);
-        Ok(topics.iter().zip(names).map(|(topic, name)| read(&**topic, name)).collect())
+        Ok(topics
+            .iter()
+            .zip(names)
+            .map(|(topic, name)| read(&**topic, name))
+            .collect())
     }
 }
 
@@ -136,8 +175,8 @@ fn read_all(
 #[expect(unsafe_code, reason = "the driver has the description")]
 fn read(topic: &rd_kafka_TopicDescription_t, name: &str) -> Result<Option<TopicInfo>, Code> {
     let mut partitions = 0;
-    // SAFETY: the description is alive, and owns everything that is read from it. Without an error, the driver returns a null pointer,
-    // which `rd_kafka_error_code` accepts.
+    // SAFETY: the description is alive, and owns everything that is read from it. Without an error, the
+    // driver returns a null pointer, which `rd_kafka_error_code` accepts.
     unsafe {
         let code = rd_kafka_error_code(rd_kafka_TopicDescription_error(topic));
         if code.is_error() {
@@ -146,10 +185,13 @@ fn read(topic: &rd_kafka_TopicDescription_t, name: &str) -> Result<Option<TopicI
                 code => Err(code),
             };
         }
+
         rd_kafka_TopicDescription_partitions(topic, &mut partitions);
         let id = rd_kafka_TopicDescription_topic_id(topic);
-        let (high, low) = (rd_kafka_Uuid_most_significant_bits(id), rd_kafka_Uuid_least_significant_bits(id));
+        let high = rd_kafka_Uuid_most_significant_bits(id);
+        let low = rd_kafka_Uuid_least_significant_bits(id);
         let id = u128::from(high as u64) << 64 | u128::from(low as u64);
+
         Ok(Some(TopicInfo {
             name: name.into(),
             id,
@@ -167,14 +209,21 @@ fn ask(
 ) -> KafkaResult<DriverValue<rd_kafka_event_t>> {
     let mut addresses: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
     #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
-    // SAFETY: `addresses` contains as many pointers as its length says, each to a text that ends with a zero, and the driver copies the
-    // texts. The client, the options and the queue are alive.
+    // SAFETY: `addresses` contains as many pointers as its length says, each to a text that ends with a zero,
+    // and the driver copies the texts. The client, the options and the queue are alive.
     let send = |client, options, queue| unsafe {
         let list = rd_kafka_TopicCollection_of_topic_names(addresses.as_mut_ptr(), addresses.len());
         let list = DriverValue(list, rd_kafka_TopicCollection_destroy);
         rd_kafka_DescribeTopics(client, list.0, options, queue);
     };
-    request(producer, Question::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS, broker, deadline, send)
+
+    request(
+        producer,
+        Question::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS,
+        broker,
+        deadline,
+        send,
+    )
 }
 
 /// Sends a request to one broker, and waits for the answer.
@@ -188,23 +237,32 @@ fn request(
 ) -> KafkaResult<DriverValue<rd_kafka_event_t>> {
     let client = producer.client().native_ptr();
     let millis = deadline.as_millis().max(1) as c_int;
+
     // SAFETY: the client is alive as long as the producer, and each value is used before it is freed.
     unsafe {
         let options = rd_kafka_AdminOptions_new(client, question);
         let options = DriverValue(options, rd_kafka_AdminOptions_destroy);
+
         // The call cannot fail for these values, and there is no buffer for an error.
         rd_kafka_AdminOptions_set_request_timeout(options.0, millis, ptr::null_mut(), 0);
         if broker > ANY {
             rd_kafka_AdminOptions_set_broker(options.0, broker, ptr::null_mut(), 0);
         }
+
         let queue = DriverValue(rd_kafka_queue_new(client), rd_kafka_queue_destroy);
         send(client, options.0, queue.0);
+
         let answer = DriverValue(rd_kafka_queue_poll(queue.0, millis), rd_kafka_event_destroy);
         if answer.0.is_null() {
             return Err(KafkaError::AdminOp(Code::OperationTimedOut));
         }
+
         let code = rd_kafka_event_error(answer.0);
-        if code.is_error() { Err(KafkaError::AdminOp(code.into())) } else { Ok(answer) }
+        if code.is_error() {
+            Err(KafkaError::AdminOp(code.into()))
+        } else {
+            Ok(answer)
+        }
     }
 }
 

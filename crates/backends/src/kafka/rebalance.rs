@@ -16,8 +16,9 @@ use rdkafka::{
     types::{RDKafkaErrorCode as Code, RDKafkaRespErr},
 };
 
-/// The context of a member of a consumer group. The callback of the driver only notes a rebalance, and the owner of the consumer answers it.
-/// So a member can keep revoked partitions until their records are handled and committed.
+/// The context of a member of a consumer group. The callback of the driver only notes a rebalance, and the
+/// owner of the consumer answers it. So a member can keep revoked partitions until their records are handled
+/// and committed.
 #[derive(Debug, Default)]
 pub struct Rebalances {
     noted: Mutex<Option<Rebalance>>,
@@ -52,7 +53,9 @@ impl Rebalances {
     /// Accepts all rebalances from now on, since the member ends.
     pub fn close(&self, consumer: &BaseConsumer<Self>) {
         self.is_closing.store(true, Ordering::Release);
-        self.take().iter().for_each(|rebalance| rebalance.accept(consumer));
+        self.take()
+            .iter()
+            .for_each(|rebalance| rebalance.accept(consumer));
     }
 
     fn noted(&self) -> MutexGuard<'_, Option<Rebalance>> {
@@ -63,7 +66,8 @@ impl Rebalances {
 impl Rebalance {
     /// Answers the rebalance, which the driver waits for.
     pub fn accept(&self, consumer: &BaseConsumer<Rebalances>) {
-        // The call fails if the group has removed this member in the meantime. Another rebalance follows then.
+        // The call fails if the group has removed this member in the meantime. Another rebalance follows
+        // then.
         let _ = match self {
             Self::Assigned(partitions) => consumer.incremental_assign(partitions),
             Self::Revoked(partitions) => consumer.incremental_unassign(partitions),
@@ -75,8 +79,9 @@ impl Rebalance {
 const COMMIT_RETRIES: u32 = 100;
 const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Commits offsets. A synchronous commit blocks, and is repeated while brokers refuse it because of a rebalance: the member keeps its
-/// partitions through the rebalance, and their next owner would repeat records.
+/// Commits offsets. A synchronous commit blocks, and is repeated while brokers refuse it because of a
+/// rebalance: the member keeps its partitions through the rebalance, and their next owner would repeat
+/// records.
 ///
 /// # Errors
 ///
@@ -87,23 +92,29 @@ pub fn commit_offsets(
     mode: CommitMode,
 ) -> KafkaResult<()> {
     for _ in 0..COMMIT_RETRIES {
-        let Err(error) = consumer.commit(offsets, mode) else { return Ok(()) };
+        let Err(error) = consumer.commit(offsets, mode) else {
+            return Ok(());
+        };
 
-        let is_rebalance =
-            matches!(error.rdkafka_error_code(), Some(Code::RebalanceInProgress | Code::IllegalGeneration));
+        let is_rebalance = matches!(
+            error.rdkafka_error_code(),
+            Some(Code::RebalanceInProgress | Code::IllegalGeneration)
+        );
+
         if !is_rebalance || consumer.assignment_lost() {
             return Err(error);
         }
         thread::sleep(COMMIT_PAUSE);
     }
+
     consumer.commit(offsets, mode)
 }
 
 /// How often members of a group look for new topics and partitions.
 const REFRESH: &str = "1000";
 
-/// Makes a member of a consumer group notice new topics and partitions within a second. By default, the driver looks for them every five
-/// minutes, even if the broker that it asked did not know a new topic yet.
+/// Makes a member of a consumer group notice new topics and partitions within a second. By default, the
+/// driver looks for them every five minutes, even if the broker that it asked did not know a new topic yet.
 pub fn refresh_topics(config: &mut ClientConfig) {
     config
         .set("topic.metadata.refresh.interval.ms", REFRESH)
@@ -125,6 +136,7 @@ impl ConsumerContext for Rebalances {
             RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS => Rebalance::Assigned(partitions),
             _ => Rebalance::Revoked(partitions),
         };
+
         if self.is_closing.load(Ordering::Acquire) {
             rebalance.accept(consumer);
         } else {

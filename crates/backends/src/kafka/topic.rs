@@ -21,8 +21,11 @@ const PAUSE: Duration = Duration::from_millis(5);
 const LEADERS: Duration = Duration::from_secs(5);
 
 /// The settings of a log, which loses no record by itself.
-const KEEPS: [(&str, &str); 3] =
-    [("retention.ms", "-1"), ("retention.bytes", "-1"), ("cleanup.policy", "delete")];
+const KEEPS: [(&str, &str); 3] = [
+    ("retention.ms", "-1"),
+    ("retention.bytes", "-1"),
+    ("cleanup.policy", "delete"),
+];
 /// The setting that limits the length of records.
 const LONGEST: &str = "max.message.bytes";
 /// Smaller files can be deleted earlier.
@@ -51,8 +54,9 @@ pub struct Shape<'a> {
 }
 
 impl Topic<'_> {
-    /// Creates the topic if it is missing; only that requires the permission to create topics. Returns the number of partitions and
-    /// whether this call created the topic, once all partitions have a leader, or should have one.
+    /// Creates the topic if it is missing; only that requires the permission to create topics. Returns the
+    /// number of partitions and whether this call created the topic, once all partitions have a leader, or
+    /// should have one.
     ///
     /// A dropped call may have created the topic.
     ///
@@ -62,52 +66,78 @@ impl Topic<'_> {
     pub async fn open(&self, shape: &Shape<'_>) -> Result<(u32, bool)> {
         let deadline = self.kafka.request_deadline();
         let until = Instant::now() + deadline;
+
         let mut made = None;
         let partitions = loop {
             if let Some(partitions) = self.partitions().await? {
                 break partitions;
             }
+
             // The broker that is asked may learn about the topic later than the one that created it.
             if made.is_none() {
                 made = Some(self.create(shape).await?);
             } else if Instant::now() < until {
                 sleep(PAUSE).await;
             } else {
-                let error = Error::new(ErrorKind::Timeout, BACKEND, self.op, "the new topic did not appear");
+                let error = Error::new(
+                    ErrorKind::Timeout,
+                    BACKEND,
+                    self.op,
+                    "the new topic did not appear",
+                );
                 return Err(error.with_retry(Retry::Safe));
             }
         };
+
         // Records that are sent to a new partition too early may be lost.
         let partition = (self.name.to_owned(), partitions.cast_signed());
-        self.kafka.wait_for_leaders(vec![partition], deadline.min(LEADERS)).await;
+        self.kafka
+            .wait_for_leaders(vec![partition], deadline.min(LEADERS))
+            .await;
         Ok((partitions, made.unwrap_or_default()))
     }
 
-    /// Opens the topic as a log: with one partition, and with records that only [`cut_off`](Self::cut_off) deletes. `longest` is the
-    /// length of the longest record in bytes, and `what` names the values in the log for errors.
+    /// Opens the topic as a log: with one partition, and with records that only [`cut_off`](Self::cut_off)
+    /// deletes. `longest` is the length of the longest record in bytes, and `what` names the values in the
+    /// log for errors.
     ///
     /// A dropped call may have created the topic.
     ///
     /// # Errors
     ///
-    /// `Config` if the topic exists with several partitions, or with settings by which it would lose or refuse records. A client that may
-    /// not read the settings relies on them. Also the errors of [`open`](Self::open).
+    /// `Config` if the topic exists with several partitions, or with settings by which it would lose or
+    /// refuse records. A client that may not read the settings relies on them. Also the errors of
+    /// [`open`](Self::open).
     pub async fn open_log(&self, what: &str, longest: usize) -> Result<()> {
         let room = longest.to_string();
         let settings = [&KEEPS[..], &[(LONGEST, &*room), FILES]].concat();
-        let (partitions, was_created) =
-            self.open(&Shape { partitions: 1, replicas: -1, settings: &settings }).await?;
-        let (name, refuse) = (self.name, |text| Err(Error::new(ErrorKind::Config, BACKEND, self.op, text)));
+
+        let (partitions, was_created) = self
+            .open(&Shape {
+                partitions: 1,
+                replicas: -1,
+                settings: &settings,
+            })
+            .await?;
+
+        let name = self.name;
+        let refuse = |text| Err(Error::new(ErrorKind::Config, BACKEND, self.op, text));
+
         if partitions != 1 {
             return refuse(format!(
                 "the topic {name} has {partitions} partitions, but a log of {what} needs exactly one"
             ));
         }
+
         if was_created {
             return Ok(());
         }
+
         // A broker that does not know the topic yet would report no settings.
-        self.kafka.wait_for_brokers(vec![name.to_owned()], self.kafka.request_deadline()).await;
+        self.kafka
+            .wait_for_brokers(vec![name.to_owned()], self.kafka.request_deadline())
+            .await;
+
         let settings = self.settings(self.kafka.request_deadline()).await?;
         for (key, needed) in KEEPS {
             if let Some(value) = settings.get(key).filter(|value| *value != needed) {
@@ -116,7 +146,11 @@ impl Topic<'_> {
                 ));
             }
         }
-        match settings.get(LONGEST).and_then(|value| value.parse::<usize>().ok()) {
+
+        match settings
+            .get(LONGEST)
+            .and_then(|value| value.parse::<usize>().ok())
+        {
             Some(room) if room < longest => refuse(format!(
                 "the topic {name} would refuse long records: set its {LONGEST} to {longest}, not {room}"
             )),
@@ -133,9 +167,15 @@ impl Topic<'_> {
         let failed = |error| kafka_error(self.op, error);
         let (admin, options) = self.admin()?;
         let mut list = TopicPartitionList::new();
-        list.add_partition_offset(self.name, 0, Offset::Offset(before.cast_signed())).map_err(failed)?;
+        list.add_partition_offset(self.name, 0, Offset::Offset(before.cast_signed()))
+            .map_err(failed)?;
+
         let deleted = admin.delete_records(&list, &options).await.map_err(failed)?;
-        deleted.elements().iter().try_for_each(TopicPartitionListElem::error).map_err(failed)
+        deleted
+            .elements()
+            .iter()
+            .try_for_each(TopicPartitionListElem::error)
+            .map_err(failed)
     }
 
     /// The number of partitions, if the topic exists. Cancel safe.
@@ -144,16 +184,33 @@ impl Topic<'_> {
     ///
     /// The errors of [`Kafka::topics`].
     pub async fn partitions(&self) -> Result<Option<u32>> {
-        let found = self.kafka.topics(self.op, vec![self.name.to_owned()]).await?.pop().transpose()?;
-        let partitions = found.flatten().map_or(0, |found| found.partitions.cast_unsigned());
+        let found = self
+            .kafka
+            .topics(self.op, vec![self.name.to_owned()])
+            .await?
+            .pop()
+            .transpose()?;
+
+        let partitions = found
+            .flatten()
+            .map_or(0, |found| found.partitions.cast_unsigned());
         Ok((partitions > 0).then_some(partitions))
     }
 
     /// Creates the topic. Returns `false` if another client was faster.
     async fn create(&self, shape: &Shape<'_>) -> Result<bool> {
         let (admin, options) = self.admin()?;
-        let new = NewTopic::new(self.name, shape.partitions, TopicReplication::Fixed(shape.replicas));
-        let new = shape.settings.iter().fold(new, |new, (key, value)| new.set(key, value));
+        let new = NewTopic::new(
+            self.name,
+            shape.partitions,
+            TopicReplication::Fixed(shape.replicas),
+        );
+
+        let new = shape
+            .settings
+            .iter()
+            .fold(new, |new, (key, value)| new.set(key, value));
+
         let made = admin.create_topics([&new], &options).await;
         match made.map_err(|error| kafka_error(self.op, error))?.pop() {
             Some(Err((_, Code::TopicAlreadyExists))) => Ok(false),
@@ -162,7 +219,8 @@ impl Topic<'_> {
         }
     }
 
-    /// The settings of the topic. The brokers may take up to `at_most` to answer. Empty if this client may not read them. Cancel safe.
+    /// The settings of the topic. The brokers may take up to `at_most` to answer. Empty if this client may
+    /// not read them. Cancel safe.
     ///
     /// # Errors
     ///
@@ -170,9 +228,18 @@ impl Topic<'_> {
     pub async fn settings(&self, at_most: Duration) -> Result<HashMap<String, String>> {
         let (admin, _) = self.admin()?;
         let options = AdminOptions::new().request_timeout(Some(at_most.min(self.kafka.request_deadline())));
-        let told = admin.describe_configs([&ResourceSpecifier::Topic(self.name)], &options).await;
-        let told = told.map_err(|error| kafka_error(self.op, error))?.into_iter().flatten();
-        Ok(told.flat_map(|told| told.entries).filter_map(|entry| Some((entry.name, entry.value?))).collect())
+        let told = admin
+            .describe_configs([&ResourceSpecifier::Topic(self.name)], &options)
+            .await;
+        let told = told
+            .map_err(|error| kafka_error(self.op, error))?
+            .into_iter()
+            .flatten();
+
+        Ok(told
+            .flat_map(|told| told.entries)
+            .filter_map(|entry| Some((entry.name, entry.value?)))
+            .collect())
     }
 
     /// Deletes the topic. A missing topic is not an error. A dropped call may have deleted it.
@@ -205,9 +272,18 @@ impl Topic<'_> {
 ///
 /// `Config` for settings that the driver refuses.
 pub fn admin(kafka: &Kafka, op: &'static str) -> Result<(Admin, AdminOptions)> {
-    let admin = kafka.client_config().create().map_err(|error| kafka_error(op, error))?;
+    let admin = kafka
+        .client_config()
+        .create()
+        .map_err(|error| kafka_error(op, error))?;
     let deadline = Some(kafka.request_deadline());
-    Ok((Admin(Arc::new(admin)), AdminOptions::new().operation_timeout(deadline).request_timeout(deadline)))
+
+    Ok((
+        Admin(Arc::new(admin)),
+        AdminOptions::new()
+            .operation_timeout(deadline)
+            .request_timeout(deadline),
+    ))
 }
 
 /// An admin client.

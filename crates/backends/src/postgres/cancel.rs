@@ -33,10 +33,14 @@ pub(super) enum Peer {
         name: String,
     },
     #[cfg(unix)]
-    Unix { directory: std::path::PathBuf, port: u16 },
+    Unix {
+        directory: std::path::PathBuf,
+        port: u16,
+    },
 }
 
-/// Sends the cancel request in the background. The server does not report whether the statement was cancelled.
+/// Sends the cancel request in the background. The server does not report whether the statement was
+/// cancelled.
 pub(super) fn cancel(token: CancelToken, peer: Peer, tls: Option<Tls>) {
     tokio::spawn(timeout(PATIENCE, async move {
         match peer {
@@ -68,8 +72,8 @@ where
     }
 }
 
-/// A stream whose shutdown waits until the server has closed the connection. The driver shuts it down directly after the request, which makes
-/// PgBouncer 1.18 crash.
+/// A stream whose shutdown waits until the server has closed the connection. The driver shuts it down
+/// directly after the request, which makes PgBouncer 1.18 crash.
 struct ClosedByServer<S>(S);
 
 /// Establishes TLS connections as `T` does, and wraps their streams in [`ClosedByServer`].

@@ -51,10 +51,20 @@ impl Connector {
         for (index, (name, port)) in config.nodes().iter().enumerate() {
             let name = decode(name.trim_matches(['[', ']'])).unwrap_or_default();
             let address = config.postgres().addresses.get(index).copied().flatten();
-            hosts.push(Host { name, address, port: *port });
+
+            hosts.push(Host {
+                name,
+                address,
+                port: *port,
+            });
         }
 
-        Ok(Self { config: config.clone(), driver: driver_config(config), hosts, tls: tls::of(config)? })
+        Ok(Self {
+            config: config.clone(),
+            driver: driver_config(config),
+            hosts,
+            tls: tls::of(config)?,
+        })
     }
 
     /// Connects to the first server that suits `target_session_attrs`.
@@ -65,7 +75,12 @@ impl Connector {
             hosts.sort_by_cached_key(|host| random.hash_one((&host.name, host.address, host.port)));
         }
 
-        let mut search = Search { target: self.config.postgres().target, fallback: None, error: None };
+        let mut search = Search {
+            target: self.config.postgres().target,
+            fallback: None,
+            error: None,
+        };
+
         for host in hosts {
             if let Some(session) = self.search_host(op, host, &mut search).await {
                 return Ok(session);
@@ -73,7 +88,9 @@ impl Connector {
         }
 
         let silent = || Error::new(ErrorKind::Unavailable, BACKEND, op, "no server answered in time");
-        search.fallback.ok_or_else(|| search.error.unwrap_or_else(silent).at(&self.config))
+        search
+            .fallback
+            .ok_or_else(|| search.error.unwrap_or_else(silent).at(&self.config))
     }
 
     /// Tries each address of `host`.
@@ -113,6 +130,7 @@ impl Connector {
                 Err(error) => search.fail(connect_error(op, error)),
             }
         }
+
         None
     }
 
@@ -120,7 +138,10 @@ impl Connector {
     async fn resolve(&self, op: &'static str, host: &Host) -> Result<Vec<Peer>> {
         #[cfg(unix)]
         if host.address.is_none() && host.name.starts_with('/') {
-            return Ok(vec![Peer::Unix { directory: host.name.clone().into(), port: host.port }]);
+            return Ok(vec![Peer::Unix {
+                directory: host.name.clone().into(),
+                port: host.port,
+            }]);
         }
 
         let addresses: Vec<_> = match host.address {
@@ -134,19 +155,36 @@ impl Connector {
             }
         };
 
-        let name = self.config.tls().and_then(|tls| tls.server_name.as_ref()).unwrap_or(&host.name);
-        Ok(addresses.into_iter().map(|address| Peer::Tcp { address, name: name.clone() }).collect())
+        let name = self
+            .config
+            .tls()
+            .and_then(|tls| tls.server_name.as_ref())
+            .unwrap_or(&host.name);
+
+        Ok(addresses
+            .into_iter()
+            .map(|address| Peer::Tcp {
+                address,
+                name: name.clone(),
+            })
+            .collect())
     }
 
     /// The file is read for each connection, so a password may be replaced while the service runs.
     async fn password_from_file(&self, host: &Host) -> Option<String> {
-        let path =
-            self.config.postgres().passfile.clone().filter(|_| self.driver.get_password().is_none())?;
+        let path = self
+            .config
+            .postgres()
+            .passfile
+            .clone()
+            .filter(|_| self.driver.get_password().is_none())?;
+
         let file = spawn_blocking(|| fs::read_to_string(path)).await.ok()?.ok()?;
 
         let port = host.port.to_string();
         let database = self.driver.get_dbname()?;
         let user = self.driver.get_user()?;
+
         let password = find_password(&file, [&host.name, &port, database, user]);
         if password.is_none() && host.name.starts_with('/') {
             return find_password(&file, ["localhost", &port, database, user]);
@@ -208,6 +246,7 @@ impl Search {
             Target::PreferStandby => status.is_standby,
             target => mismatch(target, status).is_none(),
         };
+
         if is_usable {
             return Some(session);
         }
@@ -221,7 +260,11 @@ impl Search {
 
     /// A refused login says more than that another host is down.
     fn fail(&mut self, error: Error) {
-        if self.error.as_ref().is_none_or(|first| first.kind() != ErrorKind::Config) {
+        if self
+            .error
+            .as_ref()
+            .is_none_or(|first| first.kind() != ErrorKind::Config)
+        {
             self.error = Some(error);
         }
     }
@@ -246,10 +289,14 @@ fn driver_config(config: &Config) -> Driver {
 
     let (user, password) = config.login().unwrap_or(("postgres", ""));
     let database = config.path().and_then(decode);
-    driver.user(user).dbname(database.unwrap_or_else(|| user.to_owned()));
+    driver
+        .user(user)
+        .dbname(database.unwrap_or_else(|| user.to_owned()));
+
     if !password.is_empty() {
         driver.password(password);
     }
+
     driver.channel_binding(match options.binds_channel {
         Some(true) => ChannelBinding::Require,
         Some(false) => ChannelBinding::Disable,
@@ -259,6 +306,7 @@ fn driver_config(config: &Config) -> Driver {
     if let Some(name) = config.called() {
         driver.application_name(name);
     }
+
     if let Some(session) = &options.session {
         driver.options(session);
     }
@@ -285,13 +333,27 @@ mod tests {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let peers = listeners
             .iter()
-            .map(|listener| Peer::Tcp { address: listener.local_addr().unwrap(), name: "db".into() })
+            .map(|listener| Peer::Tcp {
+                address: listener.local_addr().unwrap(),
+                name: "db".into(),
+            })
             .collect();
+
         let config = Config::parse("postgres://db?sslmode=disable&connect_timeout=500ms").unwrap();
         let connector = Connector::new(&config).unwrap();
 
-        let mut search = Search { target: Target::Any, fallback: None, error: None };
-        assert!(connector.search_peers("connect", &connector.driver, peers, &mut search).await.is_none());
+        let mut search = Search {
+            target: Target::Any,
+            fallback: None,
+            error: None,
+        };
+
+        assert!(
+            connector
+                .search_peers("connect", &connector.driver, peers, &mut search)
+                .await
+                .is_none()
+        );
 
         for listener in listeners {
             listener.set_nonblocking(true).unwrap();

@@ -5,9 +5,9 @@ use tokio_postgres::error::{DbError, Error as Driver, Severity, SqlState};
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
 
-/// Converts a driver error of `op`. `Safe` means that the transaction was rolled back and may be repeated as a whole; this includes the
-/// errors of `COMMIT` itself. `Ambiguous` means that the connection was lost, and that the statement or the `COMMIT` may have been
-/// executed.
+/// Converts a driver error of `op`. `Safe` means that the transaction was rolled back and may be repeated as
+/// a whole; this includes the errors of `COMMIT` itself. `Ambiguous` means that the connection was lost, and
+/// that the statement or the `COMMIT` may have been executed.
 #[must_use]
 pub fn postgres_error(op: &'static str, error: Driver) -> Error {
     let (kind, retry, text) = match error.as_db_error() {
@@ -15,13 +15,18 @@ pub fn postgres_error(op: &'static str, error: Driver) -> Error {
             let (kind, retry, what) = classify(answer);
             (kind, retry, format!("{what}: {}", first_line(answer.message())))
         }
-        None if error.is_closed() || is_io(&error) => {
-            (Kind::Unavailable, Retry::Ambiguous, "the connection broke".to_owned())
-        }
+        None if error.is_closed() || is_io(&error) => (
+            Kind::Unavailable,
+            Retry::Ambiguous,
+            "the connection broke".to_owned(),
+        ),
         // A value that does not suit its column, or an answer that does not suit the statement.
         None => (Kind::Corrupt, Retry::Ambiguous, error.to_string()),
     };
-    Error::new(kind, BACKEND, op, text).with_retry(retry).with_source(error)
+
+    Error::new(kind, BACKEND, op, text)
+        .with_retry(retry)
+        .with_source(error)
 }
 
 /// Converts an error of connecting. No statement was sent yet, so it is never ambiguous.
@@ -34,15 +39,19 @@ pub(super) fn connect_error(op: &'static str, error: Driver) -> Error {
     let what = error.to_string();
     let is_refused =
         is_tls_refusal(&error) || what.contains("authentication") || what.contains("configuration");
-    let kind = if is_refused { Kind::Config } else { Kind::Unavailable };
+    let kind = if is_refused {
+        Kind::Config
+    } else {
+        Kind::Unavailable
+    };
 
     let cause = cause_of(&error).unwrap_or(what);
     let text = format!("no server can be used: {cause}{}", remedy(&cause));
     Error::new(kind, BACKEND, op, text).with_source(error)
 }
 
-/// Whether a login may succeed with TLS after it failed without, or the other way round. A certificate that `sslrootcert` does not
-/// vouch for is no reason to give up encryption.
+/// Whether a login may succeed with TLS after it failed without, or the other way round. A certificate that
+/// `sslrootcert` does not vouch for is no reason to give up encryption.
 pub(super) fn depends_on_encryption(error: &Driver) -> bool {
     match error.code() {
         Some(code) => *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
@@ -55,7 +64,10 @@ pub(super) fn depends_on_encryption(error: &Driver) -> bool {
 
 /// Whether the server has rolled the transaction back in favour of another one.
 pub(super) fn is_serialization_failure(error: &Driver) -> bool {
-    matches!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE | &SqlState::T_R_DEADLOCK_DETECTED))
+    matches!(
+        error.code(),
+        Some(&SqlState::T_R_SERIALIZATION_FAILURE | &SqlState::T_R_DEADLOCK_DETECTED)
+    )
 }
 
 /// Whether the statement was refused because the server takes no writes.
@@ -98,7 +110,10 @@ fn is_tls_refusal(error: &Driver) -> bool {
 fn is_io(error: &Driver) -> bool {
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     source.is_some_and(|error| {
-        !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
+        !matches!(
+            error.kind(),
+            io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput
+        )
     })
 }
 
@@ -108,14 +123,20 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
         SqlState::T_R_SERIALIZATION_FAILURE | SqlState::T_R_DEADLOCK_DETECTED => {
             (Kind::Conflict, Retry::Safe, "another transaction came first")
         }
-        SqlState::LOCK_NOT_AVAILABLE => (Kind::Overloaded, Retry::Safe, "a lock did not become free in time"),
+        SqlState::LOCK_NOT_AVAILABLE => (
+            Kind::Overloaded,
+            Retry::Safe,
+            "a lock did not become free in time",
+        ),
         SqlState::QUERY_CANCELED => (Kind::Timeout, Retry::Safe, "cancelled, without an effect"),
         SqlState::CANNOT_CONNECT_NOW => (Kind::Unavailable, Retry::Safe, "the server is not ready"),
         // After a failover, a connection may lead to a replica.
         _ if needs_primary(error) => (Kind::Unavailable, Retry::Safe, "the server is read-only"),
-        SqlState::TOO_MANY_CONNECTIONS => {
-            (Kind::Overloaded, Retry::Safe, "the server has too many connections")
-        }
+        SqlState::TOO_MANY_CONNECTIONS => (
+            Kind::Overloaded,
+            Retry::Safe,
+            "the server has too many connections",
+        ),
         SqlState::UNIQUE_VIOLATION => (Kind::Conflict, Retry::Never, "the row exists"),
         SqlState::INSUFFICIENT_PRIVILEGE => (Kind::Config, Retry::Never, "the user lacks the permission"),
         _ => match code.code().get(..2).unwrap_or_default() {
@@ -126,10 +147,20 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
             _ => (Kind::Invalid, Retry::Never, "the statement was refused"),
         },
     };
+
     // An error rolls the transaction back. One that ends the connection may come after the commit.
     let is_error = matches!(error.parsed_severity(), Some(Severity::Error));
     let may_have_run = !is_error && retry == Retry::Safe && kind == Kind::Unavailable;
-    (kind, if may_have_run && *code != SqlState::CANNOT_CONNECT_NOW { Retry::Ambiguous } else { retry }, text)
+
+    (
+        kind,
+        if may_have_run && *code != SqlState::CANNOT_CONNECT_NOW {
+            Retry::Ambiguous
+        } else {
+            retry
+        },
+        text,
+    )
 }
 
 fn first_line(text: &str) -> &str {

@@ -29,11 +29,19 @@ pub(super) async fn migrate(
     steps: &[&str],
 ) -> Result<()> {
     let known = (pattern, steps.len());
-    if pool.migrated.lock().unwrap_or_else(PoisonError::into_inner).contains(&known) {
+    if pool
+        .migrated
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .contains(&known)
+    {
         return Ok(());
     }
+
     let mut connection = pool.take("migrate").await?;
-    let (mut backoff, mut left) = (BACKOFF, ATTEMPTS);
+    let mut backoff = BACKOFF;
+
+    let mut left = ATTEMPTS;
     loop {
         let applied = timeout(PATIENCE, apply(postgres, &mut connection, pattern, steps)).await;
         match applied {
@@ -51,21 +59,28 @@ pub(super) async fn migrate(
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, "migrate", text));
             }
         }
+
         sleep(backoff.pause()).await;
     }
 
     connection.mark_clean();
-    pool.migrated.lock().unwrap_or_else(PoisonError::into_inner).push(known);
+    pool.migrated
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .push(known);
     Ok(())
 }
 
-/// The SQL of [`Postgres::migrate`], for a user's own migrations. `schema` is that of the URL, by default `patterns`. Each step runs only where it
-/// has not run yet, so the SQL of a later release brings a database up to date that has the tables of an earlier one.
+/// The SQL of [`Postgres::migrate`], for a user's own migrations. `schema` is that of the URL, by default
+/// `patterns`. Each step runs only where it has not run yet, so the SQL of a later release brings a database
+/// up to date that has the tables of an earlier one.
 #[must_use]
 pub fn migration(schema: &str, pattern: &str, steps: &[&str]) -> String {
     let mut sql = format!("{FORMAT}\n");
     for (place, step) in steps.iter().enumerate() {
-        let (step, number) = (step.trim_matches('\n'), place + 1);
+        let step = step.trim_matches('\n');
+        let number = place + 1;
+
         // Writing to a string cannot fail.
         let _ = writeln!(
             sql,
@@ -80,6 +95,7 @@ END IF;
 END $migration$;"
         );
     }
+
     format!("{}\n{}", create_schema(schema), schema::rewrite(&sql, schema))
 }
 
@@ -98,14 +114,22 @@ async fn apply(
     steps: &[&str],
 ) -> Result<(), Driver> {
     // Most services find everything there, and have no right to create it.
-    let transaction =
-        client.build_transaction().isolation_level(IsolationLevel::ReadCommitted).start().await?;
+    let transaction = client
+        .build_transaction()
+        .isolation_level(IsolationLevel::ReadCommitted)
+        .start()
+        .await?;
+
     let counted = count(postgres, &transaction, pattern).await;
     transaction.rollback().await?;
+
     match counted {
         Ok(done) if done >= steps.len() => return Ok(()),
         Err(error)
-            if !matches!(error.code(), Some(&SqlState::UNDEFINED_TABLE | &SqlState::INVALID_SCHEMA_NAME)) =>
+            if !matches!(
+                error.code(),
+                Some(&SqlState::UNDEFINED_TABLE | &SqlState::INVALID_SCHEMA_NAME)
+            ) =>
         {
             return Err(error);
         }
@@ -113,20 +137,37 @@ async fn apply(
     }
 
     // What is read after the lock has to include what its last holder did.
-    let transaction =
-        client.build_transaction().isolation_level(IsolationLevel::ReadCommitted).start().await?;
-    // Not on every server that speaks this protocol, so a race is possible nevertheless. A step that waits for a table blocks the
-    // statements of running services, so it soon gives way.
-    transaction.batch_execute(&format!("SELECT {LOCK}; SET LOCAL lock_timeout = '2s'")).await?;
-    transaction.batch_execute(&create_schema(postgres.schema())).await?;
+    let transaction = client
+        .build_transaction()
+        .isolation_level(IsolationLevel::ReadCommitted)
+        .start()
+        .await?;
+
+    // Not on every server that speaks this protocol, so a race is possible nevertheless. A step that waits
+    // for a table blocks the statements of running services, so it soon gives way.
+    transaction
+        .batch_execute(&format!("SELECT {LOCK}; SET LOCAL lock_timeout = '2s'"))
+        .await?;
+    transaction
+        .batch_execute(&create_schema(postgres.schema()))
+        .await?;
     transaction.batch_execute(&postgres.sql(FORMAT)).await?;
+
     let done = count(postgres, &transaction, pattern).await?;
     for step in steps.iter().skip(done) {
         transaction.batch_execute(&postgres.sql(step)).await?;
     }
+
     let steps = i32::try_from(steps.len().max(done)).unwrap_or(i32::MAX);
     let insert = "INSERT INTO patterns.format1 VALUES ($1, $2) ON CONFLICT (pattern) DO UPDATE SET steps = EXCLUDED.steps";
-    transaction.execute_typed(&postgres.sql(insert), &[(&pattern, Type::TEXT), (&steps, Type::INT4)]).await?;
+
+    transaction
+        .execute_typed(
+            &postgres.sql(insert),
+            &[(&pattern, Type::TEXT), (&steps, Type::INT4)],
+        )
+        .await?;
+
     transaction.commit().await
 }
 
@@ -142,7 +183,8 @@ async fn count(
     Ok(steps.and_then(|steps| usize::try_from(steps).ok()).unwrap_or(0))
 }
 
-/// Whether the code is one of those that a server returns if two processes create the same thing, or if a table is in use.
+/// Whether the code is one of those that a server returns if two processes create the same thing, or if a
+/// table is in use.
 fn is_race(code: &SqlState) -> bool {
     [
         SqlState::UNIQUE_VIOLATION,

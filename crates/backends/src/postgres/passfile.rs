@@ -2,7 +2,9 @@
 
 /// The password in the first line of `file` that matches host, port, database and user.
 pub(super) fn find_password(file: &str, login: [&str; 4]) -> Option<String> {
-    file.lines().filter(|line| !line.starts_with('#')).find_map(|line| password_in(line, login))
+    file.lines()
+        .filter(|line| !line.starts_with('#'))
+        .find_map(|line| password_in(line, login))
 }
 
 fn password_in(line: &str, login: [&str; 4]) -> Option<String> {
@@ -16,6 +18,7 @@ fn password_in(line: &str, login: [&str; 4]) -> Option<String> {
             },
         };
     }
+
     Some(split_field(rest).0)
 }
 

@@ -1,4 +1,5 @@
-//! The pool. A connection keeps its permit until it is clean or closed, so the server never has more of them than the limit.
+//! The pool. A connection keeps its permit until it is clean or closed, so the server never has more of them
+//! than the limit.
 
 use std::{
     mem,
@@ -32,7 +33,8 @@ pub type Value<'a> = (&'a (dyn ToSql + Sync), Type);
 const CONNECTIONS: usize = 16;
 /// A connection that was idle for this long is checked before it is used.
 const MAX_IDLE: Duration = Duration::from_secs(10);
-/// A busy connection is checked this often: the role and the settings of its server may change, also behind a pooler.
+/// A busy connection is checked this often: the role and the settings of its server may change, also behind a
+/// pooler.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Pauses after a serialization failure or a deadlock.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
@@ -57,9 +59,9 @@ struct IdleSession {
 
 /// A connection of the pool. It is a `tokio_postgres::Client`.
 ///
-/// When it is dropped, the pool rolls back an open transaction, cancels a statement that runs for another second, and resets settings,
-/// role, cursors, temporary tables and advisory locks. If that fails, it closes the connection. Behind a pooler such as PgBouncer, only
-/// the transaction and the statement are ended.
+/// When it is dropped, the pool rolls back an open transaction, cancels a statement that runs for another
+/// second, and resets settings, role, cursors, temporary tables and advisory locks. If that fails, it closes
+/// the connection. Behind a pooler such as PgBouncer, only the transaction and the statement are ended.
 pub struct Connection {
     /// Only `drop` takes it.
     held: Option<(Session, OwnedSemaphorePermit)>,
@@ -104,13 +106,19 @@ impl Pool {
 
         let reused = self.reuse().await;
         let is_new = reused.is_none();
+
         let session = match reused {
             Some(session) => session,
             // Boxed, so that the future of every statement is small.
             None => Box::pin(self.connector.connect(op)).await?,
         };
 
-        Ok(Connection { held: Some((session, permit)), pool: Arc::clone(self), state: State::Dirty, is_new })
+        Ok(Connection {
+            held: Some((session, permit)),
+            pool: Arc::clone(self),
+            state: State::Dirty,
+            is_new,
+        })
     }
 
     /// An idle session that still works.
@@ -120,6 +128,7 @@ impl Pool {
             if session.client.is_closed() {
                 continue;
             }
+
             if since.elapsed() < MAX_IDLE && session.checked_at.elapsed() < CHECK_INTERVAL {
                 return Some(session);
             }
@@ -136,7 +145,8 @@ impl Pool {
         }
     }
 
-    /// Runs a statement, and repeats it after errors that have rolled it back and that another attempt avoids.
+    /// Runs a statement, and repeats it after errors that have rolled it back and that another attempt
+    /// avoids.
     pub(super) async fn query(
         self: &Arc<Self>,
         op: &'static str,
@@ -155,12 +165,16 @@ impl Pool {
 
             let mut is_worth_repeating = is_serialization_failure(&error);
             if is_read_only(&error)
-                && matches!(self.target, Target::PreferReadWrite | Target::ReadWrite | Target::Primary)
+                && matches!(
+                    self.target,
+                    Target::PreferReadWrite | Target::ReadWrite | Target::Primary
+                )
             {
                 // The name of the host may lead to the primary by now.
                 is_worth_repeating = !connection.is_new;
                 connection.retire_with_idle();
             }
+
             if !is_worth_repeating || started.elapsed() >= self.request_timeout {
                 return Err(postgres_error(op, error));
             }
@@ -174,6 +188,7 @@ impl Pool {
     pub(super) async fn health(self: &Arc<Self>) -> Result<()> {
         let op = "health";
         let mut connection = self.take(op).await?;
+
         let mut problem = connection.check(op).await?;
 
         if problem.is_some() && !connection.is_new {
@@ -181,7 +196,9 @@ impl Pool {
             problem = self.take(op).await?.check(op).await?;
         }
 
-        problem.map_or(Ok(()), |text| Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text)))
+        problem.map_or(Ok(()), |text| {
+            Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text))
+        })
     }
 
     /// Resets or closes a session that is not clean.
@@ -199,7 +216,10 @@ impl Pool {
     }
 
     fn put_back(&self, session: Session) {
-        self.idle().push(IdleSession { session, since: Instant::now() });
+        self.idle().push(IdleSession {
+            session,
+            since: Instant::now(),
+        });
     }
 
     fn suits(&self, session: &Session) -> bool {
@@ -224,7 +244,10 @@ impl Connection {
         sql: &str,
         values: &[Value<'_>],
     ) -> Result<Result<Vec<Row>, Driver>> {
-        let Some((session, _)) = &self.held else { unreachable!("only `drop` takes the session") };
+        let Some((session, _)) = &self.held else {
+            unreachable!("only `drop` takes the session")
+        };
+
         let mut answer = pin!(session.query(sql, values));
 
         let (answer, is_cancelled) = match timeout(self.pool.request_timeout, &mut answer).await {
@@ -244,12 +267,14 @@ impl Connection {
                 self.state = State::Retired;
                 unknown("committed, but no synchronous standby has confirmed it")
             }
-            // A cancel also ends the wait for the standbys, and the statement succeeds. A proxy may have dropped the warning.
+            // A cancel also ends the wait for the standbys, and the statement succeeds. A proxy may have
+            // dropped the warning.
             Some(Ok(_)) if is_cancelled => unknown("no answer in time"),
             Some(answer) => {
                 // An error may have left our own transaction open.
                 let has_ended = answer.is_ok() || session.status().is_read_committed;
                 let is_conflict = answer.as_ref().is_err_and(is_serialization_failure);
+
                 // After a conflict, the reset finds out whether the default isolation level has changed.
                 if has_ended && !is_cancelled && !is_conflict && !is_utility(sql) {
                     self.state = State::Clean;
@@ -272,10 +297,12 @@ impl Connection {
             Some(_) => self.retire_with_idle(),
             None => self.mark_clean(),
         }
+
         Ok(problem)
     }
 
-    /// Closes this connection when it is dropped, and the idle ones now, which probably lead to the same server.
+    /// Closes this connection when it is dropped, and the idle ones now, which probably lead to the same
+    /// server.
     fn retire_with_idle(&mut self) {
         self.state = State::Retired;
         let idle = mem::take(&mut *self.pool.idle());
@@ -293,7 +320,10 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let Some((session, permit)) = self.held.take() else { return };
+        let Some((session, permit)) = self.held.take() else {
+            return;
+        };
+
         if session.client.is_closed() {
             return;
         }

@@ -9,10 +9,15 @@ pub(super) const DEFAULT: &str = "patterns";
 
 /// The name of a schema in a statement. It may be a keyword, such as `order`.
 pub(super) fn quote(schema: &str) -> Cow<'_, str> {
-    if schema != DEFAULT && is_plain_name(schema) { format!("\"{schema}\"").into() } else { schema.into() }
+    if schema != DEFAULT && is_plain_name(schema) {
+        format!("\"{schema}\"").into()
+    } else {
+        schema.into()
+    }
 }
 
-/// Replaces the qualifier `patterns.` by `schema`, and leaves longer names such as `sewing_patterns.` as they are.
+/// Replaces the qualifier `patterns.` by `schema`, and leaves longer names such as `sewing_patterns.` as they
+/// are.
 pub(super) fn rewrite<'a>(sql: &'a str, schema: &str) -> Cow<'a, str> {
     if schema == DEFAULT {
         return sql.into();
@@ -20,6 +25,7 @@ pub(super) fn rewrite<'a>(sql: &'a str, schema: &str) -> Cow<'a, str> {
 
     let schema = quote(schema);
     let mut rewritten = String::with_capacity(sql.len() + 2 * schema.len());
+
     let mut copied = 0;
     for (start, _) in sql.match_indices("patterns.") {
         if sql[..start].ends_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '"')) {
@@ -41,7 +47,10 @@ mod tests {
     #[test]
     fn only_the_whole_qualifier_is_replaced() {
         let sql = "SELECT nextval('patterns.s'), (patterns.f()) FROM patterns.t";
-        assert_eq!(rewrite(sql, "order"), r#"SELECT nextval('"order".s'), ("order".f()) FROM "order".t"#);
+        assert_eq!(
+            rewrite(sql, "order"),
+            r#"SELECT nextval('"order".s'), ("order".f()) FROM "order".t"#
+        );
 
         let others =
             r#"SELECT shop.patterns.id, "patterns.x" FROM sewing_patterns.t, "patterns".t, épatterns.t"#;

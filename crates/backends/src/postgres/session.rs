@@ -55,7 +55,8 @@ pub(super) struct Session {
     status: Status,
     /// When `status` was read.
     pub(super) checked_at: Instant,
-    /// Set when the server has stopped waiting for its synchronous standbys, which it tells only by a warning.
+    /// Set when the server has stopped waiting for its synchronous standbys, which it tells only by a
+    /// warning.
     skipped_replication: Arc<AtomicBool>,
 }
 
@@ -71,6 +72,7 @@ impl Session {
     pub(super) async fn open(driver: &Driver, peer: &Peer, tls: Option<&Tls>) -> Result<Self, Error> {
         let tls = tls.filter(|_| driver.get_ssl_mode() != SslMode::Disable).cloned();
         let skipped_replication = Arc::default();
+
         let (client, task) = match tls.clone() {
             Some(tls) => spawn(driver.connect(tls).await?, &skipped_replication),
             None => spawn(driver.connect(NoTls).await?, &skipped_replication),
@@ -87,7 +89,10 @@ impl Session {
             checked_at: Instant::now(),
             skipped_replication,
         };
-        session.read_status(&format!("{BEGIN}; SELECT {STATUS}, {IS_DIRECT}; COMMIT")).await?;
+
+        session
+            .read_status(&format!("{BEGIN}; SELECT {STATUS}, {IS_DIRECT}; COMMIT"))
+            .await?;
         Ok(session)
     }
 
@@ -97,7 +102,8 @@ impl Session {
 
     /// Reads the status again.
     pub(super) async fn check(&mut self) -> Result<(), Error> {
-        self.read_status(&format!("{BEGIN}; SELECT {STATUS}; COMMIT")).await
+        self.read_status(&format!("{BEGIN}; SELECT {STATUS}; COMMIT"))
+            .await
     }
 
     /// Undoes what a user has left, and reads the status again. Fails within a failed transaction.
@@ -106,7 +112,10 @@ impl Session {
         let reset = if self.is_direct { RESET } else { "" };
 
         // Without `BEGIN`, the server would log a warning for every connection that comes back clean.
-        self.read_status(&format!("BEGIN; ROLLBACK; {BEGIN}; {reset} SELECT {STATUS}; COMMIT")).await?;
+        self.read_status(&format!(
+            "BEGIN; ROLLBACK; {BEGIN}; {reset} SELECT {STATUS}; COMMIT"
+        ))
+        .await?;
         self.skipped_replication.store(false, Ordering::Relaxed);
         Ok(())
     }
@@ -124,6 +133,7 @@ impl Session {
             is_standby: column(1) == Some("t"),
             is_read_committed: column(2) == Some("read committed"),
         };
+
         self.is_direct |= column(3) == Some("t");
         self.checked_at = Instant::now();
         Ok(())
@@ -135,8 +145,9 @@ impl Session {
             return self.client.query_typed(sql, values).await;
         }
 
-        // A setting of the session would not pass a pooler, and would change the transactions of users. The driver sends each request
-        // when it is first polled. If `BEGIN` fails, the statement commits by itself, so its result is the one that counts.
+        // A setting of the session would not pass a pooler, and would change the transactions of users. The
+        // driver sends each request when it is first polled. If `BEGIN` fails, the statement commits by
+        // itself, so its result is the one that counts.
         let (_, rows, committed) = tokio::join!(
             biased;
             self.client.batch_execute(BEGIN),
@@ -151,13 +162,14 @@ impl Session {
         self.skipped_replication.load(Ordering::Relaxed)
     }
 
-    /// Asks the server to end the running statement. The request may arrive at any later time, so the session must not be used again.
+    /// Asks the server to end the running statement. The request may arrive at any later time, so the session
+    /// must not be used again.
     pub(super) fn cancel(&self) {
         cancel(self.client.cancel_token(), self.peer.clone(), self.tls.clone());
     }
 
-    /// Closes the connection when the server has ended its statements, or after `max_wait`. A server process that waits for a lock does
-    /// not notice a closed socket: it would stay, and execute its statement later.
+    /// Closes the connection when the server has ended its statements, or after `max_wait`. A server process
+    /// that waits for a lock does not notice a closed socket: it would stay, and execute its statement later.
     pub(super) async fn close(mut self, max_wait: Duration) {
         let started = Instant::now();
         while timeout(GRACE, self.client.check_connection()).await.is_err() && started.elapsed() < max_wait {
@@ -177,12 +189,18 @@ impl Session {
     }
 }
 
-/// Whether a statement neither reads nor writes rows. It may be refused in a transaction, as `VACUUM` is, or change the session, as `SET` does.
+/// Whether a statement neither reads nor writes rows. It may be refused in a transaction, as `VACUUM` is, or
+/// change the session, as `SET` does.
 pub(super) fn is_utility(sql: &str) -> bool {
-    const OTHERS: [&str; 9] =
-        ["SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "MERGE", "VALUES", "TABLE", "DO"];
+    const OTHERS: [&str; 9] = [
+        "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "MERGE", "VALUES", "TABLE", "DO",
+    ];
 
-    let word = sql.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+    let word = sql
+        .trim_start()
+        .split(|c: char| !c.is_ascii_alphabetic())
+        .next()
+        .unwrap_or_default();
     !word.is_empty() && !OTHERS.iter().any(|other| other.eq_ignore_ascii_case(word))
 }
 
@@ -206,5 +224,6 @@ where
             }
         }
     });
+
     (client, task)
 }

@@ -24,14 +24,22 @@ pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
     if options.ssl_mode <= SslMode::Prefer && options.binds_channel != Some(true) {
         return Ok(None);
     }
+
     let text = "tls is not compiled in: backends needs the feature postgres-tls";
-    Err(crate::Error::new(crate::ErrorKind::Unsupported, super::BACKEND, "connect", text))
+    Err(crate::Error::new(
+        crate::ErrorKind::Unsupported,
+        super::BACKEND,
+        "connect",
+        text,
+    ))
 }
 
 /// The TLS settings of `config`. Reads the files that it names.
 #[cfg(feature = "postgres-tls")]
 pub(super) fn of(config: &Config) -> Result<Option<Tls>> {
-    let Some(files) = config.tls() else { return Ok(None) };
+    let Some(files) = config.tls() else {
+        return Ok(None);
+    };
     let verifier = std::sync::Arc::new(verifier::Verifier::new(config, files)?);
     Ok(Some(Tls(crate::tls::connector_with(config, files, verifier)?)))
 }
@@ -96,7 +104,8 @@ mod with_rustls {
         }
     }
 
-    /// The digest of a certificate that identifies the server in a login, by the algorithm of its signature (RFC 5929, section 4.1).
+    /// The digest of a certificate that identifies the server in a login, by the algorithm of its signature
+    /// (RFC 5929, section 4.1).
     fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
         let algorithm: &Algorithm = match Certificate::parse(certificate)?.signature_oid()? {
             // SHA-1 and SHA-256, with RSA and with ECDSA.
@@ -105,6 +114,7 @@ mod with_rustls {
             [.., 1, 1, 13] | [.., 4, 3, 4] => &SHA512,
             _ => return None,
         };
+
         Some(digest(algorithm, certificate).as_ref().to_vec())
     }
 

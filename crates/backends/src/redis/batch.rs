@@ -39,6 +39,7 @@ async fn each_in_turn(
         Reply::Value(Value::ServerError(error)) => Err(redis_error(backend, op, RedisError::from(error))),
         reply => Ok(reply),
     };
+
     let mut results = Vec::with_capacity(batch.len());
     while results.len() < batch.len() {
         let places = results.len()..batch.len().min(results.len() + TOGETHER);
@@ -60,6 +61,7 @@ async fn each_in_turn(
             }
         }
     }
+
     results
 }
 
@@ -68,19 +70,24 @@ type Answers = Vec<Result<Reply, Failure>>;
 async fn on_cluster(cluster: &Arc<Cluster>, batch: &Batch, places: Range<usize>) -> Answers {
     let deadline = Instant::now() + cluster.settings.request_timeout;
     let first = places.start;
+
     if let Err(failure) = cluster.look(deadline).await {
         return places.map(|_| Err(failure.clone())).collect();
     }
+
     let routes: Vec<_> = places.clone().map(|place| route_of(batch.words(place))).collect();
     let mut answers: Answers = places.map(|_| Ok(Reply::Value(Value::Nil))).collect();
+
     let CommandGroups { mut parts, unserved } = cluster.group(routes.iter().copied());
     for index in unserved {
         answers[index] = Err(Failure::down("no node is known to serve the slot"));
     }
+
     let mut redirects = Redirects::new();
     while !parts.is_empty() {
         send(&parts, batch, first, deadline, &mut answers).await;
         let mut next: Vec<NodeCommands> = Vec::new();
+
         let mut course_is_open = None;
         for (node, items) in parts {
             let mut is_lost = false;
@@ -93,25 +100,36 @@ async fn on_cluster(cluster: &Arc<Cluster>, batch: &Batch, places: Range<usize>)
                         continue;
                     }
                 };
-                let (Some(refusal), Route::Slot(slot)) = (refusal, routes[index]) else { continue };
+
+                let (Some(refusal), Route::Slot(slot)) = (refusal, routes[index]) else {
+                    continue;
+                };
+
                 // Commands that were refused together share one redirect, and at most one pause.
                 let goes_on = match course_is_open {
                     Some(goes_on) => goes_on,
                     None => *course_is_open.insert(redirects.goes_on(&refusal, deadline).await),
                 };
+
                 let target = cluster.target(refusal, slot, &node, asking);
-                let Some((to, asking)) = target.filter(|_| goes_on) else { continue };
+                let Some((to, asking)) = target.filter(|_| goes_on) else {
+                    continue;
+                };
+
                 match next.iter_mut().find(|(node, _)| node.address == to.address) {
                     Some((_, items)) => items.push((index, asking)),
                     None => next.push((to, vec![(index, asking)])),
                 }
             }
+
             if is_lost {
                 cluster.refresh_soon();
             }
         }
+
         parts = next;
     }
+
     answers
 }
 
@@ -126,6 +144,7 @@ async fn send(parts: &[NodeCommands], batch: &Batch, first: usize, deadline: Ins
             Err(failure) => pending.push((part, Err(failure))),
         }
     }
+
     // All connections are being established by now, so the total time is that of the slowest one.
     for part in connecting {
         let started = match part.0.connection(deadline).await {
@@ -134,11 +153,13 @@ async fn send(parts: &[NodeCommands], batch: &Batch, first: usize, deadline: Ins
         };
         pending.push((part, started));
     }
+
     for ((_, items), started) in pending {
         let replies = match started {
             Ok((connection, pending)) => connection.wait(pending, deadline).await,
             Err(failure) => Err(failure),
         };
+
         match replies {
             Ok(replies) => {
                 let mut replies = replies.into_iter();
@@ -149,7 +170,9 @@ async fn send(parts: &[NodeCommands], batch: &Batch, first: usize, deadline: Ins
                     answers[*index] = replies.next().ok_or_else(Failure::broken);
                 }
             }
-            Err(failure) => items.iter().for_each(|(index, _)| answers[*index] = Err(failure.clone())),
+            Err(failure) => items
+                .iter()
+                .for_each(|(index, _)| answers[*index] = Err(failure.clone())),
         }
     }
 }
@@ -169,5 +192,6 @@ fn start(
             out.extend_from_slice(batch.encoded(first + index..first + index + 1));
         }
     })?;
+
     Ok((connection, pending))
 }

@@ -79,7 +79,9 @@ pub(super) struct Redirects {
 impl SlotMap {
     /// The address of the master of each slot.
     fn addresses(&self) -> impl Iterator<Item = Option<&Address>> {
-        self.slots.iter().map(|index| self.nodes.get(usize::from(*index)).map(|node| &node.address))
+        self.slots
+            .iter()
+            .map(|index| self.nodes.get(usize::from(*index)).map(|node| &node.address))
     }
 
     /// The nodes that serve slots, including changes since the last refresh.
@@ -90,7 +92,13 @@ impl SlotMap {
                 *owns = true;
             }
         }
-        self.nodes.iter().zip(owns).filter(|(_, owns)| *owns).map(|(node, _)| Arc::clone(node)).collect()
+
+        self.nodes
+            .iter()
+            .zip(owns)
+            .filter(|(_, owns)| *owns)
+            .map(|(node, _)| Arc::clone(node))
+            .collect()
     }
 }
 
@@ -98,10 +106,25 @@ impl Cluster {
     /// A cluster of which only some addresses are known.
     pub(super) fn new(seeds: Vec<Address>, settings: Settings) -> Arc<Self> {
         let settings = Arc::new(settings);
-        let nodes: Vec<_> =
-            seeds.iter().map(|address| Node::new(address.clone(), Arc::clone(&settings))).collect();
-        let empty = SlotMap { slots: vec![UNSERVED; SLOTS.into()], nodes, masters: 0, turn: 0, epoch: 0 };
-        Arc::new(Self { settings, seeds, map: RwLock::new(empty), refresh: Mutex::default() })
+        let nodes: Vec<_> = seeds
+            .iter()
+            .map(|address| Node::new(address.clone(), Arc::clone(&settings)))
+            .collect();
+
+        let empty = SlotMap {
+            slots: vec![UNSERVED; SLOTS.into()],
+            nodes,
+            masters: 0,
+            turn: 0,
+            epoch: 0,
+        };
+
+        Arc::new(Self {
+            settings,
+            seeds,
+            map: RwLock::new(empty),
+            refresh: Mutex::default(),
+        })
     }
 
     /// Loads the slot map, unless it is known.
@@ -113,6 +136,7 @@ impl Cluster {
             }
             map.nodes.clone()
         };
+
         let ranges = ask(nodes, deadline).await?;
         self.adopt(&ranges);
         Ok(())
@@ -124,6 +148,7 @@ impl Cluster {
         if let Some(node) = map.nodes.get(usize::from(map.slots[usize::from(slot)])) {
             return Ok(Arc::clone(node));
         }
+
         drop(map);
         self.refresh_soon();
         Err(Failure::down(format!("no node is known to serve slot {slot}")))
@@ -132,23 +157,30 @@ impl Cluster {
     /// Groups the indices of `routes` by the node that each one goes to.
     pub(super) fn group(self: &Arc<Self>, routes: impl Iterator<Item = Route>) -> CommandGroups {
         let map = self.map();
-        let mut groups = CommandGroups { parts: Vec::new(), unserved: Vec::new() };
+        let mut groups = CommandGroups {
+            parts: Vec::new(),
+            unserved: Vec::new(),
+        };
+
         let mut part_of = vec![usize::MAX; map.nodes.len()];
         for (index, route) in routes.enumerate() {
             let node = match route {
                 Route::Slot(slot) => usize::from(map.slots[usize::from(slot)]),
                 Route::Any | Route::Masters => 0,
             };
+
             let (Some(part), Some(home)) = (part_of.get_mut(node), map.nodes.get(node)) else {
                 groups.unserved.push(index);
                 continue;
             };
+
             if *part == usize::MAX {
                 *part = groups.parts.len();
                 groups.parts.push((Arc::clone(home), Vec::new()));
             }
             groups.parts[*part].1.push((index, false));
         }
+
         drop(map);
         if !groups.unserved.is_empty() {
             self.refresh_soon();
@@ -159,12 +191,18 @@ impl Cluster {
     pub(super) async fn command(self: &Arc<Self>, command: &Cmd) -> Result<Value, Failure> {
         let deadline = Instant::now() + self.settings.request_timeout;
         self.look(deadline).await?;
+
         match route(command) {
             Route::Slot(slot) => {
                 let exchange = |node: Arc<Node>, asking| async move {
-                    node.command(command, asking, deadline).await.map(|value| (value, ()))
+                    node.command(command, asking, deadline)
+                        .await
+                        .map(|value| (value, ()))
                 };
-                self.follow(slot, deadline, exchange).await.map(|(value, ())| value)
+
+                self.follow(slot, deadline, exchange)
+                    .await
+                    .map(|(value, ())| value)
             }
             Route::Masters => self.masters(command, deadline).await,
             Route::Any => self.any().command(command, false, deadline).await,
@@ -184,11 +222,19 @@ impl Cluster {
         F: Future<Output = Result<(Value, T), Failure>>,
     {
         self.look(deadline).await?;
-        let (mut node, mut asking) = (self.owner(slot)?, false);
+        let mut node = self.owner(slot)?;
+        let mut asking = false;
+
         let mut redirects = Redirects::new();
         loop {
-            let answer = exchange(Arc::clone(&node), asking).await.inspect_err(|_| self.refresh_soon())?;
-            let Some(refusal) = refusal(&answer.0) else { return Ok(answer) };
+            let answer = exchange(Arc::clone(&node), asking)
+                .await
+                .inspect_err(|_| self.refresh_soon())?;
+
+            let Some(refusal) = refusal(&answer.0) else {
+                return Ok(answer);
+            };
+
             let goes_on = redirects.goes_on(&refusal, deadline).await;
             match self.target(refusal, slot, &node, asking) {
                 Some(next) if goes_on => (node, asking) = next,
@@ -197,7 +243,8 @@ impl Cluster {
         }
     }
 
-    /// The next node for a command that `node` refused, and whether it needs `ASKING`; `None` if there is none.
+    /// The next node for a command that `node` refused, and whether it needs `ASKING`; `None` if there is
+    /// none.
     pub(super) fn target(
         self: &Arc<Self>,
         refusal: Refusal,
@@ -210,7 +257,8 @@ impl Cluster {
             Refusal::Ask(Some(to)) => Some((self.node(to.or_host(node)), true)),
             // The remaining keys are being moved to or from this node. New keys can only be created here.
             Refusal::TryAgain => Some((Arc::clone(node), asking)),
-            // The target has no name yet. The next refresh of the slot map, or the end of the move, provides it.
+            // The target has no name yet. The next refresh of the slot map, or the end of the move, provides
+            // it.
             Refusal::Moved(None) | Refusal::Ask(None) => {
                 self.refresh_soon();
                 Some((self.owner(slot).ok()?, false))
@@ -222,7 +270,8 @@ impl Cluster {
         }
     }
 
-    /// Runs a pipeline whose commands belong to one slot. It is sent to another node only if all of it was refused.
+    /// Runs a pipeline whose commands belong to one slot. It is sent to another node only if all of it was
+    /// refused.
     pub(super) async fn pipeline(
         self: &Arc<Self>,
         pipeline: &Pipeline,
@@ -235,21 +284,32 @@ impl Cluster {
             Route::Slot(slot) => Some(slot),
             Route::Masters | Route::Any => None,
         });
+
         let Some(slot) = slots.next() else {
-            return settle(self.any().pipeline(pipeline, offset, count, deadline).await?, offset);
+            return settle(
+                self.any().pipeline(pipeline, offset, count, deadline).await?,
+                offset,
+            );
         };
+
         if slots.any(|other| other != slot) {
             let text = "the keys of the pipeline are in different slots";
             return Err(Failure::new(ErrorKind::Invalid, Retry::Never, text));
         }
+
         let mut node = self.owner(slot)?;
         let mut redirects = Redirects::new();
         loop {
             let answers = node.pipeline(pipeline, offset, count, deadline).await;
             let answers = answers.inspect_err(|_| self.refresh_soon())?;
             let refused = |value: &Value| matches!(refusal(value), Some(Refusal::Moved(_)));
-            let nothing_happened =
-                if pipeline.is_transaction() { is_aborted(&answers) } else { answers.iter().all(refused) };
+
+            let nothing_happened = if pipeline.is_transaction() {
+                is_aborted(&answers)
+            } else {
+                answers.iter().all(refused)
+            };
+
             let moved = answers.iter().find(|value| refused(value)).and_then(refusal);
             let next = match moved {
                 Some(moved) if nothing_happened && redirects.goes_on(&moved, deadline).await => {
@@ -257,6 +317,7 @@ impl Cluster {
                 }
                 _ => None,
             };
+
             match next {
                 Some((next, _)) => node = next,
                 None => return settle(answers, offset),
@@ -264,20 +325,23 @@ impl Cluster {
         }
     }
 
-    /// Sends a command to all masters at once. Returns the last answer, or an error if one of them failed. A script that only some of them
-    /// have loaded can be used on those.
+    /// Sends a command to all masters at once. Returns the last answer, or an error if one of them failed. A
+    /// script that only some of them have loaded can be used on those.
     async fn masters(self: &Arc<Self>, command: &Cmd, deadline: Instant) -> Result<Value, Failure> {
         let masters = self.owners();
         let must_all = command.args_iter().next().is_some_and(|name| match name {
             redis::Arg::Simple(name) => name.eq_ignore_ascii_case(b"PING"),
             _ => false,
         });
+
         let mut asked = JoinSet::new();
         for node in masters {
             let command = command.clone();
             asked.spawn(async move { node.command(&command, false, deadline).await });
         }
-        let (mut answer, mut failure) = (None, None);
+
+        let mut answer = None;
+        let mut failure = None;
         while let Some(result) = asked.join_next().await {
             match result.unwrap_or_else(|_| Err(Failure::broken())) {
                 Ok(Value::ServerError(error)) if must_all || answer.is_none() => {
@@ -290,9 +354,11 @@ impl Cluster {
                 Err(error) => failure = Some(error),
             }
         }
+
         if failure.is_some() {
             self.refresh_soon();
         }
+
         match (answer, failure) {
             (_, Some(failure)) if must_all => Err(failure),
             (Some(answer), _) => Ok(answer),
@@ -306,8 +372,11 @@ impl Cluster {
         let mut map = self.map_mut();
         let masters = map.masters.max(1);
         map.turn = (map.turn + 1) % masters;
+
         let turns = (map.turn..masters).chain(0..map.turn);
-        let up = turns.clone().find(|&turn| matches!(map.nodes[turn].ready(), Ok(Some(_))));
+        let up = turns
+            .clone()
+            .find(|&turn| matches!(map.nodes[turn].ready(), Ok(Some(_))));
         Arc::clone(&map.nodes[up.unwrap_or(map.turn)])
     }
 
@@ -329,7 +398,13 @@ impl Cluster {
 
     /// The node at this address, which is added if it is new.
     pub(super) fn node(&self, address: Address) -> Arc<Node> {
-        let known = self.map().nodes.iter().find(|node| node.address == address).cloned();
+        let known = self
+            .map()
+            .nodes
+            .iter()
+            .find(|node| node.address == address)
+            .cloned();
+
         known.unwrap_or_else(|| {
             let node = Node::new(address, Arc::clone(&self.settings));
             self.map_mut().nodes.push(Arc::clone(&node));
@@ -346,6 +421,7 @@ impl Cluster {
             let before = mem::replace(&mut map.slots[usize::from(slot)], master);
             map.epoch += u64::from(before != master);
         }
+
         drop(map);
         self.refresh_soon();
         node
@@ -363,10 +439,17 @@ impl Cluster {
 
     fn adopt(&self, ranges: &[Range]) {
         let mut map = self.map_mut();
-        let mut known: HashMap<Address, Arc<Node>> =
-            map.nodes.iter().map(|node| (node.address.clone(), Arc::clone(node))).collect();
+        let mut known: HashMap<Address, Arc<Node>> = map
+            .nodes
+            .iter()
+            .map(|node| (node.address.clone(), Arc::clone(node)))
+            .collect();
+
         let mut places = HashMap::new();
-        let (mut slots, mut nodes, mut masters) = (vec![UNSERVED; SLOTS.into()], Vec::new(), 0);
+        let mut slots = vec![UNSERVED; SLOTS.into()];
+        let mut nodes = Vec::new();
+        let mut masters = 0;
+
         let mut place_of = |address: &Address| {
             *places.entry(address.clone()).or_insert_with(|| {
                 // A node that is still there keeps its connections.
@@ -375,17 +458,26 @@ impl Cluster {
                 nodes.len() - 1
             })
         };
+
         for range in ranges {
             let place = place_of(&range.master);
             masters = masters.max(place + 1);
             slots[usize::from(range.first)..=usize::from(range.last)]
                 .fill(u16::try_from(place).unwrap_or(UNSERVED));
         }
+
         for replica in ranges.iter().flat_map(|range| &range.replicas) {
             place_of(replica);
         }
 
-        let mut next = SlotMap { slots, nodes, masters, turn: map.turn, epoch: map.epoch };
+        let mut next = SlotMap {
+            slots,
+            nodes,
+            masters,
+            turn: map.turn,
+            epoch: map.epoch,
+        };
+
         let has_changed = !next.addresses().eq(map.addresses());
         next.epoch += u64::from(has_changed);
         *map = next;
@@ -398,6 +490,7 @@ impl Cluster {
             let ready = map.nodes.iter().filter(|node| node.is_up());
             return ready.cloned().collect();
         }
+
         let is_new = |seed: &&Address| map.nodes.iter().all(|node| node.address != **seed);
         let seeds = self.seeds.iter().filter(is_new);
         let seeds = seeds.map(|address| Node::new(address.clone(), Arc::clone(&self.settings)));
@@ -429,22 +522,37 @@ pub(super) struct CommandGroups {
 
 impl Redirects {
     pub(super) fn new() -> Self {
-        Self { redirects: 0, backoff: BACKOFF, began: Instant::now() }
+        Self {
+            redirects: 0,
+            backoff: BACKOFF,
+            began: Instant::now(),
+        }
     }
 
     /// Whether to try another node. Pauses first if that can help.
     pub(super) async fn goes_on(&mut self, refusal: &Refusal, deadline: Instant) -> bool {
         // A node that asks to wait was the right one. The slot may have moved when the command is repeated.
-        let waits = matches!(refusal, Refusal::TryAgain | Refusal::Moved(None) | Refusal::Ask(None));
+        let waits = matches!(
+            refusal,
+            Refusal::TryAgain | Refusal::Moved(None) | Refusal::Ask(None)
+        );
         self.redirects = if waits { 0 } else { self.redirects + 1 };
+
         // Two nodes that redirect to each other are about to agree.
         let rests = waits || self.redirects > 2;
-        let pause = if rests { self.backoff.pause() } else { Duration::ZERO };
-        // A command that is sent too late could only become ambiguous, so a fifth of the time is reserved for the last answer.
+        let pause = if rests {
+            self.backoff.pause()
+        } else {
+            Duration::ZERO
+        };
+
+        // A command that is sent too late could only become ambiguous, so a fifth of the time is reserved for
+        // the last answer.
         let now = Instant::now();
         if self.redirects > REDIRECTS || now + pause + (now - self.began) / 4 >= deadline {
             return false;
         }
+
         if rests {
             sleep(pause).await;
         }
@@ -456,7 +564,10 @@ impl Address {
     /// If the node does not know its own host name, uses that of the node that was asked.
     fn or_host(self, asked: &Node) -> Self {
         if self.host.is_empty() {
-            Self { host: Arc::clone(&asked.address.host), port: self.port }
+            Self {
+                host: Arc::clone(&asked.address.host),
+                port: self.port,
+            }
         } else {
             self
         }
@@ -465,7 +576,10 @@ impl Address {
 
 /// Whether the answer shows that the command was not executed because the cluster is changing.
 pub(super) fn refusal(answer: &Value) -> Option<Refusal> {
-    let Value::ServerError(error) = answer else { return None };
+    let Value::ServerError(error) = answer else {
+        return None;
+    };
+
     match error.kind()? {
         ServerErrorKind::Moved => Some(Refusal::Moved(redirect(error))),
         ServerErrorKind::Ask => Some(Refusal::Ask(redirect(error))),
@@ -479,11 +593,20 @@ pub(super) fn refusal(answer: &Value) -> Option<Refusal> {
 
 /// Parses the address in `3999 127.0.0.1:6381`. `None` if the cluster uses host names and the node has none.
 fn redirect(error: &ServerError) -> Option<Address> {
-    let (host, port) = error.details()?.split_ascii_whitespace().nth(1)?.rsplit_once(':')?;
+    let (host, port) = error
+        .details()?
+        .split_ascii_whitespace()
+        .nth(1)?
+        .rsplit_once(':')?;
+
     if host == NAMELESS {
         return None;
     }
-    Some(Address { host: host.into(), port: port.parse().ok()? })
+
+    Some(Address {
+        host: host.into(),
+        port: port.parse().ok()?,
+    })
 }
 
 /// Whether the last answer belongs to a transaction that was aborted as a whole.
@@ -495,21 +618,32 @@ fn is_aborted(answers: &[Value]) -> bool {
 async fn look_again(cluster: Weak<Cluster>, due: Option<Instant>) {
     /// Allows the next refresh, also if the runtime drops this task.
     struct RefreshGuard(Weak<Cluster>);
+
     impl Drop for RefreshGuard {
         fn drop(&mut self) {
             if let Some(cluster) = self.0.upgrade() {
-                *cluster.refresh() = Refresh { running: false, last: Some(Instant::now()) };
+                *cluster.refresh() = Refresh {
+                    running: false,
+                    last: Some(Instant::now()),
+                };
             }
         }
     }
+
     let running = RefreshGuard(cluster);
     if let Some(due) = due {
         sleep_until(due).await;
     }
+
     for only_ready in [true, false] {
-        let Some(cluster) = running.0.upgrade() else { return };
-        let (nodes, timeout) = (cluster.informants(only_ready), cluster.settings.request_timeout);
+        let Some(cluster) = running.0.upgrade() else {
+            return;
+        };
+
+        let nodes = cluster.informants(only_ready);
+        let timeout = cluster.settings.request_timeout;
         drop(cluster);
+
         if let Ok(ranges) = ask(nodes, Instant::now() + timeout).await {
             if let Some(cluster) = running.0.upgrade() {
                 cluster.adopt(&ranges);

@@ -19,8 +19,8 @@ use crate::{Ack, BoxFuture, Error, ErrorKind, Retry, config::LONGEST};
 pub struct Wait {
     replicas: u32,
     timeout: Duration,
-    /// `None` to wait until replicas have received the write, on disk or not. Otherwise waits for disks; the value tells whether that of
-    /// the server itself is included.
+    /// `None` to wait until replicas have received the write, on disk or not. Otherwise waits for disks; the
+    /// value tells whether that of the server itself is included.
     fsync: Option<bool>,
 }
 
@@ -30,28 +30,39 @@ pub struct Wait {
 pub struct Acknowledged<T = Value> {
     /// The answer to the command.
     pub value: T,
-    /// How many replicas have received the write; after [`Wait::fsync`], how many have it on disk. This may be fewer than requested. The
-    /// caller has to decide what that means: the master has executed the write in any case.
+    /// How many replicas have received the write; after [`Wait::fsync`], how many have it on disk. This may
+    /// be fewer than requested. The caller has to decide what that means: the master has executed the write
+    /// in any case.
     pub replicas: u32,
     /// Whether the server reports that the write is on its disk. Always `false` after [`Wait::for_replicas`].
     pub fsynced: bool,
 }
 
 impl Wait {
-    /// Waits until `replicas` replicas have received the write, for up to `timeout`, which is rounded up to milliseconds.
+    /// Waits until `replicas` replicas have received the write, for up to `timeout`, which is rounded up to
+    /// milliseconds.
     #[must_use]
     pub const fn for_replicas(replicas: u32, timeout: Duration) -> Self {
-        Self { replicas, timeout, fsync: None }
+        Self {
+            replicas,
+            timeout,
+            fsync: None,
+        }
     }
 
-    /// Waits until the write is on disk in the append-only files of `replicas` replicas, and with `local` also of the server itself. Waits
-    /// for up to `timeout`, which is rounded up to milliseconds. Needs Redis or Valkey >= 7.2.
+    /// Waits until the write is on disk in the append-only files of `replicas` replicas, and with `local`
+    /// also of the server itself. Waits for up to `timeout`, which is rounded up to milliseconds. Needs Redis
+    /// or Valkey >= 7.2.
     ///
-    /// Under `appendfsync everysec`, it may take a second until the write is on disk. A server may report this too early;
-    /// [`Redis::probe_fsync`](crate::Redis::probe_fsync) detects such servers.
+    /// Under `appendfsync everysec`, it may take a second until the write is on disk. A server may report
+    /// this too early; [`Redis::probe_fsync`](crate::Redis::probe_fsync) detects such servers.
     #[must_use]
     pub const fn fsync(local: bool, replicas: u32, timeout: Duration) -> Self {
-        Self { replicas, timeout, fsync: Some(local) }
+        Self {
+            replicas,
+            timeout,
+            fsync: Some(local),
+        }
     }
 
     /// The condition for `ack`; `None` if it requires nothing.
@@ -94,7 +105,9 @@ impl Wait {
         if let Some(local) = self.fsync {
             wait.arg(u8::from(local));
         }
-        wait.arg(self.replicas).arg(u64::try_from(timeout).unwrap_or(u64::MAX));
+
+        wait.arg(self.replicas)
+            .arg(u64::try_from(timeout).unwrap_or(u64::MAX));
         wait
     }
 
@@ -108,23 +121,37 @@ impl Wait {
             },
             _ => return None,
         };
+
         Some((local > 0, u32::try_from(replicas).unwrap_or_default()))
     }
 }
 
-/// Converts the error of a server that refuses to wait. The write before it was executed, so these errors are never safe to repeat.
+/// Converts the error of a server that refuses to wait. The write before it was executed, so these errors are
+/// never safe to repeat.
 pub(super) fn refused(backend: &'static str, op: &'static str, error: RedisError) -> Error {
     let text = error.detail().unwrap_or_default();
     let (kind, text) = if text.contains("appendonly is disabled") {
-        (ErrorKind::Config, "the write happened, but the server keeps no append-only file")
+        (
+            ErrorKind::Config,
+            "the write happened, but the server keeps no append-only file",
+        )
     } else if text.contains("unknown command") {
-        (ErrorKind::Unsupported, "the write happened, but the server is too old to wait for a disk")
+        (
+            ErrorKind::Unsupported,
+            "the write happened, but the server is too old to wait for a disk",
+        )
     } else if text.contains("replica instances") || error.code() == Some("UNBLOCKED") {
-        (ErrorKind::Unavailable, "the write happened, but the server became a replica")
+        (
+            ErrorKind::Unavailable,
+            "the write happened, but the server became a replica",
+        )
     } else {
         return redis_error(backend, op, error).with_retry(Retry::Ambiguous);
     };
-    Error::new(kind, backend, op, text).with_retry(Retry::Ambiguous).with_source(error)
+
+    Error::new(kind, backend, op, text)
+        .with_retry(Retry::Ambiguous)
+        .with_source(error)
 }
 
 pub(super) fn durable<'a>(
@@ -146,7 +173,9 @@ async fn write_and_wait(
 ) -> Result<Acknowledged, Error> {
     let waiting = wait.command();
     let exchange = |node: Arc<Node>, asking: bool| {
-        let (waiting, patience) = (&waiting, node.settings.request_timeout + wait.patience());
+        let waiting = &waiting;
+        let patience = node.settings.request_timeout + wait.patience();
+
         async move {
             let due = 2 + usize::from(asking);
             let encode = |out: &mut Vec<u8>| {
@@ -157,35 +186,48 @@ async fn write_and_wait(
                 // `WAIT` applies to the writes of its own connection, so it follows directly.
                 waiting.write_packed_command(out);
             };
+
             let mut answers = node.request_alone(due, patience, encode).await?;
             let mut last = || answers.pop().map(Reply::into_value);
-            let (waited, value) = (last(), last());
+            let waited = last();
+            let value = last();
             value.zip(waited).ok_or_else(Failure::broken)
         }
     };
+
     let answers = match server {
         Server::Single(node) => exchange(Arc::clone(node), false).await,
         Server::Cluster(cluster) => {
             let deadline = Instant::now() + cluster.settings.request_timeout + wait.patience();
             match route(command) {
                 Route::Slot(slot) => cluster.follow(slot, deadline, exchange).await,
-                Route::Masters | Route::Any => {
-                    Err(Failure::new(ErrorKind::Invalid, Retry::Never, "a durable command needs a key"))
-                }
+                Route::Masters | Route::Any => Err(Failure::new(
+                    ErrorKind::Invalid,
+                    Retry::Never,
+                    "a durable command needs a key",
+                )),
             }
         }
     };
+
     let (value, waited) = answers.map_err(|failure| failure.at(backend, op))?;
     if let Value::ServerError(error) = value {
         return Err(redis_error(backend, op, RedisError::from(error)));
     }
+
     // The write was executed, whatever the result of the wait.
     if let Value::ServerError(error) = waited {
         return Err(refused(backend, op, RedisError::from(error)));
     }
+
     let Some((fsynced, replicas)) = wait.read(&waited) else {
         let text = "the reply to the wait has no counts";
         return Err(Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text).at(backend, op));
     };
-    Ok(Acknowledged { value, replicas, fsynced })
+
+    Ok(Acknowledged {
+        value,
+        replicas,
+        fsynced,
+    })
 }

@@ -34,7 +34,8 @@ pub(super) struct Settings {
     pub(super) request_timeout: Duration,
 }
 
-/// The address of a server: host and port. For a socket, the path without a port; for a master known to sentinels, its name.
+/// The address of a server: host and port. For a socket, the path without a port; for a master known to
+/// sentinels, its name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Address {
     pub(super) host: Arc<str>,
@@ -62,12 +63,18 @@ pub(super) enum Greeting {
 impl Settings {
     /// The settings of `config`. Reads the files that it names.
     pub(super) fn new(config: &Config) -> Result<Self> {
-        let login = config.login().map(|(user, password)| (user.to_owned(), password.to_owned()));
+        let login = config
+            .login()
+            .map(|(user, password)| (user.to_owned(), password.to_owned()));
+
         Ok(Self {
             login: RwLock::new(login),
             logins: AtomicU64::new(0),
             client_name: config.called().map(str::to_owned),
-            database: config.path().and_then(|database| database.parse().ok()).unwrap_or(0),
+            database: config
+                .path()
+                .and_then(|database| database.parse().ok())
+                .unwrap_or(0),
             sentinels: Sentinels::new(config),
             is_single: config.scheme() == Scheme::Redis,
             tls: Tls::new(config)?,
@@ -92,7 +99,10 @@ impl Settings {
 
     /// Changes the login, and returns the previous one.
     pub(super) fn log_in_as(&self, login: Option<(String, String)>) -> Option<(String, String)> {
-        let before = mem::replace(&mut *self.login.write().unwrap_or_else(PoisonError::into_inner), login);
+        let before = mem::replace(
+            &mut *self.login.write().unwrap_or_else(PoisonError::into_inner),
+            login,
+        );
         self.logins.fetch_add(1, Ordering::Release);
         before
     }
@@ -101,17 +111,22 @@ impl Settings {
     pub(super) async fn open(&self, address: &Address) -> Result<MultiplexedConnection, Failure> {
         let deadline = Instant::now() + self.connect_timeout;
         let connection = self.connection(self.dial(address, deadline).await?);
-        greet(&connection, self.greeting(), deadline).await.map_err(|failure| ungreeted(failure, address))?;
+        greet(&connection, self.greeting(), deadline)
+            .await
+            .map_err(|failure| ungreeted(failure, address))?;
+
         if self.sentinels.is_some() {
             // The sentinels may learn about a failover later than the server.
             let answer = ask(&connection, &cmd("ROLE"), deadline)
                 .await
                 .map_err(|failure| ungreeted(failure, address))?;
+
             if matches!(&answer, Value::Array(role) if role.first() != Some(&Value::BulkString(b"master".to_vec())))
             {
                 return Err(unreachable(address, "its sentinels name a replica"));
             }
         }
+
         Ok(connection)
     }
 
@@ -151,16 +166,19 @@ impl Settings {
         if address.port == 0 {
             return dial_socket(address, deadline).await;
         }
+
         let stream = async {
             let stream = TcpStream::connect((&*address.host, address.port)).await?;
             stream.set_nodelay(true)?;
             Ok::<_, io::Error>(stream)
         };
+
         let stream = match timeout_at(deadline, stream).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(unreachable(address, &error.to_string().to_lowercase())),
             Err(_) => return Err(unreachable(address, "no answer within the connect time-out")),
         };
+
         match &self.tls {
             None => Ok(Stream::Plain(stream)),
             #[cfg(not(feature = "redis-tls"))]
@@ -179,17 +197,21 @@ impl Settings {
         if let Some((user, password)) = &self.login() {
             commands.push((Greeting::Login, login(user, password)));
         }
+
         if self.database != 0 {
             let mut select = cmd("SELECT");
             select.arg(self.database);
             commands.push((Greeting::Database, select));
         }
+
         commands.push((Greeting::Presence, cmd("PING")));
+
         if let Some(name) = &self.client_name {
             let mut set = cmd("CLIENT");
             set.arg("SETNAME").arg(name);
             commands.push((Greeting::Name, set));
         }
+
         commands
     }
 }
@@ -222,8 +244,8 @@ pub(super) fn login(user: &str, password: &str) -> Cmd {
     auth
 }
 
-/// Sends all commands of the greeting at once. Each has a separate answer, because a server that refuses a client closes the connection
-/// after the first one.
+/// Sends all commands of the greeting at once. Each has a separate answer, because a server that refuses a
+/// client closes the connection after the first one.
 pub(super) async fn greet(
     connection: &MultiplexedConnection,
     greeting: Vec<(Greeting, Cmd)>,
@@ -233,6 +255,7 @@ pub(super) async fn greet(
     for (what, command) in greeting {
         pending.push((what, connection.send(1, |out| command.write_packed_command(out))?));
     }
+
     for (what, pending) in pending {
         let answer = connection.wait(pending, deadline).await?.pop();
         greeted(what, answer.map_or(Value::Nil, Reply::into_value))?;
@@ -247,21 +270,34 @@ pub(super) async fn ask(
     deadline: Instant,
 ) -> Result<Value, Failure> {
     let pending = connection.send(1, |out| command.write_packed_command(out))?;
-    Ok(connection.wait(pending, deadline).await?.pop().map_or(Value::Nil, Reply::into_value))
+    Ok(connection
+        .wait(pending, deadline)
+        .await?
+        .pop()
+        .map_or(Value::Nil, Reply::into_value))
 }
 
 /// Checks an answer to the greeting.
 pub(super) fn greeted(what: Greeting, answer: Value) -> Result<(), Failure> {
-    let Value::ServerError(error) = answer else { return Ok(()) };
+    let Value::ServerError(error) = answer else {
+        return Ok(());
+    };
+
     let serves = match what {
-        // A user without permission for PING may still send other commands, and a server that cannot save its data still answers reads.
+        // A user without permission for PING may still send other commands, and a server that cannot save its
+        // data still answers reads.
         Greeting::Presence => error.kind() == Some(ServerErrorKind::NoPerm) || error.code() == "MISCONF",
         // The name is only informative.
         Greeting::Name => true,
         // Without permission for the database, commands would apply to another one.
         Greeting::Login | Greeting::Database => false,
     };
-    if serves { Ok(()) } else { Err(refused(Failure::answer(&error.into()))) }
+
+    if serves {
+        Ok(())
+    } else {
+        Err(refused(Failure::answer(&error.into())))
+    }
 }
 
 /// Converts the failure of a connection that did not become ready. No request was sent yet.

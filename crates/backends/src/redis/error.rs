@@ -4,12 +4,13 @@ use redis::{ErrorKind as Driver, RedisError, ServerErrorKind as Server};
 
 use crate::{Error, ErrorKind as Kind, Retry, Scheme};
 
-/// Converts a driver error of `op`: `Ambiguous` if the request may have been executed, `Safe` if the server refused it or was never
-/// reached.
+/// Converts a driver error of `op`: `Ambiguous` if the request may have been executed, `Safe` if the server
+/// refused it or was never reached.
 pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
     if let Some(failure) = Failure::of(&error) {
         return failure.clone().at(backend, op);
     }
+
     let (kind, mut retry, text) = match error.kind() {
         // A connection to a single server does not follow redirects.
         Driver::Server(Server::Moved | Server::Ask) if backend == Scheme::Redis.as_str() => (
@@ -19,25 +20,35 @@ pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -
         ),
         _ => classify(&error),
     };
-    // The driver reports the first failure of a pipeline. The other commands may have been executed, except in an aborted transaction.
+
+    // The driver reports the first failure of a pipeline. The other commands may have been executed, except
+    // in an aborted transaction.
     let is_aborted = error.kind() == Driver::Server(Server::ExecAbort);
     let is_pipeline = error.source().is_none() && error.clone().into_server_errors().is_some();
     if is_pipeline && !is_aborted && retry == Retry::Safe {
         retry = Retry::Ambiguous;
     }
-    Error::new(kind, backend, op, text).with_retry(retry).with_source(error)
+
+    Error::new(kind, backend, op, text)
+        .with_retry(retry)
+        .with_source(error)
 }
 
 /// Whether the server did not know the script of an `EVALSHA`, and therefore executed nothing.
 pub fn is_unknown_script(error: &Error) -> bool {
-    let driver = error.source().and_then(|source| source.downcast_ref::<RedisError>());
+    let driver = error
+        .source()
+        .and_then(|source| source.downcast_ref::<RedisError>());
     driver.is_some_and(|error| error.kind() == Driver::Server(Server::NoScript))
 }
 
-/// Whether a cluster refused a request with several keys because their slot is moving. Nothing was executed. The cluster accepts the
-/// request again once the slot has moved; a connection waits for that for up to its request time-out.
+/// Whether a cluster refused a request with several keys because their slot is moving. Nothing was executed.
+/// The cluster accepts the request again once the slot has moved; a connection waits for that for up to its
+/// request time-out.
 pub fn is_slot_moving(error: &Error) -> bool {
-    let driver = error.source().and_then(|source| source.downcast_ref::<RedisError>());
+    let driver = error
+        .source()
+        .and_then(|source| source.downcast_ref::<RedisError>());
     driver.is_some_and(|error| error.kind() == Driver::Server(Server::TryAgain))
 }
 
@@ -51,7 +62,11 @@ pub(super) struct Failure {
 
 impl Failure {
     pub(super) fn new(kind: Kind, retry: Retry, text: impl Into<Arc<str>>) -> Self {
-        Self { kind, retry, text: text.into() }
+        Self {
+            kind,
+            retry,
+            text: text.into(),
+        }
     }
 
     /// The server is known to be unavailable, and nothing was sent.
@@ -72,7 +87,11 @@ impl Failure {
     /// An error that the server returned.
     pub(super) fn answer(error: &RedisError) -> Self {
         let (kind, retry, text) = classify(error);
-        Self::new(kind, retry, format!("{text} ({})", error.code().unwrap_or_default().to_lowercase()))
+        Self::new(
+            kind,
+            retry,
+            format!("{text} ({})", error.code().unwrap_or_default().to_lowercase()),
+        )
     }
 
     pub(super) fn retry(&self) -> Retry {
@@ -86,7 +105,11 @@ impl Failure {
     /// The same for a request that was not sent.
     pub(super) fn unsent(self) -> Self {
         match self.retry {
-            Retry::Ambiguous => Self { kind: Kind::Unavailable, retry: Retry::Safe, text: self.text },
+            Retry::Ambiguous => Self {
+                kind: Kind::Unavailable,
+                retry: Retry::Safe,
+                text: self.text,
+            },
             _ => self,
         }
     }
@@ -103,6 +126,7 @@ impl Failure {
             (Kind::Unavailable, _) => io::ErrorKind::ConnectionRefused,
             _ => io::ErrorKind::Other,
         };
+
         io::Error::new(kind, self).into()
     }
 
@@ -126,18 +150,28 @@ fn classify(error: &RedisError) -> (Kind, Retry, &'static str) {
         Driver::Io if error.is_connection_refusal() => (Kind::Unavailable, Retry::Safe, "connection refused"),
         Driver::Io if error.is_timeout() => (Kind::Timeout, Retry::Ambiguous, "no answer in time"),
         Driver::Io => (Kind::Unavailable, Retry::Ambiguous, "the connection broke"),
-        Driver::ClusterConnectionNotFound => {
-            (Kind::Unavailable, Retry::Safe, "no node of the cluster can be reached")
-        }
-        Driver::Parse => (Kind::Corrupt, Retry::Ambiguous, "the answer is not redis protocol"),
+        Driver::ClusterConnectionNotFound => (
+            Kind::Unavailable,
+            Retry::Safe,
+            "no node of the cluster can be reached",
+        ),
+        Driver::Parse => (
+            Kind::Corrupt,
+            Retry::Ambiguous,
+            "the answer is not redis protocol",
+        ),
         Driver::UnexpectedReturnType => (Kind::Corrupt, Retry::Never, "the answer has an unexpected type"),
         Driver::AuthenticationFailed => (Kind::Config, Retry::Never, "the login was refused"),
-        Driver::InvalidClientConfig | Driver::RESP3NotSupported => {
-            (Kind::Config, Retry::Never, "the configuration does not suit the server")
-        }
+        Driver::InvalidClientConfig | Driver::RESP3NotSupported => (
+            Kind::Config,
+            Retry::Never,
+            "the configuration does not suit the server",
+        ),
         // This error has no code of its own.
         Driver::Server(Server::ResponseError)
-            if error.detail().is_some_and(|detail| detail.starts_with("max number of clients")) =>
+            if error
+                .detail()
+                .is_some_and(|detail| detail.starts_with("max number of clients")) =>
         {
             (Kind::Overloaded, Retry::Safe, "the server has too many clients")
         }
@@ -156,7 +190,11 @@ fn classify_server(error: Server) -> (Kind, Retry, &'static str) {
         Server::TryAgain | Server::Moved | Server::Ask => {
             (Kind::Unavailable, Retry::Safe, "the slot is moving")
         }
-        Server::NoScript => (Kind::Unavailable, Retry::Safe, "the server does not know the script"),
+        Server::NoScript => (
+            Kind::Unavailable,
+            Retry::Safe,
+            "the server does not know the script",
+        ),
         Server::ExecAbort => (Kind::Invalid, Retry::Never, "the transaction was aborted"),
         Server::CrossSlot => (Kind::Invalid, Retry::Never, "the keys are in different slots"),
         Server::NoPerm => (Kind::Config, Retry::Never, "the user lacks the permission"),
@@ -171,7 +209,11 @@ fn classify_code(code: &str) -> (Kind, Retry, &'static str) {
         "BUSY" => (Kind::Unavailable, Retry::Safe, "the server is busy with a script"),
         "NOREPLICAS" => (Kind::Unavailable, Retry::Safe, "the master has too few replicas"),
         "MISCONF" => (Kind::Unavailable, Retry::Safe, "the server cannot persist"),
-        "WRONGTYPE" => (Kind::Corrupt, Retry::Never, "the key holds a value of another type"),
+        "WRONGTYPE" => (
+            Kind::Corrupt,
+            Retry::Never,
+            "the key holds a value of another type",
+        ),
         "NOAUTH" | "WRONGPASS" => (Kind::Config, Retry::Never, "the login was refused"),
         _ => (Kind::Invalid, Retry::Never, "the server refused the request"),
     }
@@ -203,10 +245,30 @@ mod tests {
 
     #[test]
     fn only_what_was_never_sent_or_was_refused_is_safe() {
-        check(io::Error::from(io::ErrorKind::ConnectionRefused), Kind::Unavailable, Retry::Safe);
-        check(io::Error::from(io::ErrorKind::ConnectionReset), Kind::Unavailable, Retry::Ambiguous);
-        check(io::Error::from(io::ErrorKind::BrokenPipe), Kind::Unavailable, Retry::Ambiguous);
-        check(io::Error::from(io::ErrorKind::TimedOut), Kind::Timeout, Retry::Ambiguous);
+        check(
+            io::Error::from(io::ErrorKind::ConnectionRefused),
+            Kind::Unavailable,
+            Retry::Safe,
+        );
+
+        check(
+            io::Error::from(io::ErrorKind::ConnectionReset),
+            Kind::Unavailable,
+            Retry::Ambiguous,
+        );
+
+        check(
+            io::Error::from(io::ErrorKind::BrokenPipe),
+            Kind::Unavailable,
+            Retry::Ambiguous,
+        );
+
+        check(
+            io::Error::from(io::ErrorKind::TimedOut),
+            Kind::Timeout,
+            Retry::Ambiguous,
+        );
+
         for refusal in [
             "-READONLY You can't write against a read only replica.",
             "-LOADING Redis is loading the dataset in memory",
@@ -221,7 +283,13 @@ mod tests {
         ] {
             check(answer(refusal), Kind::Unavailable, Retry::Safe);
         }
-        check(answer("-ERR max number of clients reached"), Kind::Overloaded, Retry::Safe);
+
+        check(
+            answer("-ERR max number of clients reached"),
+            Kind::Overloaded,
+            Retry::Safe,
+        );
+
         check(
             answer("-OOM command not allowed when used memory > 'maxmemory'."),
             Kind::Overloaded,
@@ -232,7 +300,8 @@ mod tests {
     #[test]
     fn a_failure_goes_through_the_driver_unchanged() {
         for failure in [Failure::down("refused"), Failure::broken(), Failure::late()] {
-            let (kind, retry) = (failure.kind(), failure.retry());
+            let kind = failure.kind();
+            let retry = failure.retry();
             check(failure.clone().into_driver(), kind, retry);
             let unsent = failure.unsent().into_driver();
             check(unsent, Kind::Unavailable, Retry::Safe);
@@ -241,12 +310,47 @@ mod tests {
 
     #[test]
     fn mistakes_are_never_repeated() {
-        check(answer("-ERR wrong number of arguments"), Kind::Invalid, Retry::Never);
-        check(answer("-CROSSSLOT Keys in request don't hash to the same slot"), Kind::Invalid, Retry::Never);
-        check(answer("-WRONGTYPE Operation against a key"), Kind::Corrupt, Retry::Never);
-        check(answer("-WRONGPASS invalid username-password pair"), Kind::Config, Retry::Never);
-        check(answer("-NOPERM this user has no permissions"), Kind::Config, Retry::Never);
-        check((Driver::UnexpectedReturnType, "not a list"), Kind::Corrupt, Retry::Never);
-        check_on("redis", answer("-MOVED 1 127.0.0.1:7001"), Kind::Config, Retry::Never);
+        check(
+            answer("-ERR wrong number of arguments"),
+            Kind::Invalid,
+            Retry::Never,
+        );
+
+        check(
+            answer("-CROSSSLOT Keys in request don't hash to the same slot"),
+            Kind::Invalid,
+            Retry::Never,
+        );
+
+        check(
+            answer("-WRONGTYPE Operation against a key"),
+            Kind::Corrupt,
+            Retry::Never,
+        );
+
+        check(
+            answer("-WRONGPASS invalid username-password pair"),
+            Kind::Config,
+            Retry::Never,
+        );
+
+        check(
+            answer("-NOPERM this user has no permissions"),
+            Kind::Config,
+            Retry::Never,
+        );
+
+        check(
+            (Driver::UnexpectedReturnType, "not a list"),
+            Kind::Corrupt,
+            Retry::Never,
+        );
+
+        check_on(
+            "redis",
+            answer("-MOVED 1 127.0.0.1:7001"),
+            Kind::Config,
+            Retry::Never,
+        );
     }
 }

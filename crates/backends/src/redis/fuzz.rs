@@ -1,6 +1,9 @@
 //! Properties that hold for any input. Seeded tests check them, and so do the targets in `fuzz/`.
 
-#![allow(clippy::missing_panics_doc, reason = "each function panics if its property is broken")]
+#![allow(
+    clippy::missing_panics_doc,
+    reason = "each function panics if its property is broken"
+)]
 
 use redis::Value;
 
@@ -29,10 +32,12 @@ pub fn resp2(bytes: &[u8]) {
 fn read_in_pieces(bytes: &[u8], piece: usize) -> Vec<(Value, usize)> {
     let mut decoder = Decoder::default();
     let mut buffer = Vec::new();
+
     let mut replies = Vec::new();
 
     for packet in bytes.chunks(piece) {
         buffer.extend_from_slice(packet);
+
         loop {
             match decoder.decode(&buffer) {
                 Ok(Some((reply, len))) => {
@@ -44,21 +49,28 @@ fn read_in_pieces(bytes: &[u8], piece: usize) -> Vec<(Value, usize)> {
             }
         }
     }
+
     replies
 }
 
-/// Each string of a frame stands between line ends. A part of a frame asks for more bytes, but never for more than the
-/// frame has: the subscriber would wait for them with a complete message in its buffer.
+/// Each string of a frame stands between line ends. A part of a frame asks for more bytes, but never for more
+/// than the frame has: the subscriber would wait for them with a complete message in its buffer.
 pub fn resp3(bytes: &[u8]) {
     let mut start = 0;
     while let Ok((frame, end)) = parse(bytes, start) {
         assert!(start < end && bytes[..end].ends_with(b"\r\n"));
 
         let strings = match frame {
-            Frame::Message { name, channel, payload, .. } => vec![name, channel, payload],
+            Frame::Message {
+                name,
+                channel,
+                payload,
+                ..
+            } => vec![name, channel, payload],
             Frame::Subscribed(_, name) | Frame::Unsubscribed(_, name) => vec![name],
             Frame::Reply(_) => Vec::new(),
         };
+
         for string in strings {
             assert!(bytes[..string.start].ends_with(b"\r\n") && bytes[string.end..end].starts_with(b"\r\n"));
         }
@@ -69,6 +81,7 @@ pub fn resp3(bytes: &[u8]) {
                 other => panic!("{other:?} after {arrived} of {end} bytes"),
             }
         }
+
         start = end;
     }
 }

@@ -5,7 +5,8 @@ use redis::{ToRedisArgs, Value};
 use super::{Batch, Redis, RedisConnection, Script, connection::Server, is_unknown_script};
 use crate::Result;
 
-/// Runs a script once for each of `calls`, which are keys and arguments, in one round trip. `op` is used in errors.
+/// Runs a script once for each of `calls`, which are keys and arguments, in one round trip. `op` is used in
+/// errors.
 ///
 /// # Errors
 ///
@@ -24,6 +25,7 @@ pub async fn run_each(
     for (keys, arguments) in calls {
         batch.push(&script.by_hash(keys, arguments));
     }
+
     let replies = redis.connection()?.send(op, &batch).await;
     let mut values = Vec::with_capacity(calls.len());
     for (reply, (keys, arguments)) in replies.into_iter().zip(calls) {
@@ -33,10 +35,12 @@ pub async fn run_each(
             reply => reply?.into_value(),
         });
     }
+
     Ok(values)
 }
 
-/// A number that grows whenever the connection learns that slots have another master. It is 0 on a single server.
+/// A number that grows whenever the connection learns that slots have another master. It is 0 on a single
+/// server.
 #[must_use]
 pub fn slot_map_epoch(connection: &RedisConnection) -> u64 {
     match connection.server() {
@@ -63,6 +67,8 @@ pub fn numbers(reply: &Value) -> Option<Vec<u64>> {
 #[inline]
 #[must_use]
 pub fn text(reply: &Value) -> Option<&str> {
-    let Value::BulkString(text) = reply else { return None };
+    let Value::BulkString(text) = reply else {
+        return None;
+    };
     str::from_utf8(text).ok()
 }

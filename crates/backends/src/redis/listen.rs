@@ -38,14 +38,15 @@ pub struct Channel {
 
 /// Receives the messages of channels, and changes of their subscriptions, in order.
 ///
-/// The task that reads from the servers calls these methods. They have to return quickly: a server closes a connection that is not read.
+/// The task that reads from the servers calls these methods. They have to return quickly: a server closes a
+/// connection that is not read.
 pub trait ChannelSink: Send + 'static {
-    /// Receives a message for the subscription with this number. The payload is a slice of a buffer of 32 KiB or more, and keeps that
-    /// buffer allocated.
+    /// Receives a message for the subscription with this number. The payload is a slice of a buffer of 32 KiB
+    /// or more, and keeps that buffer allocated.
     fn message(&mut self, number: u64, channel: &[u8], payload: Bytes);
 
-    /// From now on, messages of these subscriptions may be missing. There is no error if their slots have moved to another master. May be
-    /// called again with another reason.
+    /// From now on, messages of these subscriptions may be missing. There is no error if their slots have
+    /// moved to another master. May be called again with another reason.
     fn lost(&mut self, numbers: &[u64], why: Option<Error>);
 
     /// From now on, every message of these subscriptions arrives.
@@ -62,7 +63,8 @@ pub struct Channels {
 }
 
 struct CommandQueue {
-    /// Each command is a call of a method of [`Channels`], which the task processes as soon as it runs. `None` once the task has ended.
+    /// Each command is a call of a method of [`Channels`], which the task processes as soon as it runs.
+    /// `None` once the task has ended.
     queue: Mutex<Option<Vec<Command>>>,
     filled: Notify,
 }
@@ -76,17 +78,19 @@ enum Command {
 }
 
 impl Redis {
-    /// Passes the messages of channels to `sink`, on dedicated connections: one, or on a cluster one to every master with subscribed
-    /// channels. There are no channels at first.
+    /// Passes the messages of channels to `sink`, on dedicated connections: one, or on a cluster one to every
+    /// master with subscribed channels. There are no channels at first.
     ///
-    /// A broken connection is restored with growing pauses of up to 0.8 s, on a cluster up to 0.2 s, and all its channels are subscribed
-    /// to again. This also applies to errors with `Retry::Never`, such as a refused login. A closed connection is detected at once. A
-    /// silent server is asked after a second, or after the request time-out if that is shorter, and its connection is given up after
-    /// another request time-out of at least 250 ms.
+    /// A broken connection is restored with growing pauses of up to 0.8 s, on a cluster up to 0.2 s, and all
+    /// its channels are subscribed to again. This also applies to errors with `Retry::Never`, such as a
+    /// refused login. A closed connection is detected at once. A silent server is asked after a second, or
+    /// after the request time-out if that is shorter, and its connection is given up after another request
+    /// time-out of at least 250 ms.
     ///
-    /// Sharded channels follow their slot to another master when it moves, or when a replica is promoted. A master that has lost contact
-    /// with its cluster is detected within half a second plus the request time-out. The messages of other channels are available on all
-    /// nodes of a cluster, and are read from one master. Messages that nodes lose between each other are not reported.
+    /// Sharded channels follow their slot to another master when it moves, or when a replica is promoted. A
+    /// master that has lost contact with its cluster is detected within half a second plus the request
+    /// time-out. The messages of other channels are available on all nodes of a cluster, and are read from
+    /// one master. Messages that nodes lose between each other are not reported.
     ///
     /// # Errors
     ///
@@ -101,18 +105,27 @@ impl Redis {
             Server::Single(node) => (Arc::clone(&node.settings), None),
             Server::Cluster(cluster) => (Arc::clone(&cluster.settings), Some(Arc::downgrade(cluster))),
         };
+
         let router = ChannelRouter::new(super::addresses(&self.config), cluster);
         let listener = Listener::new(Box::new(sink), settings, router, self.backend());
-        let commands = Arc::new(CommandQueue { queue: Mutex::new(Some(Vec::new())), filled: Notify::new() });
+        let commands = Arc::new(CommandQueue {
+            queue: Mutex::new(Some(Vec::new())),
+            filled: Notify::new(),
+        });
         let task = tokio::spawn(listener.run(CommandReceiver(Arc::clone(&commands)))).abort_handle();
-        Ok(Channels { commands, task, backend: self.backend() })
+
+        Ok(Channels {
+            commands,
+            task,
+            backend: self.backend(),
+        })
     }
 }
 
 impl Channels {
-    /// Subscribes to channels. Returns once all subscriptions are active and messages from before the call have passed. Each subscription
-    /// has a number, which the sink receives. If you subscribe twice to the same channel, use the same number; there is only one
-    /// subscription.
+    /// Subscribes to channels. Returns once all subscriptions are active and messages from before the call
+    /// have passed. Each subscription has a number, which the sink receives. If you subscribe twice to the
+    /// same channel, use the same number; there is only one subscription.
     ///
     /// Failed subscriptions are retried until they succeed or [`leave`](Self::leave) is called.
     ///
@@ -120,15 +133,26 @@ impl Channels {
     ///
     /// # Errors
     ///
-    /// The reason why the first attempt failed, as for `Redis::connect` and commands: at once if no server listens, and after the connect
-    /// time-out if none answers. `Closed` after [`close`](Self::close), and when the runtime has ended.
+    /// The reason why the first attempt failed, as for `Redis::connect` and commands: at once if no server
+    /// listens, and after the connect time-out if none answers. `Closed` after [`close`](Self::close), and
+    /// when the runtime has ended.
     pub async fn follow(&self, channels: Vec<(Channel, u64)>) -> Result<()> {
         if channels.is_empty() {
             return Ok(());
         }
+
         let (sender, answer) = oneshot::channel();
         self.command(Command::Follow(channels, Some(sender)));
-        let ended = || Error::new(ErrorKind::Closed, self.backend, OP, "the subscriptions were ended");
+
+        let ended = || {
+            Error::new(
+                ErrorKind::Closed,
+                self.backend,
+                OP,
+                "the subscriptions were ended",
+            )
+        };
+
         answer.await.unwrap_or_else(|_| Err(ended()))
     }
 
@@ -181,17 +205,26 @@ impl Drop for CommandReceiver {
 impl Channel {
     /// One channel.
     pub fn named(name: impl Into<Bytes>) -> Self {
-        Self { kind: ChannelKind::Named, name: name.into() }
+        Self {
+            kind: ChannelKind::Named,
+            name: name.into(),
+        }
     }
 
     /// All channels that match a pattern.
     pub fn pattern(glob: impl Into<Bytes>) -> Self {
-        Self { kind: ChannelKind::Pattern, name: glob.into() }
+        Self {
+            kind: ChannelKind::Pattern,
+            name: glob.into(),
+        }
     }
 
     /// One sharded channel.
     pub fn sharded(name: impl Into<Bytes>) -> Self {
-        Self { kind: ChannelKind::Sharded, name: name.into() }
+        Self {
+            kind: ChannelKind::Sharded,
+            name: name.into(),
+        }
     }
 }
 

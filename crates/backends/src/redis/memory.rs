@@ -24,18 +24,20 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// The errors of a request. On a cluster, also the errors of [`connect`](Self::connect) for each server, because each one needs a
-    /// separate connection.
+    /// The errors of a request. On a cluster, also the errors of [`connect`](Self::connect) for each server,
+    /// because each one needs a separate connection.
     pub async fn memory(&self) -> Result<Vec<NodeMemory>> {
         if self.config.scheme() != Scheme::RedisCluster {
             let node = super::addresses(&self.config).swap_remove(0).to_string();
             return Ok(vec![self.own_memory(node).await?]);
         }
+
         // One line per node: its id, host:port@bus, and further fields.
         let text = self.ask(cmd("CLUSTER").arg("NODES")).await?;
         let address = |line: &str| Some(line.split_whitespace().nth(1)?.split('@').next()?.to_owned());
         let mut addresses: Vec<String> = text.lines().filter_map(address).collect();
         addresses.sort();
+
         let mut nodes = Vec::with_capacity(addresses.len());
         for node in addresses {
             let alone = self.config.only(&node).ok_or_else(|| self.unlike("an address"))?;
@@ -43,16 +45,25 @@ impl Redis {
             nodes.push(redis.own_memory(node).await?);
             redis.close().await;
         }
+
         Ok(nodes)
     }
 
     async fn own_memory(&self, node: String) -> Result<NodeMemory> {
         let text = self.ask(cmd("INFO").arg("memory")).await?;
         let bytes = |name: &str| {
-            let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            line.and_then(|bytes| bytes.trim().parse().ok()).ok_or_else(|| self.unlike(name))
+            let line = text
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+            line.and_then(|bytes| bytes.trim().parse().ok())
+                .ok_or_else(|| self.unlike(name))
         };
-        Ok(NodeMemory { node, used: bytes("used_memory")?, resident: bytes("used_memory_rss")? })
+
+        Ok(NodeMemory {
+            node,
+            used: bytes("used_memory")?,
+            resident: bytes("used_memory_rss")?,
+        })
     }
 
     async fn ask(&self, command: &redis::Cmd) -> Result<String> {
@@ -62,6 +73,11 @@ impl Redis {
     }
 
     fn unlike(&self, what: &str) -> Error {
-        Error::new(ErrorKind::Corrupt, self.backend(), "memory", format!("the answer holds no {what}"))
+        Error::new(
+            ErrorKind::Corrupt,
+            self.backend(),
+            "memory",
+            format!("the answer holds no {what}"),
+        )
     }
 }

@@ -1,12 +1,14 @@
 //! A connection to one server, shared by any number of tasks.
 //!
-//! Requests are encoded directly into a buffer, which is written as soon as the previous one was sent: on a busy connection, more requests
-//! share a system call. Answers arrive in the order of the requests. If other answers are outstanding, the writing task first lets the
-//! tasks run that the last answers have woken. Written one by one, requests of 64 tasks would take three times the processor time.
+//! Requests are encoded directly into a buffer, which is written as soon as the previous one was sent: on a
+//! busy connection, more requests share a system call. Answers arrive in the order of the requests. If other
+//! answers are outstanding, the writing task first lets the tasks run that the last answers have woken.
+//! Written one by one, requests of 64 tasks would take three times the processor time.
 //!
-//! The multiplexed connection of the driver is not used, for these reasons. For a command of a deep pipeline, it takes half as much
-//! processor time again. It does not tell which requests were sent when it breaks. It keeps a connection to a silent server. Its cluster
-//! client drops all answers to a pipeline after a single redirect.
+//! The multiplexed connection of the driver is not used, for these reasons. For a command of a deep pipeline,
+//! it takes half as much processor time again. It does not tell which requests were sent when it breaks. It
+//! keeps a connection to a silent server. Its cluster client drops all answers to a pipeline after a single
+//! redirect.
 
 use std::{
     collections::VecDeque,
@@ -33,8 +35,8 @@ use crate::{ErrorKind, Retry};
 
 /// Maximum number of outstanding answers. Further requests fail as `Overloaded`.
 pub(super) const MAX_AWAITED: usize = 1 << 17;
-/// If answers are due and the server is silent for this long, or for the request time-out if that is longer, the connection is closed and
-/// all waiting requests fail.
+/// If answers are due and the server is silent for this long, or for the request time-out if that is longer,
+/// the connection is closed and all waiting requests fail.
 const MUTE: Duration = Duration::from_millis(250);
 /// Maximum number of unsent bytes. Further requests fail as `Overloaded`.
 const MAX_UNSENT: usize = 64 << 20;
@@ -116,6 +118,7 @@ impl MultiplexedConnection {
             awaited: AtomicUsize::new(0),
             reads: AtomicU64::new(0),
         });
+
         // If the runtime ends before the connection, its users are informed.
         let guard = EndGuard(Arc::clone(&shared));
         let task = tokio::spawn(async move {
@@ -128,7 +131,12 @@ impl MultiplexedConnection {
             };
             shared.end(failure);
         });
-        Self { shared, task: task.abort_handle(), patience }
+
+        Self {
+            shared,
+            task: task.abort_handle(),
+            patience,
+        }
     }
 
     pub(super) fn is_ended(&self) -> bool {
@@ -150,36 +158,56 @@ impl MultiplexedConnection {
     ) -> Result<PendingReply, Failure> {
         debug_assert!(due > 0, "an answer is awaited");
         let awaited = self.shared.awaited.fetch_add(due, Ordering::Relaxed);
+
         // A single request that exceeds the limit is accepted if it is alone.
         if awaited > 0 && awaited + due > MAX_AWAITED {
             self.shared.awaited.fetch_sub(due, Ordering::Relaxed);
             let text = format!("{awaited} replies are pending already");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
+
         let (sender, answers) = oneshot::channel();
         let room = Vec::with_capacity(due);
         let reads = self.shared.reads.load(Ordering::Relaxed);
+
         let mut queue = self.shared.queue();
         if let Some(failure) = &queue.ended {
             return Err(failure.clone().unsent());
         }
-        let (start, before) = (queue.appended, queue.out.len());
+
+        let start = queue.appended;
+        let before = queue.out.len();
         if before > MAX_UNSENT {
             self.shared.awaited.fetch_sub(due, Ordering::Relaxed);
             let text = format!("{before} bytes wait to be sent");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
+
         encode(&mut queue.out);
         queue.appended += (queue.out.len() - before) as u64;
         queue.commands += due;
-        queue.waiters.push_back(Waiter { due, answers: room, sender });
+
+        queue.waiters.push_back(Waiter {
+            due,
+            answers: room,
+            sender,
+        });
+
         drop(queue);
         self.shared.filled.notify_one();
-        Ok(PendingReply { answers, ticket: Ticket { start, reads, at: Instant::now() } })
+
+        Ok(PendingReply {
+            answers,
+            ticket: Ticket {
+                start,
+                reads,
+                at: Instant::now(),
+            },
+        })
     }
 
-    /// Waits for the answers, one per command. After `deadline` the request fails with a time-out. If the server has sent nothing since
-    /// the request, the whole connection is closed.
+    /// Waits for the answers, one per command. After `deadline` the request fails with a time-out. If the
+    /// server has sent nothing since the request, the whole connection is closed.
     pub(super) async fn wait(&self, pending: PendingReply, deadline: Instant) -> Result<Vec<Reply>, Failure> {
         let PendingReply { answers, ticket } = pending;
         match timeout_at(deadline, answers).await {
@@ -227,6 +255,7 @@ impl Inner {
         if self.reads.load(Ordering::Relaxed) != ticket.reads {
             return Duration::ZERO;
         }
+
         let mut queue = self.queue();
         // Requests may have a shorter time-out than the limit for silence.
         match queue.silent {
@@ -248,7 +277,12 @@ impl Inner {
     fn why(&self, ticket: Ticket) -> Failure {
         let queue = self.queue();
         let failure = queue.ended.clone().unwrap_or_else(Failure::broken);
-        if ticket.start >= queue.taken { failure.unsent() } else { failure }
+
+        if ticket.start >= queue.taken {
+            failure.unsent()
+        } else {
+            failure
+        }
     }
 }
 
@@ -274,36 +308,44 @@ async fn write(shared: &Inner, mut writer: impl AsyncWrite + Unpin) -> Failure {
     let mut bytes = Vec::new();
     loop {
         shared.queue().take(&mut bytes);
+
         if bytes.is_empty() {
             shared.filled.notified().await;
             if shared.is_shared() {
-                // Tasks that the last answers have woken are about to send. Their requests can share the system call.
+                // Tasks that the last answers have woken are about to send. Their requests can share the
+                // system call.
                 yield_now().await;
             }
             continue;
         }
+
         // With TLS, written data may not have been sent yet.
         let sent = async { writer.write_all(&bytes).await.and(writer.flush().await) };
         if sent.await.is_err() {
             return Failure::broken();
         }
+
         bytes.clear();
         bytes.shrink_to(KEPT_BYTES);
     }
 }
 
 async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
-    let (mut decoder, mut buffer) = (Decoder::default(), Vec::with_capacity(READ_BYTES));
+    let mut decoder = Decoder::default();
+    let mut buffer = Vec::with_capacity(READ_BYTES);
+
     // Waiters are taken from the queue in batches. If this function is dropped, so are they.
     let mut waiters = VecDeque::<Waiter>::new();
     loop {
         if buffer.capacity() - buffer.len() < READ_BYTES / 2 {
             buffer.reserve(READ_BYTES.max(buffer.len()));
         }
+
         match reader.read_buf(&mut buffer).await {
             Ok(1..) => {}
             Ok(0) | Err(_) => return Failure::broken(),
         }
+
         shared.reads.fetch_add(1, Ordering::Relaxed);
         let mut at = 0;
         loop {
@@ -318,14 +360,18 @@ async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
                     return Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text);
                 }
             };
+
             if waiters.is_empty() {
                 mem::swap(&mut waiters, &mut shared.queue().waiters);
             }
+
             let Some(first) = waiters.front_mut() else {
                 // Data without a request: a message that the server sends before it closes the connection.
                 return Failure::broken();
             };
+
             first.answers.push(reply);
+
             if first.answers.len() == first.due {
                 shared.awaited.fetch_sub(first.due, Ordering::Relaxed);
                 if let Some(waiter) = waiters.pop_front() {
@@ -334,6 +380,7 @@ async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
                 }
             }
         }
+
         buffer.drain(..at);
         if buffer.is_empty() {
             buffer.shrink_to(KEPT_BYTES);
@@ -381,12 +428,17 @@ mod tests {
     async fn answers_reach_their_requests_after_another_was_dropped() {
         let (connection, mut server) = pair();
         let deadline = Instant::now() + LONG;
-        let (first, dropped, last) =
-            (send(&connection, b"a", 2), send(&connection, b"b", 1), send(&connection, b"c", 1));
+        let first = send(&connection, b"a", 2);
+        let dropped = send(&connection, b"b", 1);
+        let last = send(&connection, b"c", 1);
+
         drop(dropped);
         expect(&mut server, b"abc").await;
         server.write_all(b":1\r\n:2\r\n:3\r\n:4\r\n").await.unwrap();
-        assert_eq!(connection.wait(first, deadline).await.unwrap(), [1, 2].map(integer));
+        assert_eq!(
+            connection.wait(first, deadline).await.unwrap(),
+            [1, 2].map(integer)
+        );
         assert_eq!(connection.wait(last, deadline).await.unwrap(), [integer(4)]);
     }
 
@@ -413,12 +465,19 @@ mod tests {
         let pieces = Arc::new(Mutex::new(Vec::new()));
         let written = || pieces.lock().unwrap().iter().sum::<usize>();
         let (reader, _server) = duplex(64);
-        let connection = Arc::new(MultiplexedConnection::new(reader, Pieces(Arc::clone(&pieces)), LONG));
+
+        let connection = Arc::new(MultiplexedConnection::new(
+            reader,
+            Pieces(Arc::clone(&pieces)),
+            LONG,
+        ));
+
         // A single request is sent at once. From then on an answer is outstanding.
         send(&connection, b"a", 1);
         while written() < 1 {
             yield_now().await;
         }
+
         let sender = Arc::clone(&connection);
         tokio::spawn(async move {
             for _ in 0..20 {
@@ -426,9 +485,11 @@ mod tests {
                 tokio::spawn(async move { send(&connection, b"b", 1) });
             }
         });
+
         while written() < 21 {
             yield_now().await;
         }
+
         // The runtime may poll its sockets in between.
         assert!(pieces.lock().unwrap().len() <= 3, "{:?}", pieces.lock().unwrap());
     }
@@ -438,12 +499,20 @@ mod tests {
         let (connection, mut server) = pair();
         let deadline = Instant::now() + LONG;
         let sent = send(&connection, &[b'x'; 1_000], 1);
+
         // The first bytes are being sent, and the rest does not fit into the buffer.
         expect(&mut server, b"x").await;
         let unsent = send(&connection, b"y", 1);
         drop(server);
-        assert_eq!(connection.wait(sent, deadline).await.unwrap_err().retry(), Retry::Ambiguous);
-        assert_eq!(connection.wait(unsent, deadline).await.unwrap_err().retry(), Retry::Safe);
+        assert_eq!(
+            connection.wait(sent, deadline).await.unwrap_err().retry(),
+            Retry::Ambiguous
+        );
+        assert_eq!(
+            connection.wait(unsent, deadline).await.unwrap_err().retry(),
+            Retry::Safe
+        );
+
         let late = connection.send(1, |out| out.push(b'z')).unwrap_err();
         assert_eq!((late.kind(), late.retry()), (ErrorKind::Unavailable, Retry::Safe));
     }
@@ -453,8 +522,12 @@ mod tests {
         let (connection, mut server) = pair();
         let most = send(&connection, b"a", MAX_AWAITED);
         let refused = connection.send(1, |out| out.push(b'b')).unwrap_err();
-        assert_eq!((refused.kind(), refused.retry()), (ErrorKind::Overloaded, Retry::Safe));
+        assert_eq!(
+            (refused.kind(), refused.retry()),
+            (ErrorKind::Overloaded, Retry::Safe)
+        );
         expect(&mut server, b"a").await;
+
         let answer = async { server.write_all(&b"+OK\r\n".repeat(MAX_AWAITED)).await.unwrap() };
         let (answers, ()) = tokio::join!(connection.wait(most, Instant::now() + LONG), answer);
         assert_eq!(answers.unwrap().len(), MAX_AWAITED);
@@ -464,14 +537,19 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_data_and_unrequested_answers_end_the_connection() {
-        for (said, retry) in [("HTTP\r\n", Retry::Ambiguous), ("+OK\r\n+OK\r\n", Retry::Ambiguous)] {
+        for (said, retry) in [
+            ("HTTP\r\n", Retry::Ambiguous),
+            ("+OK\r\n+OK\r\n", Retry::Ambiguous),
+        ] {
             let (connection, mut server) = pair();
             let pending = send(&connection, b"a", 1);
             expect(&mut server, b"a").await;
             server.write_all(said.as_bytes()).await.unwrap();
+
             if let Err(failure) = connection.wait(pending, Instant::now() + LONG).await {
                 assert_eq!(failure.retry(), retry);
             }
+
             // Closed by the client.
             assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
             assert!(connection.is_ended());

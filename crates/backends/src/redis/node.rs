@@ -1,4 +1,5 @@
-//! One server: its shared connection, which is restored when it breaks, and its dedicated connections for one request at a time.
+//! One server: its shared connection, which is restored when it breaks, and its dedicated connections for one
+//! request at a time.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -35,7 +36,8 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 pub(super) struct Node {
     pub(super) address: Address,
     pub(super) settings: Arc<Settings>,
-    /// One state per runtime: a connection is served by tasks of the runtime on which it was created, and ends with it.
+    /// One state per runtime: a connection is served by tasks of the runtime on which it was created, and
+    /// ends with it.
     states: Mutex<Vec<(Option<Id>, State)>>,
     /// Notified when an attempt to connect ends.
     attempts: watch::Sender<()>,
@@ -75,19 +77,25 @@ impl Node {
     pub(super) fn ready(self: &Arc<Self>) -> Result<Option<Arc<MultiplexedConnection>>, Failure> {
         let runtime = runtime();
         let mut states = self.states();
+
         let state = state_of(&mut states, runtime);
         if let Some(connection) = &state.connection {
-            let Some(failure) = connection.ended() else { return Ok(Some(Arc::clone(connection))) };
+            let Some(failure) = connection.ended() else {
+                return Ok(Some(Arc::clone(connection)));
+            };
+
             // A server that closed its connection may be available again; one that fell silent is not.
             let is_mute = failure.kind() == ErrorKind::Timeout;
             state.down = is_mute.then(|| failure.unsent());
             state.connection = None;
         }
+
         let now = Instant::now();
         let began = *state.connecting.get_or_insert_with(|| {
             tokio::spawn(connect(Arc::downgrade(self), runtime));
             now
         });
+
         match &state.down {
             Some(failure) => Err(failure.clone()),
             // The first requests wait for the attempt, later ones do not.
@@ -101,11 +109,14 @@ impl Node {
     /// Whether the shared connection is established.
     pub(super) fn is_up(&self) -> bool {
         let mut states = self.states();
-        state_of(&mut states, runtime()).connection.as_ref().is_some_and(|connection| !connection.is_ended())
+        state_of(&mut states, runtime())
+            .connection
+            .as_ref()
+            .is_some_and(|connection| !connection.is_ended())
     }
 
-    /// The shared connection. Waits for the first attempt to restore it after it broke. Fails at once while the server is known to be
-    /// down.
+    /// The shared connection. Waits for the first attempt to restore it after it broke. Fails at once while
+    /// the server is known to be down.
     pub(super) async fn connection(
         self: &Arc<Self>,
         deadline: Instant,
@@ -134,6 +145,7 @@ impl Node {
             Some(connection) => connection,
             None => self.connection(deadline).await?,
         };
+
         let answers = connection.wait(connection.send(due, encode)?, deadline).await?;
         if self.settings.is_single && answers.iter().any(is_read_only) {
             self.renew(&connection);
@@ -141,23 +153,37 @@ impl Node {
         Ok(answers)
     }
 
-    /// Makes later requests use a new connection, because the master has become a replica, and its address may lead to another server by
-    /// now. Requests in flight on `connection` are completed there.
+    /// Makes later requests use a new connection, because the master has become a replica, and its address
+    /// may lead to another server by now. Requests in flight on `connection` are completed there.
     fn renew(&self, connection: &Arc<MultiplexedConnection>) {
         let mut states = self.states();
         let state = state_of(&mut states, runtime());
-        let is_own = state.connection.as_ref().is_some_and(|own| Arc::ptr_eq(own, connection));
+        let is_own = state
+            .connection
+            .as_ref()
+            .is_some_and(|own| Arc::ptr_eq(own, connection));
+
         if is_own && state.renewed.is_none_or(|at| at.elapsed() >= LONGEST_PAUSE) {
-            (state.connection, state.renewed) = (None, Some(Instant::now()));
+            state.connection = None;
+            state.renewed = Some(Instant::now());
         }
     }
 
-    /// Logs in again on the shared connections, and drops the idle dedicated ones. Fails only if a server refuses the login.
+    /// Logs in again on the shared connections, and drops the idle dedicated ones. Fails only if a server
+    /// refuses the login.
     pub(super) async fn log_in_anew(&self) -> Result<(), Failure> {
         self.idle().clear();
-        let connections: Vec<_> =
-            self.states().iter().filter_map(|(_, state)| state.connection.clone()).collect();
-        let Some((user, password)) = self.settings.login() else { return Ok(()) };
+
+        let connections: Vec<_> = self
+            .states()
+            .iter()
+            .filter_map(|(_, state)| state.connection.clone())
+            .collect();
+
+        let Some((user, password)) = self.settings.login() else {
+            return Ok(());
+        };
+
         for connection in connections {
             // A connection that broke meanwhile is restored with the new login.
             let Ok(answer) = ask(&connection, &login(&user, &password), self.deadline()).await else {
@@ -165,6 +191,7 @@ impl Node {
             };
             greeted(Greeting::Login, answer)?;
         }
+
         Ok(())
     }
 
@@ -195,22 +222,28 @@ impl Node {
         if pipeline.is_empty() {
             return Ok(Vec::new());
         }
+
         let answers = self.request(offset + count, deadline, |out| {
             if pipeline.is_transaction() {
                 out.extend_from_slice(MULTI);
             }
-            pipeline.cmd_iter().for_each(|command| command.write_packed_command(out));
+
+            pipeline
+                .cmd_iter()
+                .for_each(|command| command.write_packed_command(out));
+
             if pipeline.is_transaction() {
                 out.extend_from_slice(EXEC);
             }
         });
+
         Ok(answers.await?.into_iter().map(Reply::into_value).collect())
     }
 
     /// Sends the bytes that `encode` appends on a connection without other requests.
     ///
-    /// Waits in turn for a dedicated connection, for up to `patience`, and then as long for the answers. If answers are missing, the
-    /// connection is closed, because they may still arrive.
+    /// Waits in turn for a dedicated connection, for up to `patience`, and then as long for the answers. If
+    /// answers are missing, the connection is closed, because they may still arrive.
     ///
     /// Cancel safe: the connection is closed.
     pub(super) async fn request_alone(
@@ -222,10 +255,12 @@ impl Node {
         let deadline = Instant::now() + patience;
         // Avoids a separate attempt for each request while the server is known to be down.
         self.connection(deadline).await?;
+
         let Ok(permit) = timeout_at(deadline, self.permits.acquire()).await else {
             let text = "no dedicated connection became free in time";
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         };
+
         let logins = self.settings.logins();
         let connection = match self.take_idle() {
             Some(connection) => connection,
@@ -234,10 +269,15 @@ impl Node {
                 Err(_) => return Err(Failure::down(format!("{} does not answer", self.address))),
             },
         };
-        let answers = connection.wait(connection.send(due, encode)?, Instant::now() + patience).await?;
+
+        let answers = connection
+            .wait(connection.send(due, encode)?, Instant::now() + patience)
+            .await?;
+
         if self.settings.logins() == logins {
             self.idle().push((runtime(), connection));
         }
+
         drop(permit);
         Ok(answers)
     }
@@ -257,6 +297,7 @@ impl Node {
             Ok(connection) => (Some(Arc::new(connection)), None),
             Err(failure) => (None, Some(failure)),
         };
+
         let connected = state.connection.is_some();
         drop(states);
         self.attempts.send_replace(());
@@ -275,7 +316,9 @@ impl Node {
 crate::impl_debug!(Node { address });
 
 fn is_read_only(answer: &Reply) -> bool {
-    let Reply::Value(Value::ServerError(error)) = answer else { return false };
+    let Reply::Value(Value::ServerError(error)) = answer else {
+        return false;
+    };
     error.kind() == Some(ServerErrorKind::ReadOnly)
 }
 
@@ -286,15 +329,23 @@ fn runtime() -> Option<Id> {
 
 /// The state for `runtime`. States of ended runtimes are removed when a new one is added.
 fn state_of(states: &mut Vec<(Option<Id>, State)>, runtime: Option<Id>) -> &mut State {
-    let place = states.iter().position(|(own, _)| *own == runtime).unwrap_or_else(|| {
-        let is_used = |state: &State| {
-            state.connecting.is_some()
-                || state.connection.as_ref().is_some_and(|connection| !connection.is_ended())
-        };
-        states.retain(|(_, state)| is_used(state));
-        states.push((runtime, State::default()));
-        states.len() - 1
-    });
+    let place = states
+        .iter()
+        .position(|(own, _)| *own == runtime)
+        .unwrap_or_else(|| {
+            let is_used = |state: &State| {
+                state.connecting.is_some()
+                    || state
+                        .connection
+                        .as_ref()
+                        .is_some_and(|connection| !connection.is_ended())
+            };
+
+            states.retain(|(_, state)| is_used(state));
+            states.push((runtime, State::default()));
+            states.len() - 1
+        });
+
     &mut states[place].1
 }
 
@@ -307,6 +358,7 @@ fn last(mut answers: Vec<Reply>) -> Value {
 async fn connect(node: Weak<Node>, runtime: Option<Id>) {
     /// Reports the end of the task, also if the runtime drops it. The next request then starts a new one.
     struct ConnectGuard(Weak<Node>, Option<Id>);
+
     impl Drop for ConnectGuard {
         fn drop(&mut self) {
             if let Some(node) = self.0.upgrade() {
@@ -315,19 +367,27 @@ async fn connect(node: Weak<Node>, runtime: Option<Id>) {
             }
         }
     }
+
     let attempting = ConnectGuard(node, runtime);
     let mut backoff = BACKOFF;
     loop {
-        let Some((settings, address)) =
-            attempting.0.upgrade().map(|node| (Arc::clone(&node.settings), node.address.clone()))
+        let Some((settings, address)) = attempting
+            .0
+            .upgrade()
+            .map(|node| (Arc::clone(&node.settings), node.address.clone()))
         else {
             return;
         };
+
         let opened = settings.open(&address).await;
-        let Some(node) = attempting.0.upgrade() else { return };
+        let Some(node) = attempting.0.upgrade() else {
+            return;
+        };
+
         if node.attempted(runtime, opened) {
             return;
         }
+
         drop(node);
         sleep(backoff.pause()).await;
     }

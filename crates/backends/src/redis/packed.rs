@@ -35,7 +35,10 @@ impl Batch {
     /// An empty batch with capacity for this many commands.
     #[must_use]
     pub fn with_capacity(commands: usize) -> Self {
-        Self { bytes: Vec::new(), ends: Vec::with_capacity(commands) }
+        Self {
+            bytes: Vec::new(),
+            ends: Vec::with_capacity(commands),
+        }
     }
 
     /// Adds a command of the driver.
@@ -53,6 +56,7 @@ impl Batch {
             // Assume that the other commands have the same length.
             bytes.reserve((command.bytes.len() + key.len() + 16) * ends.capacity().max(1));
         }
+
         header(bytes, b'*', command.words + 1);
         bytes.extend_from_slice(before);
         word(bytes, key);
@@ -61,8 +65,8 @@ impl Batch {
         self
     }
 
-    /// Adds a command whose last argument is written by `fill`, with exactly `len` bytes. This avoids a separate buffer for data that is
-    /// encoded only for the server.
+    /// Adds a command whose last argument is written by `fill`, with exactly `len` bytes. This avoids a
+    /// separate buffer for data that is encoded only for the server.
     ///
     /// # Panics
     ///
@@ -79,9 +83,11 @@ impl Batch {
             let words: usize = before.iter().map(|word| word.len() + 16).sum();
             bytes.reserve((words + len + 16) * ends.capacity().max(1));
         }
+
         header(bytes, b'*', before.len() + 1);
         before.iter().for_each(|text| word(bytes, text));
         header(bytes, b'$', len);
+
         let start = bytes.len();
         fill(bytes);
         assert_eq!(bytes.len() - start, len, "as long as it was said to be");
@@ -133,10 +139,16 @@ impl KeyedCommand {
     /// A command that begins with these words, followed by the key.
     #[must_use]
     pub fn new<W: AsRef<[u8]>>(before: impl IntoIterator<Item = W>) -> Self {
-        let mut command = Self { words: 0, bytes: Vec::with_capacity(192), key: 0 };
+        let mut command = Self {
+            words: 0,
+            bytes: Vec::with_capacity(192),
+            key: 0,
+        };
+
         for word in before {
             command.arg(word);
         }
+
         command.key = command.bytes.len();
         command
     }
@@ -172,7 +184,13 @@ fn header(bytes: &mut Vec<u8>, kind: u8, len: usize) {
     match len {
         0..10 => bytes.extend_from_slice(&[kind, b'0' + len as u8, b'\r', b'\n']),
         10..100 => {
-            bytes.extend_from_slice(&[kind, b'0' + (len / 10) as u8, b'0' + (len % 10) as u8, b'\r', b'\n']);
+            bytes.extend_from_slice(&[
+                kind,
+                b'0' + (len / 10) as u8,
+                b'0' + (len % 10) as u8,
+                b'\r',
+                b'\n',
+            ]);
         }
         _ => {
             bytes.push(kind);
@@ -185,12 +203,14 @@ fn header(bytes: &mut Vec<u8>, kind: u8, len: usize) {
 
 /// The decimal digits, at the end of the array, and the index of the first one.
 fn digits(mut number: u64) -> ([u8; 20], usize) {
-    let (mut digits, mut first) = ([b'0'; 20], 19);
+    let mut digits = [b'0'; 20];
+    let mut first = 19;
     while number >= 10 {
         digits[first] = b'0' + (number % 10) as u8;
         number /= 10;
         first -= 1;
     }
+
     digits[first] = b'0' + number as u8;
     (digits, first)
 }
@@ -208,7 +228,10 @@ fn words(encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// The number in the first line, and the bytes after that line.
 fn after_line(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let end = bytes.iter().position(|&byte| byte == b'\r')?;
-    let number = bytes.get(1..end)?.iter().fold(0, |sum, digit| sum * 10 + usize::from(digit - b'0'));
+    let number = bytes
+        .get(1..end)?
+        .iter()
+        .fold(0, |sum, digit| sum * 10 + usize::from(digit - b'0'));
     Some((number, bytes.get(end + 2..)?))
 }
 
@@ -220,21 +243,36 @@ mod tests {
 
     #[test]
     fn a_keyed_command_is_encoded_as_the_driver_does() {
-        for (key, value) in [("", ""), ("k", "123456789"), ("0123456789", "v"), (&"long".repeat(300), "x")] {
+        for (key, value) in [
+            ("", ""),
+            ("k", "123456789"),
+            ("0123456789", "v"),
+            (&"long".repeat(300), "x"),
+        ] {
             let mut driver = cmd("EVALSHA");
             driver.arg("hash").arg(1).arg(key).arg(value);
             let mut keyed = KeyedCommand::new(["EVALSHA", "hash", "1"]);
             keyed.arg(value);
+
             for number in [0, 9, 10, 123_456, u64::MAX] {
                 driver.arg(number);
                 keyed.number(number);
             }
-            let (mut ours, mut theirs) = (Batch::default(), Batch::default());
-            ours.push_keyed(&keyed, key.as_bytes()).push_keyed(&KeyedCommand::new(["GET"]), b"k");
-            theirs.push(&driver).push_filled(&[b"GET"], 1, |out| out.push(b'k'));
+
+            let mut ours = Batch::default();
+            let mut theirs = Batch::default();
+            ours.push_keyed(&keyed, key.as_bytes())
+                .push_keyed(&KeyedCommand::new(["GET"]), b"k");
+            theirs
+                .push(&driver)
+                .push_filled(&[b"GET"], 1, |out| out.push(b'k'));
             assert_eq!((&ours.bytes, &ours.ends), (&theirs.bytes, &theirs.ends));
+
             let words: Vec<_> = ours.words(0).collect();
-            assert_eq!(words[..5], [&b"EVALSHA"[..], b"hash", b"1", key.as_bytes(), value.as_bytes()]);
+            assert_eq!(
+                words[..5],
+                [&b"EVALSHA"[..], b"hash", b"1", key.as_bytes(), value.as_bytes()]
+            );
             assert_eq!(words[9], u64::MAX.to_string().as_bytes());
             assert_eq!(ours.words(1).collect::<Vec<_>>(), [b"GET", &b"k"[..]]);
         }
@@ -246,10 +284,17 @@ mod tests {
         for key in ["a", "bb", "ccc"] {
             batch.push_keyed(&KeyedCommand::new(["GET"]), key.as_bytes());
         }
+
         assert!(!batch.is_empty() && batch.select(&[]).is_empty());
         let again = batch.select(&[2, 0]);
         assert_eq!(again.len(), 2);
-        assert_eq!(again.encoded(0..2), b"*2\r\n$3\r\nGET\r\n$3\r\nccc\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n");
-        assert_eq!(batch.encoded(1..3), [batch.encoded(1..2), batch.encoded(2..3)].concat());
+        assert_eq!(
+            again.encoded(0..2),
+            b"*2\r\n$3\r\nGET\r\n$3\r\nccc\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n"
+        );
+        assert_eq!(
+            batch.encoded(1..3),
+            [batch.encoded(1..2), batch.encoded(2..3)].concat()
+        );
     }
 }

@@ -45,33 +45,56 @@ impl Reply {
 impl Integers {
     const MOST: usize = 8;
 
-    /// Parses the list at the start of `bytes`, and returns its length. `None` for anything else, or an unusual format.
+    /// Parses the list at the start of `bytes`, and returns its length. `None` for anything else, or an
+    /// unusual format.
     fn read(bytes: &[u8]) -> Option<(Self, usize)> {
-        let [b'*', digit @ b'1'..=b'8', b'\r', b'\n', ..] = bytes else { return None };
-        let mut integers = Self { numbers: [0; Self::MOST], count: usize::from(digit - b'0') };
+        let [b'*', digit @ b'1'..=b'8', b'\r', b'\n', ..] = bytes else {
+            return None;
+        };
+
+        let mut integers = Self {
+            numbers: [0; Self::MOST],
+            count: usize::from(digit - b'0'),
+        };
+
         let mut at = 4;
         for number in &mut integers.numbers[..integers.count] {
-            let (&b':', mut rest) = bytes.get(at..)?.split_first()? else { return None };
+            let (&b':', mut rest) = bytes.get(at..)?.split_first()? else {
+                return None;
+            };
+
             at += 1;
             let negative = rest.first() == Some(&b'-');
             if negative {
                 rest = &rest[1..];
                 at += 1;
             }
+
             // The number of digits is checked below, so an overflow has no effect.
-            let (mut sum, mut digits) = (0_u64, 0);
-            while let Some(digit) =
-                rest.get(digits).map(|byte| byte.wrapping_sub(b'0')).filter(|&digit| digit < 10)
+            let mut sum = 0_u64;
+            let mut digits = 0;
+            while let Some(digit) = rest
+                .get(digits)
+                .map(|byte| byte.wrapping_sub(b'0'))
+                .filter(|&digit| digit < 10)
             {
                 sum = sum.wrapping_mul(10).wrapping_add(u64::from(digit));
                 digits += 1;
             }
+
             if !(1..=19).contains(&digits) || rest.get(digits..digits + 2)? != b"\r\n" {
                 return None;
             }
+
             at += digits + 2;
-            *number = if negative { 0_i64.checked_sub_unsigned(sum)? } else { i64::try_from(sum).ok()? };
+
+            *number = if negative {
+                0_i64.checked_sub_unsigned(sum)?
+            } else {
+                i64::try_from(sum).ok()?
+            };
         }
+
         Some((integers, at))
     }
 }
@@ -86,8 +109,8 @@ impl Deref for Integers {
 
 /// Takes answers from the front of a buffer that grows at its end.
 ///
-/// For an incomplete answer, the decoder remembers how far it was parsed. An answer that arrives in many pieces is therefore not parsed
-/// from its start each time.
+/// For an incomplete answer, the decoder remembers how far it was parsed. An answer that arrives in many
+/// pieces is therefore not parsed from its start each time.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     partial: Option<Partial>,
@@ -110,9 +133,11 @@ impl Decoder {
             }
             self.partial = None;
         }
+
         if let Some((integers, len)) = Integers::read(bytes) {
             return Ok(Some((Reply::Integers(integers), len)));
         }
+
         let mut at = 0;
         match value(bytes, &mut at, 0)? {
             Some(value) => Ok(Some((Reply::Value(value), at))),
@@ -131,7 +156,10 @@ impl Partial {
     fn skip(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
         while self.values > 0 {
             let mut at = self.seen;
-            let Some((kind, text)) = line(bytes, &mut at) else { return Ok(false) };
+            let Some((kind, text)) = line(bytes, &mut at) else {
+                return Ok(false);
+            };
+
             match kind {
                 b'$' => {
                     if let Some(len) = length(text)? {
@@ -144,16 +172,21 @@ impl Partial {
                 b'*' => self.values += length(text)?.unwrap_or(0),
                 _ => {}
             }
+
             self.seen = at;
             self.values -= 1;
         }
+
         Ok(true)
     }
 }
 
 fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, ProtocolError> {
     let start = *at;
-    let Some((kind, text)) = line(bytes, at) else { return Ok(None) };
+    let Some((kind, text)) = line(bytes, at) else {
+        return Ok(None);
+    };
+
     let read = match kind {
         b':' => Value::Int(integer(text)?),
         b'+' if text == b"OK" => Value::Okay,
@@ -161,8 +194,14 @@ fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Pr
         b'$' => match length(text)? {
             None => Value::Nil,
             Some(len) => {
-                let Some(body) = bytes.get(*at..*at + len + 2) else { return Ok(None) };
-                let Some(body) = body.strip_suffix(b"\r\n") else { return Err(ProtocolError) };
+                let Some(body) = bytes.get(*at..*at + len + 2) else {
+                    return Ok(None);
+                };
+
+                let Some(body) = body.strip_suffix(b"\r\n") else {
+                    return Err(ProtocolError);
+                };
+
                 *at += len + 2;
                 Value::BulkString(body.to_vec())
             }
@@ -179,6 +218,7 @@ fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Pr
                         None => return Ok(None),
                     }
                 }
+
                 Value::Array(items)
             }
         },
@@ -186,6 +226,7 @@ fn value(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Pr
         b'-' => redis::parse_redis_value(&bytes[start..*at]).map_err(|_| ProtocolError)?,
         _ => return Err(ProtocolError),
     };
+
     Ok(Some(read))
 }
 
@@ -203,16 +244,23 @@ fn integer(text: &[u8]) -> Result<i64, ProtocolError> {
         [b'+', digits @ ..] => (false, digits),
         digits => (false, digits),
     };
+
     if digits.is_empty() {
         return Err(ProtocolError);
     }
+
     // Computed as a negative number, because the minimum has no positive counterpart.
     let sum = digits.iter().try_fold(0_i64, |sum, digit| {
         let digit = digit.is_ascii_digit().then(|| i64::from(digit - b'0'))?;
         sum.checked_mul(10)?.checked_sub(digit)
     });
     let sum = sum.ok_or(ProtocolError)?;
-    if negative { Ok(sum) } else { sum.checked_neg().ok_or(ProtocolError) }
+
+    if negative {
+        Ok(sum)
+    } else {
+        sum.checked_neg().ok_or(ProtocolError)
+    }
 }
 
 /// The length of a string or an array; `None` for a null value.
@@ -235,7 +283,10 @@ mod tests {
 
     /// Decodes `ANSWERS` in pieces of this size.
     fn decode(piece: usize) -> Vec<Value> {
-        let (mut decoder, mut buffer, mut values) = (Decoder::default(), Vec::new(), Vec::new());
+        let mut decoder = Decoder::default();
+        let mut buffer = Vec::new();
+
+        let mut values = Vec::new();
         for bytes in ANSWERS.chunks(piece) {
             buffer.extend_from_slice(bytes);
             while let Some((value, len)) = decoder.decode(&buffer).unwrap() {
@@ -243,6 +294,7 @@ mod tests {
                 buffer.drain(..len);
             }
         }
+
         assert!(buffer.is_empty());
         values
     }
@@ -257,6 +309,7 @@ mod tests {
             value(rest, &mut at, 0).unwrap();
             rest = &rest[at..];
         }
+
         assert_eq!(expected.len(), 16);
         for piece in 1..=ANSWERS.len() {
             assert_eq!(decode(piece), expected, "in pieces of {piece}");
@@ -280,8 +333,13 @@ mod tests {
             "*1\r\n:99999999999999999999\r\n",
             &deep,
         ] {
-            assert_eq!(Decoder::default().decode(bytes.as_bytes()), Err(ProtocolError), "{bytes}");
+            assert_eq!(
+                Decoder::default().decode(bytes.as_bytes()),
+                Err(ProtocolError),
+                "{bytes}"
+            );
         }
+
         assert_eq!(Decoder::default().decode(b"*536870912\r\n:1\r\n"), Ok(None));
     }
 }

@@ -45,9 +45,18 @@ const KEYLESS: [&str; 26] = [
     "WAIT",
     "WAITAOF",
 ];
-/// Commands with a number of keys, followed by the first key. The number is the second argument, the first one, or follows a time-out.
+/// Commands with a number of keys, followed by the first key. The number is the second argument, the first
+/// one, or follows a time-out.
 const COUNTED_SECOND: [&str; 6] = ["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "FCALL", "FCALL_RO"];
-const COUNTED_FIRST: [&str; 7] = ["LMPOP", "SINTERCARD", "ZDIFF", "ZINTER", "ZINTERCARD", "ZMPOP", "ZUNION"];
+const COUNTED_FIRST: [&str; 7] = [
+    "LMPOP",
+    "SINTERCARD",
+    "ZDIFF",
+    "ZINTER",
+    "ZINTERCARD",
+    "ZMPOP",
+    "ZUNION",
+];
 const COUNTED_LATE: [&str; 2] = ["BLMPOP", "BZMPOP"];
 /// Commands whose key follows a subcommand.
 const SECOND: [&str; 5] = ["BITOP", "MEMORY", "OBJECT", "XGROUP", "XINFO"];
@@ -63,11 +72,22 @@ pub(super) fn route(command: &Cmd) -> Route {
 
 /// The same for the arguments of a command.
 pub(super) fn route_of<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Route {
-    let Some(name) = arguments.next() else { return Route::Any };
+    let Some(name) = arguments.next() else {
+        return Route::Any;
+    };
+
     // Most commands are scripts, or have their key as the first argument.
-    let is = |names: &[&str]| names.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()));
+    let is = |names: &[&str]| {
+        names
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    };
+
     let key = if is(&COUNTED_SECOND) {
-        arguments.nth(1).filter(|&count| count != b"0").and_then(|_| arguments.next())
+        arguments
+            .nth(1)
+            .filter(|&count| count != b"0")
+            .and_then(|_| arguments.next())
     } else if is(&KEYLESS) {
         None
     } else if is(&FOR_MASTERS) {
@@ -77,41 +97,56 @@ pub(super) fn route_of<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Rou
     } else if is(&COUNTED_LATE) {
         arguments.nth(2)
     } else if is(&STREAMS) {
-        arguments.find(|word| word.eq_ignore_ascii_case(b"STREAMS")).and_then(|_| arguments.next())
+        arguments
+            .find(|word| word.eq_ignore_ascii_case(b"STREAMS"))
+            .and_then(|_| arguments.next())
     } else {
         arguments.next()
     };
+
     key.map_or(Route::Any, |key| Route::Slot(hash_slot(key)))
 }
 
-/// The slot of a key or a sharded channel on a Redis Cluster, from 0 to 16,383: the CRC16 of the name, or of the part in the first pair of
-/// braces unless that is empty.
+/// The slot of a key or a sharded channel on a Redis Cluster, from 0 to 16,383: the CRC16 of the name, or of
+/// the part in the first pair of braces unless that is empty.
 #[must_use]
 pub fn hash_slot(key: &[u8]) -> u16 {
     let tag = key.iter().position(|&byte| byte == b'{').and_then(|open| {
         let rest = &key[open + 1..];
-        rest.iter().position(|&byte| byte == b'}').filter(|&len| len > 0).map(|len| &rest[..len])
+        rest.iter()
+            .position(|&byte| byte == b'}')
+            .filter(|&len| len > 0)
+            .map(|len| &rest[..len])
     });
     crc16(tag.unwrap_or(key)) % SLOTS
 }
 
 /// The XMODEM variant of CRC16.
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &byte| crc << 8 ^ CRC16[usize::from((crc >> 8) as u8 ^ byte)])
+    bytes.iter().fold(0, |crc, &byte| {
+        crc << 8 ^ CRC16[usize::from((crc >> 8) as u8 ^ byte)]
+    })
 }
 
 const CRC16: [u16; 256] = {
     let mut table = [0; 256];
     let mut i = 0;
     while i < 256 {
-        let (mut crc, mut bit) = ((i as u16) << 8, 0);
+        let mut crc = (i as u16) << 8;
+        let mut bit = 0;
         while bit < 8 {
-            crc = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
+            crc = if crc & 0x8000 == 0 {
+                crc << 1
+            } else {
+                crc << 1 ^ 0x1021
+            };
             bit += 1;
         }
+
         table[i] = crc;
         i += 1;
     }
+
     table
 };
 
@@ -123,8 +158,14 @@ mod tests {
     fn slots_are_those_of_the_servers() {
         // Values from the cluster specification and from CLUSTER KEYSLOT.
         assert_eq!(crc16(b"123456789"), 0x31c3);
-        assert_eq!((hash_slot(b"foo"), hash_slot(b"bar"), hash_slot(b"")), (12_182, 5_061, 0));
-        assert_eq!(hash_slot(b"{user1000}.following"), hash_slot(b"{user1000}.followers"));
+        assert_eq!(
+            (hash_slot(b"foo"), hash_slot(b"bar"), hash_slot(b"")),
+            (12_182, 5_061, 0)
+        );
+        assert_eq!(
+            hash_slot(b"{user1000}.following"),
+            hash_slot(b"{user1000}.followers")
+        );
         assert_eq!(hash_slot(b"{user1000}.following"), hash_slot(b"user1000"));
         assert_eq!(hash_slot(b"foo{}{bar}"), crc16(b"foo{}{bar}") % SLOTS);
         assert_eq!(hash_slot(b"foo{{bar}}zap"), hash_slot(b"{bar"));
@@ -141,6 +182,7 @@ mod tests {
             });
             assert_eq!(route(&command), expected, "{words}");
         };
+
         let foo = Route::Slot(hash_slot(b"foo"));
         for words in [
             "get foo",
@@ -159,9 +201,11 @@ mod tests {
         ] {
             check(words, foo);
         }
+
         for words in ["PING", "script LOAD x", "FUNCTION LOAD x"] {
             check(words, Route::Masters);
         }
+
         for words in ["EVAL script 0 foo", "CLUSTER INFO", "TIME", "GET"] {
             check(words, Route::Any);
         }

@@ -22,8 +22,9 @@ pub struct Scan {
 }
 
 impl Redis {
-    /// Lists the keys that begin with `prefix` on all masters, without blocking the servers. A key that exists during the whole scan
-    /// appears at least once. On a cluster, keys of a slot that moves during the scan may be missing.
+    /// Lists the keys that begin with `prefix` on all masters, without blocking the servers. A key that
+    /// exists during the whole scan appears at least once. On a cluster, keys of a slot that moves during the
+    /// scan may be missing.
     ///
     /// Cancel safe.
     ///
@@ -36,10 +37,14 @@ impl Redis {
             Server::Single(node) => vec![Arc::clone(node)],
             Server::Cluster(cluster) => {
                 let deadline = Instant::now() + cluster.settings.request_timeout;
-                cluster.look(deadline).await.map_err(|failure| failure.at(self.backend(), OP).of_read())?;
+                cluster
+                    .look(deadline)
+                    .await
+                    .map_err(|failure| failure.at(self.backend(), OP).of_read())?;
                 cluster.owners()
             }
         };
+
         let mut glob = Vec::with_capacity(prefix.len() + 8);
         for &byte in prefix {
             if matches!(byte, b'*' | b'?' | b'[' | b']' | b'\\') {
@@ -47,8 +52,15 @@ impl Redis {
             }
             glob.push(byte);
         }
+
         glob.push(b'*');
-        Ok(Scan { backend: self.backend(), nodes, cursor: b"0".to_vec(), glob })
+
+        Ok(Scan {
+            backend: self.backend(),
+            nodes,
+            cursor: b"0".to_vec(),
+            glob,
+        })
     }
 }
 
@@ -63,24 +75,33 @@ impl Scan {
     pub async fn next(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
         while let Some(node) = self.nodes.last() {
             let mut scan = cmd("SCAN");
-            scan.arg(&self.cursor).arg("MATCH").arg(&self.glob).arg("COUNT").arg(LOOKED_AT);
+            scan.arg(&self.cursor)
+                .arg("MATCH")
+                .arg(&self.glob)
+                .arg("COUNT")
+                .arg(LOOKED_AT);
+
             let answer = node.command(&scan, false, node.deadline()).await;
             let answer = answer.map_err(|failure| failure.at(self.backend, OP).of_read())?;
             if let Value::ServerError(error) = answer {
                 return Err(redis_error(self.backend, OP, error.into()).of_read());
             }
+
             let Some((cursor, keys)) = page(answer) else {
                 let text = "the answer to SCAN is not a list of keys".to_lowercase();
                 return Err(Error::new(ErrorKind::Corrupt, self.backend, OP, text));
             };
+
             if cursor == b"0" {
                 self.nodes.pop();
             }
+
             self.cursor = cursor;
             if !keys.is_empty() {
                 return Ok(Some(keys));
             }
         }
+
         Ok(None)
     }
 }
@@ -91,9 +112,16 @@ fn page(answer: Value) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
         Value::BulkString(bytes) => Some(bytes),
         _ => None,
     };
+
     let Value::Array(answer) = answer else { return None };
-    let [cursor, Value::Array(keys)] = <[Value; 2]>::try_from(answer).ok()? else { return None };
-    Some((bytes(cursor)?, keys.into_iter().map(bytes).collect::<Option<_>>()?))
+    let [cursor, Value::Array(keys)] = <[Value; 2]>::try_from(answer).ok()? else {
+        return None;
+    };
+
+    Some((
+        bytes(cursor)?,
+        keys.into_iter().map(bytes).collect::<Option<_>>()?,
+    ))
 }
 
 crate::impl_debug!(Scan { backend });

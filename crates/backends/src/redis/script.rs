@@ -19,11 +19,15 @@ impl Script {
     /// A script with this text. `op` is used in errors.
     #[must_use]
     pub fn new(op: &'static str, text: &'static str) -> Self {
-        Self { op, text, hash: redis::Script::new(text).get_hash().into() }
+        Self {
+            op,
+            text,
+            hash: redis::Script::new(text).get_hash().into(),
+        }
     }
 
-    /// The call by hash, for example for a [`Batch`](super::Batch). If the server does not know the script, [`is_unknown_script`] returns
-    /// true for the error.
+    /// The call by hash, for example for a [`Batch`](super::Batch). If the server does not know the script,
+    /// [`is_unknown_script`] returns true for the error.
     #[must_use]
     pub fn by_hash(&self, keys: &[impl ToRedisArgs], arguments: &impl ToRedisArgs) -> Cmd {
         call("EVALSHA", &self.hash, keys, arguments)
@@ -49,6 +53,7 @@ impl Script {
             let reply = command.query_async::<Value>(&mut connection).await;
             reply.map_err(|error| redis_error(redis.backend(), self.op, error))
         };
+
         match send(self.by_hash(keys, arguments)).await {
             Err(error) if is_unknown_script(&error) => send(call("EVAL", self.text, keys, arguments)).await,
             reply => reply,
@@ -58,6 +63,12 @@ impl Script {
 
 fn call(name: &str, script: &str, keys: &[impl ToRedisArgs], arguments: &impl ToRedisArgs) -> Cmd {
     let mut command = Cmd::new();
-    command.arg(name).arg(script).arg(keys.len()).arg(keys).arg(arguments);
+    command
+        .arg(name)
+        .arg(script)
+        .arg(keys.len())
+        .arg(keys)
+        .arg(arguments);
+
     command
 }

@@ -20,8 +20,15 @@ pub(super) struct Sentinels {
 impl Sentinels {
     pub(super) fn new(config: &Config) -> Option<Self> {
         let sentinel = config.sentinel()?;
-        let login = sentinel.login().map(|(user, password)| (user.to_owned(), password.to_owned()));
-        Some(Self { nodes: nodes_of(config), master: sentinel.master.clone(), login })
+        let login = sentinel
+            .login()
+            .map(|(user, password)| (user.to_owned(), password.to_owned()));
+
+        Some(Self {
+            nodes: nodes_of(config),
+            master: sentinel.master.clone(),
+            login,
+        })
     }
 
     /// The address of the master, from the first sentinel that answers.
@@ -31,16 +38,25 @@ impl Sentinels {
             // The time is divided, so that a silent sentinel leaves enough for the others and for the master.
             let now = Instant::now();
             let parts = u32::try_from(self.nodes.len() - place + 1).unwrap_or(u32::MAX);
-            match self.ask(settings, node, now + deadline.saturating_duration_since(now) / parts).await {
+
+            match self
+                .ask(
+                    settings,
+                    node,
+                    now + deadline.saturating_duration_since(now) / parts,
+                )
+                .await
+            {
                 Ok(master) => return Ok(master),
-                // The error of a sentinel that does not know the master, or refuses the login, is more useful than that of one that is
-                // down.
+                // The error of a sentinel that does not know the master, or refuses the login, is more useful
+                // than that of one that is down.
                 Err(failure) if told.as_ref().is_none_or(|told| told.retry() != Retry::Never) => {
                     told = Some(failure);
                 }
                 Err(_) => {}
             }
         }
+
         Err(told.unwrap_or_else(|| Failure::down("no sentinel is known")))
     }
 
@@ -50,10 +66,16 @@ impl Sentinels {
             ErrorKind::Timeout => unreachable(node, "the sentinel does not answer"),
             _ => failure.unsent(),
         };
-        let auth = self.login.iter().map(|(user, password)| (Greeting::Login, login(user, password)));
+
+        let auth = self
+            .login
+            .iter()
+            .map(|(user, password)| (Greeting::Login, login(user, password)));
         greet(&connection, auth.collect(), deadline).await.map_err(late)?;
+
         let mut command = cmd("SENTINEL");
         command.arg("GET-MASTER-ADDR-BY-NAME").arg(&self.master);
+
         let answer = ask(&connection, &command, deadline).await.map_err(late)?;
         match &answer {
             Value::Array(address) => {
@@ -70,7 +92,13 @@ impl Sentinels {
 }
 
 fn address_of(answer: &[Value]) -> Option<Address> {
-    let [Value::BulkString(host), Value::BulkString(port)] = answer else { return None };
+    let [Value::BulkString(host), Value::BulkString(port)] = answer else {
+        return None;
+    };
+
     let port = str::from_utf8(port).ok()?.parse().ok().filter(|port| *port > 0)?;
-    Some(Address { host: str::from_utf8(host).ok()?.into(), port })
+    Some(Address {
+        host: str::from_utf8(host).ok()?.into(),
+        port,
+    })
 }

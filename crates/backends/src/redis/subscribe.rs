@@ -24,20 +24,22 @@ pub struct Subscription {
 }
 
 impl Redis {
-    /// Subscribes to channels, on a dedicated connection. Returns at once. The first event is `Linked` when the server has confirmed every
-    /// channel, or `Lost` if that failed.
+    /// Subscribes to channels, on a dedicated connection. Returns at once. The first event is `Linked` when
+    /// the server has confirmed every channel, or `Lost` if that failed.
     ///
-    /// The connection is restored until the subscription is dropped, also after [`close`](Self::close), with growing pauses of up to 0.8
-    /// s. This also applies to errors with `Retry::Never`, such as a refused login. A closed connection is reported as `Lost` at once. A
-    /// silent server is asked after a second, or after the request time-out if that is shorter, and reported as `Lost` after another
-    /// request time-out of at least 250 ms.
+    /// The connection is restored until the subscription is dropped, also after [`close`](Self::close), with
+    /// growing pauses of up to 0.8 s. This also applies to errors with `Retry::Never`, such as a refused
+    /// login. A closed connection is reported as `Lost` at once. A silent server is asked after a second, or
+    /// after the request time-out if that is shorter, and reported as `Lost` after another request time-out
+    /// of at least 250 ms.
     ///
-    /// At most `capacity` messages wait to be read, with a total of 64 MiB unless a single message is larger. Further messages are dropped
-    /// and counted, which is also reported as `Lost`. `Linked` follows once the waiting messages were read.
+    /// At most `capacity` messages wait to be read, with a total of 64 MiB unless a single message is larger.
+    /// Further messages are dropped and counted, which is also reported as `Lost`. `Linked` follows once the
+    /// waiting messages were read.
     ///
-    /// On a cluster, every node has the messages of all others. The connection leads to one master that is in contact with the cluster,
-    /// and moves to another node when it breaks. Messages that nodes lose between each other are not reported: if messages invalidate
-    /// cached data, that data needs an expiry as well.
+    /// On a cluster, every node has the messages of all others. The connection leads to one master that is in
+    /// contact with the cluster, and moves to another node when it breaks. Messages that nodes lose between
+    /// each other are not reported: if messages invalidate cached data, that data needs an expiry as well.
     ///
     /// # Errors
     ///
@@ -51,6 +53,7 @@ impl Redis {
             let text = "a subscription needs at least one channel and a capacity above zero";
             return Err(Error::new(ErrorKind::Invalid, self.backend(), OP, text));
         }
+
         // Removes duplicates.
         let names: HashSet<&str> = channels.iter().copied().collect();
         let names: Vec<Arc<str>> = names.into_iter().map(Arc::from).collect();
@@ -59,7 +62,10 @@ impl Redis {
         let inbox = Arc::new(Inbox::new(capacity));
         let channels = self.channels(InboxWriter::new(Arc::clone(&inbox), names, self.backend()))?;
         channels.follow_soon(numbered);
-        Ok(Subscription { inbox, _channels: channels })
+        Ok(Subscription {
+            inbox,
+            _channels: channels,
+        })
     }
 }
 

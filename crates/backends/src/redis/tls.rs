@@ -15,8 +15,14 @@ impl Tls {
         if config.tls().is_none() {
             return Ok(None);
         }
+
         let text = "tls is not compiled in: backends needs the feature redis-tls";
-        Err(crate::Error::new(crate::ErrorKind::Unsupported, config.scheme().as_str(), "connect", text))
+        Err(crate::Error::new(
+            crate::ErrorKind::Unsupported,
+            config.scheme().as_str(),
+            "connect",
+            text,
+        ))
     }
 }
 
@@ -51,13 +57,18 @@ mod with_rustls {
             let refused = |kind, retry, error: &dyn Display| {
                 Failure::new(kind, retry, format!("no tls with {host}: {error}").to_lowercase())
             };
+
             let name = ServerName::try_from(self.name.as_deref().unwrap_or(host).to_owned())
                 .map_err(|error| refused(ErrorKind::Config, Retry::Never, &error))?;
-            self.connector.connect(name, stream).await.map_err(|error| match error.kind() {
-                // A certificate that is not trusted will not be trusted next time.
-                std::io::ErrorKind::InvalidData => refused(ErrorKind::Config, Retry::Never, &error),
-                _ => refused(ErrorKind::Unavailable, Retry::Safe, &error),
-            })
+
+            self.connector
+                .connect(name, stream)
+                .await
+                .map_err(|error| match error.kind() {
+                    // A certificate that is not trusted will not be trusted next time.
+                    std::io::ErrorKind::InvalidData => refused(ErrorKind::Config, Retry::Never, &error),
+                    _ => refused(ErrorKind::Unavailable, Retry::Safe, &error),
+                })
         }
     }
 }

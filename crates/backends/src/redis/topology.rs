@@ -20,14 +20,16 @@ pub(super) struct Range {
     pub(super) replicas: Vec<Address>,
 }
 
-/// The slot map of the first node that answers, or the most useful error. A node that has lost its cluster returns an outdated map, which
-/// is used only if there is no other.
+/// The slot map of the first node that answers, or the most useful error. A node that has lost its cluster
+/// returns an outdated map, which is used only if there is no other.
 pub(super) async fn ask(nodes: Vec<Arc<Node>>, deadline: Instant) -> Result<Vec<Range>, Failure> {
     let mut asked = JoinSet::new();
     for node in nodes {
         asked.spawn(async move { view(&node, deadline).await });
     }
-    let (mut outdated, mut told): (_, Option<Failure>) = (None, None);
+
+    let mut outdated = None;
+    let mut told: Option<Failure> = None;
     while let Some(result) = asked.join_next().await {
         match result.unwrap_or_else(|_| Err(Failure::broken())) {
             Ok((ranges, true)) => return Ok(ranges),
@@ -40,6 +42,7 @@ pub(super) async fn ask(nodes: Vec<Arc<Node>>, deadline: Instant) -> Result<Vec<
             }
         }
     }
+
     outdated.ok_or_else(|| told.unwrap_or_else(|| Failure::down("no node of the cluster is known")))
 }
 
@@ -52,11 +55,14 @@ async fn view(node: &Arc<Node>, deadline: Instant) -> Result<(Vec<Range>, bool),
     let mut answers = answers.await?.into_iter().map(Reply::into_value);
     let has_lost = |info: &[u8]| info.windows(18).any(|part| part == b"cluster_state:fail");
     let agrees = !matches!(answers.next(), Some(Value::BulkString(info)) if has_lost(&info));
+
     match answers.next().unwrap_or(Value::Nil) {
         Value::ServerError(error) => Err(match Failure::answer(&error.into()) {
-            failure if failure.kind() == ErrorKind::Invalid => {
-                Failure::new(ErrorKind::Config, Retry::Never, "the server is not part of a cluster")
-            }
+            failure if failure.kind() == ErrorKind::Invalid => Failure::new(
+                ErrorKind::Config,
+                Retry::Never,
+                "the server is not part of a cluster",
+            ),
             failure => failure,
         }),
         answer => Ok((parse(&answer, &node.address)?, agrees)),
@@ -65,16 +71,26 @@ async fn view(node: &Arc<Node>, deadline: Instant) -> Result<(Vec<Range>, bool),
 
 /// Parses the answer of the node at `asked`.
 fn parse(answer: &Value, asked: &Address) -> Result<Vec<Range>, Failure> {
-    let Value::Array(ranges) = answer else { return Err(garbage()) };
+    let Value::Array(ranges) = answer else {
+        return Err(garbage());
+    };
+
     if ranges.is_empty() {
         return Err(Failure::down(format!("{asked} knows of no slots")));
     }
-    ranges.iter().map(|range| parse_range(range, asked).ok_or_else(garbage)).collect()
+
+    ranges
+        .iter()
+        .map(|range| parse_range(range, asked).ok_or_else(garbage))
+        .collect()
 }
 
 fn parse_range(range: &Value, asked: &Address) -> Option<Range> {
     let Value::Array(fields) = range else { return None };
-    let [Value::Int(first), Value::Int(last), nodes @ ..] = fields.as_slice() else { return None };
+    let [Value::Int(first), Value::Int(last), nodes @ ..] = fields.as_slice() else {
+        return None;
+    };
+
     let mut nodes = nodes.iter().map(|node| parse_node(node, asked));
     let range = Range {
         first: u16::try_from(*first).ok()?,
@@ -87,7 +103,10 @@ fn parse_range(range: &Value, asked: &Address) -> Option<Range> {
 
 fn parse_node(node: &Value, asked: &Address) -> Option<Address> {
     let Value::Array(fields) = node else { return None };
-    let [host, Value::Int(port), rest @ ..] = fields.as_slice() else { return None };
+    let [host, Value::Int(port), rest @ ..] = fields.as_slice() else {
+        return None;
+    };
+
     let host = match host {
         // The cluster uses host names, and this node has none: its other addresses follow after its id.
         Value::BulkString(host) if host == NAMELESS.as_bytes() => {
@@ -98,7 +117,11 @@ fn parse_node(node: &Value, asked: &Address) -> Option<Address> {
         // The node does not know its own host name, so that of the node that was asked is used.
         _ => Arc::clone(&asked.host),
     };
-    Some(Address { host, port: u16::try_from(*port).ok()? })
+
+    Some(Address {
+        host,
+        port: u16::try_from(*port).ok()?,
+    })
 }
 
 /// The value of `ip` in a list of names and values.
@@ -111,7 +134,11 @@ fn ip_of(known: &Value) -> Option<&str> {
 }
 
 fn garbage() -> Failure {
-    Failure::new(ErrorKind::Corrupt, Retry::Safe, "the answer to CLUSTER SLOTS cannot be read".to_owned())
+    Failure::new(
+        ErrorKind::Corrupt,
+        Retry::Safe,
+        "the answer to CLUSTER SLOTS cannot be read".to_owned(),
+    )
 }
 
 #[cfg(test)]
@@ -119,7 +146,10 @@ mod tests {
     use super::*;
 
     fn at(host: &str, port: u16) -> Address {
-        Address { host: host.into(), port }
+        Address {
+            host: host.into(),
+            port,
+        }
     }
 
     #[test]
@@ -127,10 +157,17 @@ mod tests {
         let answer = "*2\r\n*4\r\n:0\r\n:5460\r\n*3\r\n$4\r\nhost\r\n:7000\r\n$2\r\nid\r\n*2\r\n$0\r\n\r\n:7001\r\n\
             *3\r\n:5461\r\n:16383\r\n*2\r\n$-1\r\n:7002\r\n";
         let answer = redis::parse_redis_value(answer.as_bytes()).unwrap();
+
         let asked = at("asked", 1);
-        let [first, second] = &parse(&answer, &asked).unwrap()[..] else { panic!("two ranges") };
+        let [first, second] = &parse(&answer, &asked).unwrap()[..] else {
+            panic!("two ranges")
+        };
+
         assert_eq!((first.first, first.last), (0, 5460));
-        assert_eq!((&first.master, &first.replicas[..]), (&at("host", 7000), &[at("asked", 7001)][..]));
+        assert_eq!(
+            (&first.master, &first.replicas[..]),
+            (&at("host", 7000), &[at("asked", 7001)][..])
+        );
         assert_eq!((second.last, &second.master), (16_383, &at("asked", 7002)));
     }
 
@@ -139,16 +176,31 @@ mod tests {
         let answer = "*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n$1\r\n?\r\n:7000\r\n$2\r\nid\r\n\
             *2\r\n$2\r\nip\r\n$8\r\n10.0.0.7\r\n";
         let answer = redis::parse_redis_value(answer.as_bytes()).unwrap();
-        assert_eq!(parse(&answer, &at("asked", 1)).unwrap()[0].master, at("10.0.0.7", 7000));
+        assert_eq!(
+            parse(&answer, &at("asked", 1)).unwrap()[0].master,
+            at("10.0.0.7", 7000)
+        );
     }
 
     #[test]
     fn what_is_no_map_of_slots_is_told() {
         let asked = at("asked", 1);
-        for answer in ["+OK\r\n", "*1\r\n:1\r\n", "*1\r\n*3\r\n:5\r\n:4\r\n*2\r\n$1\r\nh\r\n:1\r\n"] {
+        for answer in [
+            "+OK\r\n",
+            "*1\r\n:1\r\n",
+            "*1\r\n*3\r\n:5\r\n:4\r\n*2\r\n$1\r\nh\r\n:1\r\n",
+        ] {
             let answer = redis::parse_redis_value(answer.as_bytes()).unwrap();
-            assert_eq!(parse(&answer, &asked).unwrap_err().kind(), ErrorKind::Corrupt, "{answer:?}");
+            assert_eq!(
+                parse(&answer, &asked).unwrap_err().kind(),
+                ErrorKind::Corrupt,
+                "{answer:?}"
+            );
         }
-        assert_eq!(parse(&Value::Array(vec![]), &asked).unwrap_err().kind(), ErrorKind::Unavailable);
+
+        assert_eq!(
+            parse(&Value::Array(vec![]), &asked).unwrap_err().kind(),
+            ErrorKind::Unavailable
+        );
     }
 }

@@ -5,15 +5,17 @@ use scylla::errors::{
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
 
-/// Converts a driver error of `op`: `Safe` if a node refused the statement or it was never sent, `Ambiguous` if it may have been applied.
-/// Errors of prepared statements and of the schema can be passed as well.
+/// Converts a driver error of `op`: `Safe` if a node refused the statement or it was never sent, `Ambiguous`
+/// if it may have been applied. Errors of prepared statements and of the schema can be passed as well.
 ///
-/// Too few replicas are `Unavailable` and `Safe`. A lightweight transaction, however, may have been applied before the replicas were
-/// counted; mark its error by [`Error::with_retry`].
+/// Too few replicas are `Unavailable` and `Safe`. A lightweight transaction, however, may have been applied
+/// before the replicas were counted; mark its error by [`Error::with_retry`].
 pub fn cql_error(op: &'static str, error: impl Into<ExecutionError>) -> Error {
     let error = error.into();
     let (kind, retry, text) = classify(&error);
-    Error::new(kind, BACKEND, op, text).with_retry(retry).with_source(error)
+    Error::new(kind, BACKEND, op, text)
+        .with_retry(retry)
+        .with_source(error)
 }
 
 /// Converts an error of connecting. No statement was sent yet, so it is never ambiguous.
@@ -37,7 +39,11 @@ pub(super) fn classify_session(error: &NewSessionError) -> (Kind, &'static str) 
 
 fn classify(error: &ExecutionError) -> (Kind, Retry, &'static str) {
     match error {
-        ExecutionError::BadQuery(_) => (Kind::Invalid, Retry::Never, "the statement or its values are wrong"),
+        ExecutionError::BadQuery(_) => (
+            Kind::Invalid,
+            Retry::Never,
+            "the statement or its values are wrong",
+        ),
         ExecutionError::EmptyPlan | ExecutionError::ConnectionPoolError(_) => {
             (Kind::Unavailable, Retry::Safe, "no node can be reached")
         }
@@ -52,21 +58,27 @@ fn classify(error: &ExecutionError) -> (Kind, Retry, &'static str) {
         ExecutionError::LastAttemptError(attempt) => classify_attempt(attempt),
         ExecutionError::RequestTimeout(_) => (Kind::Timeout, Retry::Ambiguous, "no answer in time"),
         ExecutionError::UseKeyspaceError(_) => (Kind::Invalid, Retry::Never, "the keyspace cannot be used"),
-        ExecutionError::SchemaAgreementError(_) => {
-            (Kind::Unavailable, Retry::Ambiguous, "the nodes do not agree on the schema")
-        }
+        ExecutionError::SchemaAgreementError(_) => (
+            Kind::Unavailable,
+            Retry::Ambiguous,
+            "the nodes do not agree on the schema",
+        ),
         _ => (Kind::Unavailable, Retry::Ambiguous, "the driver failed"),
     }
 }
 
 fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) {
     match error {
-        RequestAttemptError::SerializationError(_) | RequestAttemptError::CqlRequestSerialization(_) => {
-            (Kind::Invalid, Retry::Never, "the values do not suit the statement")
-        }
-        RequestAttemptError::UnableToAllocStreamId => {
-            (Kind::Overloaded, Retry::Safe, "too many requests are on the connection")
-        }
+        RequestAttemptError::SerializationError(_) | RequestAttemptError::CqlRequestSerialization(_) => (
+            Kind::Invalid,
+            Retry::Never,
+            "the values do not suit the statement",
+        ),
+        RequestAttemptError::UnableToAllocStreamId => (
+            Kind::Overloaded,
+            Retry::Safe,
+            "too many requests are on the connection",
+        ),
         RequestAttemptError::DbError(error, _) => classify_db(error),
         RequestAttemptError::BrokenConnectionError(_) => {
             (Kind::Unavailable, Retry::Ambiguous, "the connection broke")
@@ -79,15 +91,21 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
     match error {
         DbError::Unavailable { .. } => (Kind::Unavailable, Retry::Safe, "too few replicas are up"),
         DbError::IsBootstrapping => (Kind::Unavailable, Retry::Safe, "the node is starting"),
-        DbError::Unprepared { .. } => {
-            (Kind::Unavailable, Retry::Safe, "the node does not know the statement")
-        }
+        DbError::Unprepared { .. } => (
+            Kind::Unavailable,
+            Retry::Safe,
+            "the node does not know the statement",
+        ),
         DbError::Overloaded | DbError::RateLimitReached { .. } => {
             (Kind::Overloaded, Retry::Safe, "the node is overloaded")
         }
         DbError::ReadTimeout { .. } | DbError::WriteTimeout { .. } => {
             // A lightweight transaction may also fail with a read time-out after it was applied.
-            (Kind::Timeout, Retry::Ambiguous, "the replicas did not answer in time")
+            (
+                Kind::Timeout,
+                Retry::Ambiguous,
+                "the replicas did not answer in time",
+            )
         }
         DbError::AlreadyExists { .. } => (Kind::Conflict, Retry::Never, "the keyspace or table exists"),
         DbError::AuthenticationError | DbError::Unauthorized => {
@@ -121,17 +139,40 @@ mod tests {
     #[test]
     fn only_what_was_refused_or_never_sent_is_safe() {
         let consistency = Consistency::LocalQuorum;
-        let unavailable = DbError::Unavailable { consistency, required: 2, alive: 1 };
+        let unavailable = DbError::Unavailable {
+            consistency,
+            required: 2,
+            alive: 1,
+        };
+
         check(answer(unavailable), Kind::Unavailable, Retry::Safe);
-        let timeout =
-            DbError::WriteTimeout { consistency, received: 1, required: 2, write_type: WriteType::Cas };
+
+        let timeout = DbError::WriteTimeout {
+            consistency,
+            received: 1,
+            required: 2,
+            write_type: WriteType::Cas,
+        };
+
         check(answer(timeout.clone()), Kind::Timeout, Retry::Ambiguous);
         check(answer(DbError::ServerError), Kind::Unavailable, Retry::Ambiguous);
         check(answer(DbError::Overloaded), Kind::Overloaded, Retry::Safe);
         check(answer(DbError::SyntaxError), Kind::Invalid, Retry::Never);
-        check(ExecutionError::RequestTimeout(Duration::ZERO), Kind::Timeout, Retry::Ambiguous);
+
+        check(
+            ExecutionError::RequestTimeout(Duration::ZERO),
+            Kind::Timeout,
+            Retry::Ambiguous,
+        );
+
         check(ExecutionError::EmptyPlan, Kind::Unavailable, Retry::Safe);
         // A statement whose preparation timed out was not executed.
-        check(PrepareError::AllAttemptsFailed { first_attempt: answer(timeout) }, Kind::Timeout, Retry::Safe);
+        check(
+            PrepareError::AllAttemptsFailed {
+                first_attempt: answer(timeout),
+            },
+            Kind::Timeout,
+            Retry::Safe,
+        );
     }
 }

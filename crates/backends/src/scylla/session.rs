@@ -25,8 +25,8 @@ use crate::{Backoff, Config, Error, ErrorKind, Result};
 /// Pause between two attempts to reach a node, at first and at most.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 
-/// How long a statement that changes the schema waits until the nodes agree on it. A node of Cassandra that missed a change asks the others for
-/// it after a minute.
+/// How long a statement that changes the schema waits until the nodes agree on it. A node of Cassandra that
+/// missed a change asks the others for it after a minute.
 const AGREEMENT: Duration = Duration::from_secs(90);
 
 /// The state shared by the clones of a connection.
@@ -58,24 +58,32 @@ impl LazySession {
     }
 
     pub(super) fn made(config: &Config, session: Session) -> Self {
-        Self { session: OnceLock::from(Arc::new(session)), ..Self::new(config) }
+        Self {
+            session: OnceLock::from(Arc::new(session)),
+            ..Self::new(config)
+        }
     }
 
-    /// The session. Waits for the first attempt, for up to the request time-out. After that has failed, calls fail at once until there is
-    /// a session.
+    /// The session. Waits for the first attempt, for up to the request time-out. After that has failed, calls
+    /// fail at once until there is a session.
     pub(super) async fn session(self: &Arc<Self>, op: &'static str) -> Result<Arc<Session>> {
         if let Some(session) = self.session.get() {
             return Ok(Arc::clone(session));
         }
+
         let mut attempts = self.attempts.subscribe();
         self.try_soon();
+
         // The sender exists for as long as `self`, so this cannot fail.
         let first = attempts.wait_for(|attempts| !attempts.is_trying || attempts.why.is_some());
         if timeout(self.config.request_deadline(), first).await.is_err() {
-            // With a frozen node, an attempt of the driver takes a minute. Later callers do not have to wait for it as well.
+            // With a frozen node, an attempt of the driver takes a minute. Later callers do not have to wait
+            // for it as well.
             let why = (ErrorKind::Unavailable, "no node has answered yet");
-            self.attempts.send_modify(|attempts| _ = attempts.why.get_or_insert(why));
+            self.attempts
+                .send_modify(|attempts| _ = attempts.why.get_or_insert(why));
         }
+
         self.session_now(op)
     }
 
@@ -84,6 +92,7 @@ impl LazySession {
         if let Some(session) = self.session.get() {
             return Ok(Arc::clone(session));
         }
+
         self.try_soon();
         let why = self.attempts.borrow().why;
         let (kind, text) = why.unwrap_or((ErrorKind::Unavailable, "no node was reached yet"));
@@ -92,8 +101,14 @@ impl LazySession {
 
     /// Tries to connect in the background until it succeeds, unless such a task is running.
     fn try_soon(self: &Arc<Self>) {
-        let Ok(runtime) = Handle::try_current() else { return };
-        if self.attempts.send_if_modified(|attempts| !mem::replace(&mut attempts.is_trying, true)) {
+        let Ok(runtime) = Handle::try_current() else {
+            return;
+        };
+
+        if self
+            .attempts
+            .send_if_modified(|attempts| !mem::replace(&mut attempts.is_trying, true))
+        {
             runtime.spawn(attempt(ConnectGuard(Arc::downgrade(self))));
         }
     }
@@ -105,7 +120,9 @@ struct ConnectGuard(Weak<LazySession>);
 impl Drop for ConnectGuard {
     fn drop(&mut self) {
         if let Some(lazy_session) = self.0.upgrade() {
-            lazy_session.attempts.send_modify(|attempts| attempts.is_trying = false);
+            lazy_session
+                .attempts
+                .send_modify(|attempts| attempts.is_trying = false);
         }
     }
 }
@@ -114,18 +131,27 @@ async fn attempt(trying: ConnectGuard) {
     let mut backoff = BACKOFF;
     loop {
         // All handles of the connection were dropped.
-        let Some(config) = trying.0.upgrade().map(|lazy_session| lazy_session.config.clone()) else { return };
+        let Some(config) = trying.0.upgrade().map(|lazy_session| lazy_session.config.clone()) else {
+            return;
+        };
+
         let made = connect(&config).await;
-        let Some(lazy_session) = trying.0.upgrade() else { return };
+        let Some(lazy_session) = trying.0.upgrade() else {
+            return;
+        };
+
         match made {
             Ok(session) => {
                 let _ = lazy_session.session.set(Arc::new(session));
                 return;
             }
             Err(error) => {
-                lazy_session.attempts.send_modify(|attempts| attempts.why = Some(classify_session(&error)));
+                lazy_session
+                    .attempts
+                    .send_modify(|attempts| attempts.why = Some(classify_session(&error)));
             }
         }
+
         drop(lazy_session);
         sleep(backoff.pause()).await;
     }
@@ -138,14 +164,17 @@ pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError>
         let policy = DefaultPolicy::builder().prefer_datacenter(datacenter.to_owned());
         profile = profile.load_balancing_policy(policy.permit_dc_failover(true).build());
     }
+
     let mut builder = SessionBuilder::new()
         .known_nodes(config.addresses())
         .connection_timeout(config.connect_deadline())
         .schema_agreement_timeout(AGREEMENT)
         .default_execution_profile_handle(profile.build().into_handle());
+
     if let Some((user, password)) = config.login() {
         builder = builder.user(user, password);
     }
+
     let session = builder.build().await?;
     if let Some(keyspace) = config.path() {
         let used = match session.use_keyspace(keyspace, true).await {
@@ -154,8 +183,10 @@ pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError>
             }
             used => used,
         };
+
         used.map_err(NewSessionError::UseKeyspaceError)?;
     }
+
     Ok(session)
 }
 
@@ -170,16 +201,21 @@ mod tests {
     async fn a_frozen_node_delays_no_request_beyond_its_deadline() {
         // The operating system accepts connections, but there is never an answer.
         let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("scylla://{}?timeout=250ms&connect_timeout=250ms", frozen.local_addr().unwrap());
+        let url = format!(
+            "scylla://{}?timeout=250ms&connect_timeout=250ms",
+            frozen.local_addr().unwrap()
+        );
         let config = Config::parse(&url).unwrap();
         let patience = Duration::from_secs(30);
         let later = Cql::connect_later(&config).unwrap();
+
         // Calls one after the other, like stores that need a table.
         let all = async {
             for _ in 0..1_000 {
                 assert_eq!(later.health().await.unwrap_err().kind(), ErrorKind::Unavailable);
             }
         };
+
         timeout(patience, all).await.unwrap();
         let connected = timeout(patience, Cql::connect(&config)).await.unwrap();
         assert_eq!(connected.unwrap_err().kind(), ErrorKind::Unavailable);

@@ -13,8 +13,8 @@ use scylla::{
 use super::{BACKEND, Cql, cql_error};
 use crate::{Error, ErrorKind, Result, Retry};
 
-/// Prepares a statement for a majority of all replicas, in all datacentres. A statement with a condition runs as a lightweight
-/// transaction.
+/// Prepares a statement for a majority of all replicas, in all datacentres. A statement with a condition runs
+/// as a lightweight transaction.
 ///
 /// # Errors
 ///
@@ -28,13 +28,17 @@ pub async fn prepare(
     op: &'static str,
     statement: impl Into<Statement>,
 ) -> Result<PreparedStatement> {
-    let mut prepared = session.prepare(statement).await.map_err(|error| cql_error(op, error))?;
+    let mut prepared = session
+        .prepare(statement)
+        .await
+        .map_err(|error| cql_error(op, error))?;
     prepared.set_consistency(Consistency::Quorum);
     prepared.set_serial_consistency(Some(SerialConsistency::Serial));
     Ok(prepared)
 }
 
-/// Each method executes a prepared statement once, for the operation `op` of the user. Dropped calls may have written.
+/// Each method executes a prepared statement once, for the operation `op` of the user. Dropped calls may have
+/// written.
 impl Cql {
     /// Returns the rows that a statement reads.
     ///
@@ -124,18 +128,28 @@ fn unlike(op: &'static str, error: impl std::error::Error + Send + Sync + 'stati
 ///
 /// # Errors
 ///
-/// The errors of the driver. They are ambiguous if there were too few replicas for the last phase: the remaining ones may have applied the
-/// transaction.
+/// The errors of the driver. They are ambiguous if there were too few replicas for the last phase: the
+/// remaining ones may have applied the transaction.
 pub fn was_applied(op: &'static str, answer: Result<QueryResult, ExecutionError>) -> Result<bool> {
-    let rows = answer.map_err(|error| ambiguous(cql_error(op, error)))?.into_rows_result();
+    let rows = answer
+        .map_err(|error| ambiguous(cql_error(op, error)))?
+        .into_rows_result();
+
     // The columns after the first one differ between servers.
     let row: Option<Row> = rows.ok().and_then(|rows| rows.first_row().ok());
     let first = row.and_then(|row| row.columns.into_iter().next().flatten());
-    first.as_ref().and_then(CqlValue::as_boolean).ok_or_else(|| Error::unlike(BACKEND, op))
+    first
+        .as_ref()
+        .and_then(CqlValue::as_boolean)
+        .ok_or_else(|| Error::unlike(BACKEND, op))
 }
 
 fn ambiguous(error: Error) -> Error {
-    if error.kind() == ErrorKind::Unavailable { error.with_retry(Retry::Ambiguous) } else { error }
+    if error.kind() == ErrorKind::Unavailable {
+        error.with_retry(Retry::Ambiguous)
+    } else {
+        error
+    }
 }
 
 #[cfg(test)]

@@ -30,15 +30,16 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// Whether the driver's metadata contains `table` in the keyspace of the session.
 pub(super) fn exists(session: &Session, table: &str) -> bool {
-    let (keyspace, state) = (session.get_keyspace(), session.get_cluster_state());
+    let keyspace = session.get_keyspace();
+    let state = session.get_cluster_state();
     let keyspace = keyspace.and_then(|keyspace| state.get_keyspace(&*keyspace));
     keyspace.is_some_and(|keyspace| keyspace.tables.contains_key(table))
 }
 
 /// Creates a table through the same node as all other processes.
 ///
-/// If two nodes of Cassandra create one table at the same time, it gets two ids. Eventually one of them wins, and the rows under the other
-/// are lost.
+/// If two nodes of Cassandra create one table at the same time, it gets two ids. Eventually one of them wins,
+/// and the rows under the other are lost.
 pub(super) async fn create(session: &Session, statement: String) -> Result<(), ExecutionError> {
     let mut statement = Statement::new(statement);
     statement.set_load_balancing_policy(Some(Arc::new(SameOrder)));
@@ -46,18 +47,20 @@ pub(super) async fn create(session: &Session, statement: String) -> Result<(), E
     session.query_unpaged(statement, ()).await.map(drop)
 }
 
-/// Waits until statements on a table can be prepared and the nodes agree on the schema. A node lists a table in its metadata before it
-/// accepts statements on it, and the other nodes learn about it later.
+/// Waits until statements on a table can be prepared and the nodes agree on the schema. A node lists a table
+/// in its metadata before it accepts statements on it, and the other nodes learn about it later.
 ///
-/// Nodes of two releases may disagree during a whole upgrade. A time-out because of that is stored in `disagree`, and later calls do not
-/// wait again.
+/// Nodes of two releases may disagree during a whole upgrade. A time-out because of that is stored in
+/// `disagree`, and later calls do not wait again.
 pub(super) async fn ready(
     session: &Session,
     op: &'static str,
     quoted: &str,
     disagree: &AtomicBool,
 ) -> Result<()> {
-    let (until, select) = (Instant::now() + PATIENCE, format!("SELECT * FROM {quoted}"));
+    let until = Instant::now() + PATIENCE;
+    let select = format!("SELECT * FROM {quoted}");
+
     loop {
         let is_over = Instant::now() >= until;
         match session.prepare(&*select).await {
@@ -77,12 +80,16 @@ pub(super) async fn ready(
     }
 }
 
-/// Whether the error belongs to a table that Cassandra is still creating: first the table is unknown, then its store is not open.
+/// Whether the error belongs to a table that Cassandra is still creating: first the table is unknown, then
+/// its store is not open.
 fn is_unknown(error: &PrepareError) -> bool {
-    let PrepareError::AllAttemptsFailed { first_attempt: RequestAttemptError::DbError(error, _) } = error
+    let PrepareError::AllAttemptsFailed {
+        first_attempt: RequestAttemptError::DbError(error, _),
+    } = error
     else {
         return false;
     };
+
     matches!(error, DbError::Invalid | DbError::ServerError)
 }
 

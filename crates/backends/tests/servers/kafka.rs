@@ -48,14 +48,23 @@ async fn a_record_goes_round(url: &str) -> Result<(), Failed> {
     let kafka = connect(url).await?;
     let topic = unique("backends");
     let admin: AdminClient<DefaultClientContext> = kafka.client_config().create()?;
+
     // One replica per broker.
     let replicas = i32::try_from(url.split(',').count())?;
     let new = NewTopic::new(&topic, 1, TopicReplication::Fixed(replicas));
     let mut known = Box::pin(kafka.wait_for_brokers(vec![topic.clone()], 2 * LONG));
-    assert!(timeout(SHORT, &mut known).await.is_err(), "no broker knows the topic yet");
-    for created in admin.create_topics([&new], &AdminOptions::new().operation_timeout(Some(LONG))).await? {
+    assert!(
+        timeout(SHORT, &mut known).await.is_err(),
+        "no broker knows the topic yet"
+    );
+
+    for created in admin
+        .create_topics([&new], &AdminOptions::new().operation_timeout(Some(LONG)))
+        .await?
+    {
         created.map_err(|(topic, code)| format!("{topic}: {code}"))?;
     }
+
     timeout(LONG, known).await?;
     let round = produce_and_consume(&kafka, &topic).await;
     let deleted = admin.delete_topics(&[&topic], &AdminOptions::new()).await?;
@@ -75,8 +84,12 @@ async fn produce_and_consume(kafka: &Kafka, topic: &str) -> Result<(), Failed> {
     let mut assignment = TopicPartitionList::new();
     assignment.add_partition_offset(topic, 0, Offset::Beginning)?;
     consumer.assign(&assignment)?;
+
     let message = timeout(LONG, consumer.recv()).await??;
-    assert_eq!((message.key(), message.payload()), (Some(&b"k"[..]), Some(&b"v"[..])));
+    assert_eq!(
+        (message.key(), message.payload()),
+        (Some(&b"k"[..]), Some(&b"v"[..]))
+    );
     Ok(())
 }
 
@@ -85,26 +98,35 @@ async fn a_missing_broker_is_safe_to_repeat() -> Result<(), Failed> {
     let config = Config::parse("kafka://127.0.0.1:1")?.request_timeout(Duration::from_millis(300));
     let error = Kafka::connect(&config).await.unwrap_err();
     assert_eq!(error.retry(), Retry::Safe, "{error:?}");
-    assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout), "{error:?}");
+    assert!(
+        matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout),
+        "{error:?}"
+    );
+
     let error = kafka_error("publish", KafkaError::Canceled);
     assert_eq!(error.retry(), Retry::Ambiguous);
     Ok(())
 }
 
-/// With TLS and a private certificate authority, which encrypts the password, and with SCRAM, which does not send it.
+/// With TLS and a private certificate authority, which encrypts the password, and with SCRAM, which does not
+/// send it.
 async fn a_login_to_kafka_is_encrypted_or_proven(jars: &str) -> Result<(), Failed> {
     let folder = Scratch::new()?;
     let mut parameters = CertificateParams::new(vec![])?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
     let authority = CertifiedIssuer::self_signed(parameters, KeyPair::generate()?)?;
     let key = KeyPair::generate()?;
     let mut parameters = CertificateParams::new(vec!["127.0.0.2".into()])?;
+
     // With the name of its authority, the certificate would be treated as self-signed.
     parameters.distinguished_name.push(DnType::CommonName, "broker");
     let certificate = parameters.signed_by(&key, &authority)?;
-    let (ca, store) = (folder.path().join("ca.pem"), folder.path().join("broker.pem"));
+    let ca = folder.path().join("ca.pem");
+    let store = folder.path().join("broker.pem");
     fs::write(&ca, authority.pem())?;
     fs::write(&store, [key.serialize_pem(), certificate.pem()].concat())?;
+
     // The broker itself needs no password; clients on the other addresses do.
     let settings = format!(
         "listeners=PLAINTEXT://{{first}},SASL_SSL://{{second}},SASL_PLAINTEXT://{{third}},CONTROLLER://{{controller}}\n\
@@ -117,8 +139,11 @@ async fn a_login_to_kafka_is_encrypted_or_proven(jars: &str) -> Result<(), Faile
          listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config={SCRAM} required;\n",
         store.display()
     );
+
     let broker = KafkaServer::start(jars, &settings, &["SCRAM-SHA-512=[name=app,password=s3cret]"])?;
-    let ([encrypted, plain], ca) = (broker.others(), ca.display());
+    let [encrypted, plain] = broker.others();
+    let ca = ca.display();
+
     for url in [
         format!("kafka+ssl://app:s3cret@{encrypted}?ca={ca}"),
         format!("kafka+ssl://app:s3cret@{encrypted}?ca={ca}&sasl=scram-sha-512"),
@@ -127,9 +152,14 @@ async fn a_login_to_kafka_is_encrypted_or_proven(jars: &str) -> Result<(), Faile
     ] {
         let kafka = connect(&url).await?;
         let topic = unique("backends");
-        let sent = kafka.producer()?.send(FutureRecord::to(&topic).key("k").payload("v"), LONG).await;
+        let sent = kafka
+            .producer()?
+            .send(FutureRecord::to(&topic).key("k").payload("v"), LONG)
+            .await;
+
         sent.map_err(|(error, _)| kafka_error("publish", error))?;
         kafka.close().await?;
     }
+
     Ok(())
 }

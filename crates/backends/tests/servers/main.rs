@@ -82,9 +82,13 @@ fn main() -> ExitCode {
         .on(Backend::Valkey, tls(Backend::Valkey)),
     )
     .and(
-        suite(&["health_answers", "a_record_goes_round", "a_missing_broker_is_safe_to_repeat"])
-            .on(Backend::Kafka, kafka())
-            .on(Backend::KafkaCluster, kafka()),
+        suite(&[
+            "health_answers",
+            "a_record_goes_round",
+            "a_missing_broker_is_safe_to_repeat",
+        ])
+        .on(Backend::Kafka, kafka())
+        .on(Backend::KafkaCluster, kafka()),
     )
     .and(suite(&["a_login_to_kafka_is_encrypted_or_proven"]).on(Backend::Kafka, secure_kafka()))
     .and(
@@ -207,5 +211,8 @@ fn secure_postgres() -> Setup<Case> {
 
 #[cfg(any(feature = "redis-1", feature = "rdkafka-0_39", feature = "scylla-1"))]
 fn block_on(case: impl Future<Output = Result<(), testkit::Failed>>) -> Result<(), testkit::Failed> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(case)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(case)
 }

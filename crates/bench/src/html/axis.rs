@@ -23,17 +23,26 @@ pub(super) struct Latencies {
 impl Latencies {
     /// An axis that covers all of `values`. Zero is shown at the bottom, since it has no logarithm.
     pub(super) fn over(values: impl Iterator<Item = u64>, height: f64) -> Self {
-        let (mut least, mut most) = (u64::MAX, 0);
+        let mut least = u64::MAX;
+        let mut most = 0;
         for value in values.filter(|value| *value > 0) {
             least = least.min(value);
             most = most.max(value);
         }
+
         let (least, most) = if most == 0 { (1, 10) } else { (least, most) };
         let below = steps().rfind(|step| *step <= number(least)).unwrap_or(1.0);
-        let above = steps().find(|step| *step >= number(most) && *step >= 4.0 * below).unwrap_or(f64::MAX);
+        let above = steps()
+            .find(|step| *step >= number(most) && *step >= 4.0 * below)
+            .unwrap_or(f64::MAX);
+
         // Keep lines away from the edges.
         let margin = 0.03 * (above / below).log10();
-        Self { low: below.log10() - margin, high: above.log10() + margin, height }
+        Self {
+            low: below.log10() - margin,
+            high: above.log10() + margin,
+            height,
+        }
     }
 
     /// The position in pixels from the top.
@@ -74,9 +83,17 @@ fn whole_latency(nanos: f64) -> String {
 
 fn whole(figure: &str) -> String {
     let (digits, unit) = figure.split_once(NO_BREAK).unwrap_or((figure, ""));
-    let digits =
-        if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits };
-    if unit.is_empty() { digits.to_owned() } else { format!("{digits}{NO_BREAK}{unit}") }
+    let digits = if digits.contains('.') {
+        digits.trim_end_matches('0').trim_end_matches('.')
+    } else {
+        digits
+    };
+
+    if unit.is_empty() {
+        digits.to_owned()
+    } else {
+        format!("{digits}{NO_BREAK}{unit}")
+    }
 }
 
 /// A linear axis that starts at zero.
@@ -89,8 +106,17 @@ pub(super) struct Rates {
 
 impl Rates {
     pub(super) fn up_to(most: f64, height: f64) -> Self {
-        let most = if most.is_finite() && most > 0.0 { most.min(1e300) } else { 1.0 };
-        Self { top: 1.05 * most, step: nice(most / 4.0), height }
+        let most = if most.is_finite() && most > 0.0 {
+            most.min(1e300)
+        } else {
+            1.0
+        };
+
+        Self {
+            top: 1.05 * most,
+            step: nice(most / 4.0),
+            height,
+        }
     }
 
     /// The position in pixels from the top.
@@ -103,7 +129,11 @@ impl Rates {
         let steps = (self.top / self.step).floor() as u32;
         (0..=steps)
             .map(|step| f64::from(step) * self.step)
-            .map(|rate| Tick { at: self.y(rate), label: whole(&quantity(rate)), minor: false })
+            .map(|rate| Tick {
+                at: self.y(rate),
+                label: whole(&quantity(rate)),
+                minor: false,
+            })
             .collect()
     }
 }
@@ -124,14 +154,18 @@ pub(super) fn time_ticks(seconds: f64) -> Vec<Tick> {
         60.0, 120.0, 300.0, 600.0, 1_800.0, 3_600.0, 7_200.0, 14_400.0, 43_200.0, 86_400.0, 172_800.0,
         432_000.0, 864_000.0,
     ];
+
     let least = seconds / 10.0;
     let step = if least <= 20.0 {
         nice(least)
     } else if least <= 30.0 {
         30.0
     } else {
-        LONG.into_iter().find(|step| *step >= least).unwrap_or_else(|| 86_400.0 * nice(least / 86_400.0))
+        LONG.into_iter()
+            .find(|step| *step >= least)
+            .unwrap_or_else(|| 86_400.0 * nice(least / 86_400.0))
     };
+
     let (scale, unit) = match step {
         step if step >= 86_400.0 => (86_400.0, "d"),
         step if step >= 3_600.0 => (3_600.0, "h"),
@@ -140,6 +174,7 @@ pub(super) fn time_ticks(seconds: f64) -> Vec<Tick> {
         step if step >= 1e-4 => (1e-3, "ms"),
         _ => (1e-6, "us"),
     };
+
     (0..=11_u32)
         .map(|place| (place, f64::from(place) * step))
         .take_while(|(_, at)| *at <= seconds * 1.005)
@@ -158,14 +193,24 @@ fn trimmed(value: f64) -> String {
 
 /// Labels of an axis of nines that is `nines` long; `at` is the share of its length.
 pub(super) fn nines_ticks(nines: f64) -> Vec<Tick> {
-    let median = Tick { at: 0.5_f64.log10().abs() / nines, label: "p50".to_owned(), minor: nines > 8.0 };
+    let median = Tick {
+        at: 0.5_f64.log10().abs() / nines,
+        label: "p50".to_owned(),
+        minor: nines > 8.0,
+    };
+
     let nine = |place: u32| Tick {
         at: f64::from(place) / nines,
         label: super::text::quantile_name(1.0 - 10_f64.powi(-(place.cast_signed()))),
         minor: nines > 3.5 && place % 2 == 1,
     };
+
     std::iter::once(median)
-        .chain((1..=9).take_while(|place| f64::from(*place) <= nines + 1e-6).map(nine))
+        .chain(
+            (1..=9)
+                .take_while(|place| f64::from(*place) <= nines + 1e-6)
+                .map(nine),
+        )
         .collect()
 }
 
@@ -180,13 +225,20 @@ mod tests {
 
     /// The labels, with `|` for the no-break space.
     fn labels(ticks: &[Tick]) -> Vec<String> {
-        ticks.iter().map(|tick| tick.label.replace(NO_BREAK, "|")).collect()
+        ticks
+            .iter()
+            .map(|tick| tick.label.replace(NO_BREAK, "|"))
+            .collect()
     }
 
     #[test]
     fn latencies_are_labelled_in_decades_or_finer() {
         let axis = Latencies::over([40, 900_000].into_iter(), 100.0);
-        assert_eq!(labels(&axis.ticks()), ["100|ns", "1|us", "10|us", "100|us", "1|ms"]);
+        assert_eq!(
+            labels(&axis.ticks()),
+            ["100|ns", "1|us", "10|us", "100|us", "1|ms"]
+        );
+
         let axis = Latencies::over([1_200_000, 1_300_000].into_iter(), 100.0);
         assert_eq!(labels(&axis.ticks()), ["1|ms", "2|ms", "5|ms"]);
         assert!(axis.y(1_200_000) > axis.y(1_300_000));
@@ -205,7 +257,11 @@ mod tests {
 
     #[test]
     fn rates_have_round_labels() {
-        assert_eq!(labels(&Rates::up_to(2_400_000.0, 90.0).ticks()), ["0", "1|M", "2|M"]);
+        assert_eq!(
+            labels(&Rates::up_to(2_400_000.0, 90.0).ticks()),
+            ["0", "1|M", "2|M"]
+        );
+
         for most in [0.0, 1e-9, 0.7, 999.0, 1e300, f64::NAN, f64::INFINITY] {
             let axis = Rates::up_to(most, 90.0);
             assert!((2..=5).contains(&axis.ticks().len()), "{axis:?}");
@@ -219,6 +275,7 @@ mod tests {
         assert_eq!(labels(&time_ticks(0.004))[..3], ["0|ms", "0.5|ms", "1|ms"]);
         assert_eq!(labels(&time_ticks(1_000.0))[..3], ["0|min", "2|min", "4|min"]);
         assert_eq!(labels(&time_ticks(86_400.0))[..3], ["0|h", "4|h", "8|h"]);
+
         for seconds in [1e-6, 0.1, 1.0, 59.0, 61.0, 250.0, 3_601.0, 2.6e6, 1e9] {
             assert!((3..=12).contains(&time_ticks(seconds).len()), "{seconds}");
         }
@@ -226,7 +283,10 @@ mod tests {
 
     #[test]
     fn nines_are_labelled_as_percentiles() {
-        assert_eq!(labels(&nines_ticks(4.0)), ["p50", "p90", "p99", "p99.9", "p99.99"]);
+        assert_eq!(
+            labels(&nines_ticks(4.0)),
+            ["p50", "p90", "p99", "p99.9", "p99.99"]
+        );
         assert_eq!(nines_ticks(9.0).last().unwrap().label, "p99.9999999");
     }
 }

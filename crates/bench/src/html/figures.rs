@@ -13,17 +13,23 @@ use crate::{
 pub(super) fn lead(report: &Report) -> String {
     let summary = &report.summary;
     let name = escape(&report.benchmark);
+
     if summary.operations == 0 {
         return format!("{name} ran, but no operation completed.");
     }
+
     let workers = plural(summary.concurrency as u64, "worker");
     let how = match (is_virtual(report), summary.offered_per_s) {
         (true, _) => "one after the other, on a simulated clock".to_owned(),
         (false, Some(offered)) => {
-            format!("offered at {} a second in an open loop to {workers}", quantity(offered))
+            format!(
+                "offered at {} a second in an open loop to {workers}",
+                quantity(offered)
+            )
         }
         (false, None) => format!("with {workers} in a closed loop"),
     };
+
     format!(
         "{name} ran <strong>{}</strong> in <strong>{}</strong>, {how}: <strong>{} operations a second</strong>.",
         plural(summary.operations, "operation"),
@@ -33,7 +39,10 @@ pub(super) fn lead(report: &Report) -> String {
 }
 
 fn is_virtual(report: &Report) -> bool {
-    report.config.get("loop").is_some_and(|kind| kind.starts_with("virtual"))
+    report
+        .config
+        .get("loop")
+        .is_some_and(|kind| kind.starts_with("virtual"))
 }
 
 struct Figure {
@@ -47,14 +56,17 @@ struct Figure {
 /// The key figures, as in a terminal, followed by the others.
 pub(super) fn section(report: &Report) -> String {
     let mut chief = vec![throughput(report)];
-    let (p99, others): (Vec<_>, Vec<_>) =
-        latencies(report).into_iter().partition(|figure| figure.name.starts_with("p99 "));
+    let (p99, others): (Vec<_>, Vec<_>) = latencies(report)
+        .into_iter()
+        .partition(|figure| figure.name.starts_with("p99 "));
     chief.extend(p99);
     chief.extend(invariants(report));
+
     let mut figures = others;
     figures.push(errors(report));
     figures.extend(schedule(report));
     figures.push(client(report));
+
     format!(
         "<section aria-label=\"Key figures\">\n{}{}</section>\n",
         list("figures chief", &chief),
@@ -74,6 +86,7 @@ fn list(class: &str, figures: &[Figure]) -> String {
             )
         })
         .collect();
+
     format!("<dl class=\"{class}\">\n{figures}</dl>\n")
 }
 
@@ -81,8 +94,13 @@ fn throughput(report: &Report) -> Figure {
     let summary = &report.summary;
     let detail = match summary.offered_per_s {
         Some(offered) => format!("offered {}/s", quantity(offered)),
-        None => format!("{} in {}", grouped(summary.operations), duration(summary.elapsed_s)),
+        None => format!(
+            "{} in {}",
+            grouped(summary.operations),
+            duration(summary.elapsed_s)
+        ),
     };
+
     Figure {
         name: "Throughput".to_owned(),
         value: format!("{}/s", quantity(summary.ops_per_s)),
@@ -95,7 +113,13 @@ fn latencies(report: &Report) -> Vec<Figure> {
     let Some(shown) = report.latency() else {
         return Vec::new();
     };
-    let kind = if report.response.is_some() { "response" } else { "service" };
+
+    let kind = if report.response.is_some() {
+        "response"
+    } else {
+        "service"
+    };
+
     let value = |latencies: &Latency, quantile| latencies.at(quantile).map(|ns| latency(number(ns)));
     [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("Slowest", 1.0)]
         .into_iter()
@@ -121,8 +145,14 @@ fn latencies(report: &Report) -> Vec<Figure> {
 }
 
 fn errors(report: &Report) -> Figure {
-    let of_kind =
-        |kind| report.classes.iter().filter(move |class| class.kind == kind).map(|class| class.count);
+    let of_kind = |kind| {
+        report
+            .classes
+            .iter()
+            .filter(move |class| class.kind == kind)
+            .map(|class| class.count)
+    };
+
     let errors = of_kind(ClassKind::Error).fold(0, u64::saturating_add);
     Figure {
         name: "Error rate".to_owned(),
@@ -137,13 +167,16 @@ fn schedule(report: &Report) -> Option<Figure> {
     let share = summary.on_schedule?;
     let ran = summary.operations.saturating_add(summary.dropped);
     let never = summary.planned.unwrap_or(0).saturating_sub(ran);
+
     let mut detail = vec!["within 10 ms of due".to_owned()];
     if summary.dropped > 0 {
         detail.push(format!("{} dropped", grouped(summary.dropped)));
     }
+
     if never > 0 {
         detail.push(format!("{} never started", grouped(never)));
     }
+
     Some(Figure {
         name: "Started on schedule".to_owned(),
         value: percent(share),
@@ -154,13 +187,22 @@ fn schedule(report: &Report) -> Option<Figure> {
 
 fn invariants(report: &Report) -> Option<Figure> {
     let all = report.invariants.len();
-    let held = report.invariants.iter().filter(|invariant| invariant.held).count();
+    let held = report
+        .invariants
+        .iter()
+        .filter(|invariant| invariant.held)
+        .count();
+
     (all > 0).then(|| Figure {
         name: "Invariants".to_owned(),
         value: format!("{held} of {all}"),
         detail: match report.chief_invariant().filter(|_| held == all) {
             Some((name, detail)) => {
-                format!("held; {}: {}", shortened(name, 200), shortened(&separated(detail), 200))
+                format!(
+                    "held; {}: {}",
+                    shortened(name, 200),
+                    shortened(&separated(detail), 200)
+                )
             }
             None => format!("held, {} broken", all - held),
         },
@@ -169,13 +211,25 @@ fn invariants(report: &Report) -> Option<Figure> {
 }
 
 fn client(report: &Report) -> Figure {
-    let (summary, cpus) = (&report.summary, report.machine.cpus.max(1) as u64);
+    let summary = &report.summary;
+    let cpus = report.machine.cpus.max(1) as u64;
     let busy = summary.cpu_s / (summary.elapsed_s * number(cpus));
+
     // The processor time of a short run is too coarse for a share.
     let detail = if summary.elapsed_s > 0.5 && busy.is_finite() {
-        format!("client used {} of {}", percent(busy.min(1.0)), plural(cpus, "processor"))
+        format!(
+            "client used {} of {}",
+            percent(busy.min(1.0)),
+            plural(cpus, "processor")
+        )
     } else {
         format!("client used {} of processor time", duration(summary.cpu_s))
     };
-    Figure { name: "Peak memory".to_owned(), value: memory(summary.peak_rss_bytes), detail, bad: false }
+
+    Figure {
+        name: "Peak memory".to_owned(),
+        value: memory(summary.peak_rss_bytes),
+        detail,
+        bad: false,
+    }
 }

@@ -18,27 +18,39 @@ pub(super) fn section(report: &Report) -> String {
     let Some(first) = curves.first() else {
         return String::new();
     };
+
     let mut rows = String::new();
     for point in &first.latency.percentiles {
         rows += &row(&quantile_name(point.quantile), &curves, |curve| {
             curve.latency.at(point.quantile).map(|ns| latency(number(ns)))
         });
     }
+
     rows += &row("mean", &curves, |curve| Some(latency(curve.latency.mean_ns)));
-    rows += &row("std. deviation", &curves, |curve| Some(latency(curve.latency.stdev_ns)));
+    rows += &row("std. deviation", &curves, |curve| {
+        Some(latency(curve.latency.stdev_ns))
+    });
     rows += &row("timed", &curves, |curve| Some(grouped(curve.latency.count)));
+
     let mut heads = markup::heads(&["percentile"]);
     for curve in &curves {
         heads += &markup::heads(&[&curve.style.with_name(&shortened(&curve.name, 40))]);
     }
+
     let table = markup::table("Latency by percentile", "ladder", &heads, &rows);
     markup::section("Latency", &about(report, first.latency.count), &table)
 }
 
 fn row(name: &str, curves: &[Curve<'_>], figure: impl Fn(&Curve<'_>) -> Option<String>) -> String {
     let cells: String = (curves.iter())
-        .map(|curve| format!("<td>{}</td>", figure(curve).unwrap_or_else(|| super::text::NONE.to_owned())))
+        .map(|curve| {
+            format!(
+                "<td>{}</td>",
+                figure(curve).unwrap_or_else(|| super::text::NONE.to_owned())
+            )
+        })
         .collect();
+
     format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
 }
 
@@ -48,9 +60,14 @@ fn about(report: &Report, timed: u64) -> String {
     } else {
         "Closed loop: service time only."
     };
+
     let operations = report.summary.operations;
     if timed < operations {
-        format!("{kind} {} of {} operations were timed.", grouped(timed), grouped(operations))
+        format!(
+            "{kind} {} of {} operations were timed.",
+            grouped(timed),
+            grouped(operations)
+        )
     } else {
         kind.to_owned()
     }

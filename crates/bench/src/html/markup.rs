@@ -15,7 +15,10 @@ pub(super) fn table(label: &str, class: &str, heads: &str, rows: &str) -> String
 
 /// The heads of columns with these names.
 pub(super) fn heads(names: &[&str]) -> String {
-    names.iter().map(|name| format!("<th scope=\"col\">{name}</th>")).collect()
+    names
+        .iter()
+        .map(|name| format!("<th scope=\"col\">{name}</th>"))
+        .collect()
 }
 
 /// The head of a column of [bars](bar).

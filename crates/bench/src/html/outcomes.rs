@@ -12,20 +12,25 @@ pub(super) fn section(report: &Report) -> String {
     if report.classes.is_empty() {
         return String::new();
     }
+
     let open = report.response.is_some();
     let styles = Style::of_classes(&report.classes);
     let whole = report.summary.operations;
+
     // Shorten the messages if there are many, to bound the size of the page.
     let messages: usize = report.classes.iter().map(|class| class.messages.len()).sum();
     let most = (24_000 / messages.max(1)).clamp(80, 400);
+
     let rows: String = report
         .classes
         .iter()
         .zip(&styles)
         .map(|(class, style)| row(class, style, whole, open, most))
         .collect();
+
     let kind = if open { "response" } else { "service" };
-    let (p50, p99) = (format!("p50 {kind}"), format!("p99 {kind}"));
+    let p50 = format!("p50 {kind}");
+    let p99 = format!("p99 {kind}");
     let heads = heads(&["outcome", "counts as", "operations", "share"]) + BAR_HEAD + &heads(&[&p50, &p99]);
     let about = "A rejection is a correct &#8220;no&#8221;, not an error.";
     markup::section("Outcomes", about, &table("Outcomes", "outcomes", &heads, &rows))
@@ -37,9 +42,14 @@ fn row(class: &ClassReport, style: &Style, whole: u64, open: bool, most: usize) 
         let ns = timed.as_ref().and_then(|timed| timed.at(quantile));
         ns.map_or_else(|| NONE.to_owned(), |ns| latency(number(ns)))
     };
+
     let part = share(class.count, whole).min(1.0);
-    let messages: String =
-        class.messages.iter().map(|message| format!("<li>{}</li>", shortened(message, most))).collect();
+    let messages: String = class
+        .messages
+        .iter()
+        .map(|message| format!("<li>{}</li>", shortened(message, most)))
+        .collect();
+
     let messages = if messages.is_empty() {
         messages
     } else {
@@ -47,6 +57,7 @@ fn row(class: &ClassReport, style: &Style, whole: u64, open: bool, most: usize) 
             "<tr class=\"messages\"><td colspan=\"7\"><ul aria-label=\"first messages\">{messages}</ul></td></tr>\n"
         )
     };
+
     format!(
         "<tr{faint}><th scope=\"row\">{name}</th><td class=\"text\">{kind}</td><td>{count}</td>\
          <td class=\"share\">{percent}</td>{bar}<td data-name=\"p50\">{p50}</td><td data-name=\"p99\">{p99}</td></tr>\n{messages}",

@@ -1,8 +1,8 @@
 //! The common parts of both plots.
 //!
-//! A plot is an SVG as wide as the page, without a view box. Horizontal positions are in percent and vertical ones in
-//! pixels, so text has the same size on a phone and on a large screen. Lines are in an inner SVG that is 1000 units
-//! wide and stretched.
+//! A plot is an SVG as wide as the page, without a view box. Horizontal positions are in percent and vertical
+//! ones in pixels, so text has the same size on a phone and on a large screen. Lines are in an inner SVG that
+//! is 1000 units wide and stretched.
 
 use super::{
     axis::Tick,
@@ -39,7 +39,13 @@ pub(super) struct HoverStrip {
 
 impl Plot {
     pub(super) fn render(&self) -> String {
-        let Self { height, lines, labels, .. } = self;
+        let Self {
+            height,
+            lines,
+            labels,
+            ..
+        } = self;
+
         let mut grid = String::new();
         for tick in &self.up {
             grid += &format!(
@@ -49,6 +55,7 @@ impl Plot {
                 y = tick.at,
             );
         }
+
         for tick in &self.across {
             let minor = if tick.minor { " minor" } else { "" };
             grid += &format!(
@@ -59,6 +66,7 @@ impl Plot {
                 below = height + 18.0,
             );
         }
+
         let spots: String = (self.spots.iter())
             .map(|spot| {
                 format!(
@@ -69,6 +77,7 @@ impl Plot {
                 )
             })
             .collect();
+
         format!(
             "<div class=\"chart\"><svg role=\"img\" aria-label=\"{label}\" height=\"{height}\">\n\
              <desc>{description}</desc>\n{grid}\
@@ -94,16 +103,22 @@ pub(super) fn line(style: &str, points: &[Point]) -> String {
     path(style, &straight(points))
 }
 
-/// Draws a horizontal line for each of `spans`, between two shares of the width. Spans that are not adjacent leave a
-/// gap.
+/// Draws a horizontal line for each of `spans`, between two shares of the width. Spans that are not adjacent
+/// leave a gap.
 pub(super) fn levels(style: &str, spans: &[(f64, f64, f64)]) -> String {
     let mut data = String::new();
     let mut end = None;
     for (from, to, y) in spans {
-        let join = if end == Some(*from) { format!("V{y:.1}") } else { format!("M{} {y:.1}", across(*from)) };
+        let join = if end == Some(*from) {
+            format!("V{y:.1}")
+        } else {
+            format!("M{} {y:.1}", across(*from))
+        };
+
         data += &format!("{join}H{}", across(*to));
         end = Some(*to);
     }
+
     path(style, &data)
 }
 
@@ -116,17 +131,20 @@ pub(super) fn bands(style: &str, spans: &[(f64, f64, f64, f64)]) -> String {
         let (run, behind) = rest.split_at(length);
         rest = behind;
         data += &format!("M{} {:.1}", across(first.0), first.2);
+
         for (place, (_, to, top, _)) in run.iter().enumerate() {
             if place > 0 {
                 data += &format!("V{top:.1}");
             }
             data += &format!("H{}", across(*to));
         }
+
         for (from, _, _, bottom) in run.iter().rev() {
             data += &format!("V{bottom:.1}H{}", across(*from));
         }
         data.push('z');
     }
+
     path(style, &data)
 }
 
@@ -139,7 +157,11 @@ fn straight(points: &[Point]) -> String {
 }
 
 fn path(style: &str, data: &str) -> String {
-    if data.is_empty() { String::new() } else { format!("<path class=\"{style}\" d=\"{data}\"/>\n") }
+    if data.is_empty() {
+        String::new()
+    } else {
+        format!("<path class=\"{style}\" d=\"{data}\"/>\n")
+    }
 }
 
 fn across(share: f64) -> String {
@@ -160,7 +182,10 @@ const TRIANGLE: &str = "M-4.5 4L0-4.5 4.5 4z";
 
 impl Style {
     pub(super) fn named(css: &str) -> Self {
-        Self { css: css.to_owned(), shape: "" }
+        Self {
+            css: css.to_owned(),
+            shape: "",
+        }
     }
 
     /// The styles of all classes. Each kind has its own colours and mark, so errors are recognisable.
@@ -172,12 +197,17 @@ impl Style {
                 ClassKind::Rejected => (1, "rejected", DIAMOND),
                 ClassKind::Error => (2, "error", TRIANGLE),
             };
+
             // A class without operations is not drawn, and uses up no colour.
             let member = seen[kind];
             seen[kind] += usize::from(class.count > 0);
             let dashed = if member % 6 >= 3 { " dashed" } else { "" };
-            Self { css: format!("{family}-{}{dashed}", member % 3), shape }
+            Self {
+                css: format!("{family}-{}{dashed}", member % 3),
+                shape,
+            }
         };
+
         classes.iter().map(style).collect()
     }
 
@@ -186,6 +216,7 @@ impl Style {
         if self.shape.is_empty() {
             return String::new();
         }
+
         format!(
             "<svg class=\"mark\" x=\"{:.2}%\" y=\"{y:.1}\"><path class=\"{} dot\" d=\"{}\"/></svg>\n",
             100.0 * x,
@@ -199,6 +230,7 @@ impl Style {
         if self.shape.is_empty() {
             return name.to_owned();
         }
+
         format!(
             "<span class=\"named\"><svg class=\"swatch\" viewBox=\"-6 -6 12 12\" aria-hidden=\"true\"><path class=\"{} dot\" d=\"{}\"/></svg>\
              <span>{name}</span></span>",
@@ -218,23 +250,30 @@ impl Style {
     }
 }
 
-/// Moves overlapping labels apart. Each label has its position as a share of the width, and in pixels from the top.
+/// Moves overlapping labels apart. Each label has its position as a share of the width, and in pixels from
+/// the top.
 pub(super) fn spread<T>(labels: &mut [(Point, T)], height: f64) {
     const APART: f64 = 15.0;
     const NEAR: f64 = 0.25;
+
     labels.sort_by(|a, b| a.0.1.total_cmp(&b.0.1));
+
     for place in 1..labels.len() {
         let (before, rest) = labels.split_at_mut(place);
         let ((x, y), _) = &mut rest[0];
+
         // Each step moves the label below another one, so there are at most as many steps as labels.
         let hidden = |y: f64| {
             let near = before.iter().filter(|((other, _), _)| (*x - other).abs() < NEAR);
-            near.map(|((_, other), _)| *other).find(|other| (y - other).abs() < APART - 1e-6)
+            near.map(|((_, other), _)| *other)
+                .find(|other| (y - other).abs() < APART - 1e-6)
         };
+
         while let Some(other) = hidden(*y) {
             *y = other + APART;
         }
     }
+
     // Labels that were pushed beyond the bottom push the others back up.
     let mut bottom = height;
     for ((_, y), _) in labels.iter_mut().rev() {

@@ -15,20 +15,37 @@ pub(super) fn checks(report: &Report) -> String {
     let invariants = if invariants.is_empty() {
         "<p>None was checked.</p>\n".to_owned()
     } else {
-        table("Invariants", "plain", &heads(&["result", "must hold", "figures"]), &invariants)
+        table(
+            "Invariants",
+            "plain",
+            &heads(&["result", "must hold", "figures"]),
+            &invariants,
+        )
     };
+
     let about = "Conditions that a correct run must meet, checked after its last operation.";
     let mut html = section("Invariants", about, &invariants);
     if !report.thresholds.is_empty() {
         let rows: String = report.thresholds.iter().map(threshold).collect();
-        let thresholds = table("Thresholds", "plain", &heads(&["result", "bound", "found"]), &rows);
+        let thresholds = table(
+            "Thresholds",
+            "plain",
+            &heads(&["result", "bound", "found"]),
+            &rows,
+        );
         html += &section("Thresholds", "Limits that were set by flags.", &thresholds);
     }
+
     html
 }
 
 fn invariant(invariant: &Invariant) -> String {
-    let (tone, word) = if invariant.held { ("good", "held") } else { ("bad", "broken") };
+    let (tone, word) = if invariant.held {
+        ("good", "held")
+    } else {
+        ("bad", "broken")
+    };
+
     check(
         tone,
         word,
@@ -45,12 +62,23 @@ fn check(tone: &str, word: &str, name: &str, detail: &str) -> String {
 }
 
 fn threshold(threshold: &ThresholdResult) -> String {
-    let (tone, word) = if threshold.kept { ("good", "kept") } else { ("bad", "crossed") };
+    let (tone, word) = if threshold.kept {
+        ("good", "kept")
+    } else {
+        ("bad", "crossed")
+    };
+
     let found = match threshold.found {
         Some(found) => found_figure(&threshold.text, found),
         None => "this run has no such figure".to_owned(),
     };
-    check(tone, word, &format!("<code>{}</code>", shortened(&threshold.text, LONGEST)), &found)
+
+    check(
+        tone,
+        word,
+        &format!("<code>{}</code>", shortened(&threshold.text, LONGEST)),
+        &found,
+    )
 }
 
 /// Formats a figure in the unit of its threshold, which begins with the name of the metric.
@@ -68,6 +96,7 @@ pub(super) fn ceilings(report: &Report) -> String {
     if report.ceilings.is_empty() {
         return String::new();
     }
+
     let own = report.summary.ops_per_s;
     let most = report
         .ceilings
@@ -75,15 +104,24 @@ pub(super) fn ceilings(report: &Report) -> String {
         .map(|ceiling| ceiling.ops_per_s)
         .filter(|rate| rate.is_finite())
         .fold(own, f64::max);
+
     let row = |name: &str, rate: f64, reached: &str, css: &str| {
-        let width = if rate.is_finite() && most > 0.0 { 100.0 * (rate / most).clamp(0.0, 1.0) } else { 0.0 };
-        let (rate, bar) = (quantity(rate), bar(css, width));
+        let width = if rate.is_finite() && most > 0.0 {
+            100.0 * (rate / most).clamp(0.0, 1.0)
+        } else {
+            0.0
+        };
+
+        let rate = quantity(rate);
+        let bar = bar(css, width);
         format!("<tr><th scope=\"row\">{name}</th><td>{rate}/s</td>{bar}<td>{reached}</td></tr>\n")
     };
+
     let mut rows = row("this run", own, "", "own");
     for Ceiling { name, ops_per_s } in &report.ceilings {
         rows += &row(&shortened(name, 200), *ops_per_s, &ratio(own, *ops_per_s), "rest");
     }
+
     let heads = heads(&["measured", "operations a second"]) + BAR_HEAD + &heads(&["reached by this run"]);
     let about = "The throughput of each part alone on this machine, measured in the same run. The ratio depends less on the machine than the absolute figures.";
     section("Ceilings", about, &table("Ceilings", "ceilings", &heads, &rows))
@@ -91,40 +129,65 @@ pub(super) fn ceilings(report: &Report) -> String {
 
 fn ratio(own: f64, ceiling: f64) -> String {
     let ratio = own / ceiling;
-    if ratio.is_finite() && ratio < 1e6 { format!("{ratio:.2} of it") } else { NONE.to_owned() }
+    if ratio.is_finite() && ratio < 1e6 {
+        format!("{ratio:.2} of it")
+    } else {
+        NONE.to_owned()
+    }
 }
 
 /// Figures specific to the pattern.
 pub(super) fn facts(report: &Report) -> String {
-    let facts = report.facts.iter().map(|fact| (fact.name.as_str(), separated(&fact.value)));
-    section_of_pairs("Facts", "Figures that are specific to the pattern.", &pairs(facts))
+    let facts = report
+        .facts
+        .iter()
+        .map(|fact| (fact.name.as_str(), separated(&fact.value)));
+
+    section_of_pairs(
+        "Facts",
+        "Figures that are specific to the pattern.",
+        &pairs(facts),
+    )
 }
 
 /// Describes the overhead of the runner.
 pub(super) fn harness(report: &Report) -> String {
-    let Harness { clock_ns, noop_ns, share } = report.harness;
+    let Harness {
+        clock_ns,
+        noop_ns,
+        share,
+    } = report.harness;
+
     if !noop_ns.is_finite() || noop_ns <= 0.0 {
         return String::new();
     }
+
     let mut text = format!(
         "An operation that does nothing takes the runner {}, timing and recording included. Reading the clock takes {}, \
          which is part of every service time",
         latency(noop_ns),
         latency(clock_ns)
     );
+
     match &report.service {
         Some(service) => {
             let net = (service.mean_ns - clock_ns).max(0.0);
-            text += &format!(": the mean of {} is {} without it.", latency(service.mean_ns), latency(net));
+            text += &format!(
+                ": the mean of {} is {} without it.",
+                latency(service.mean_ns),
+                latency(net)
+            );
         }
         None => text.push('.'),
     }
+
     if let Some(share) = share {
         text += &format!(
             " Workers spent {} of their time outside of operations: making inputs, recording, checking.",
             percent(share)
         );
     }
+
     section("Cost of measuring", &text, "")
 }
 
@@ -132,27 +195,40 @@ pub(super) fn harness(report: &Report) -> String {
 pub(super) fn setting(report: &Report) -> String {
     let machine = &report.machine;
     let summary = &report.summary;
-    let (cpus, load) = (
-        machine.cpus.to_string(),
-        machine.load.filter(|load| load.is_finite()).map(|load| format!("{load:.2}")),
-    );
+    let cpus = machine.cpus.to_string();
+    let load = machine
+        .load
+        .filter(|load| load.is_finite())
+        .map(|load| format!("{load:.2}"));
     let mut of_machine = vec![("system", machine.os.as_str()), ("processors", &cpus)];
+
     of_machine.extend(machine.cpu.as_deref().map(|cpu| ("processor", cpu)));
     of_machine.extend(load.as_deref().map(|load| ("load before the run", load)));
-    let digest = summary.input_digest.clone().map(|digest| ("digest of all inputs", digest));
+    let digest = summary
+        .input_digest
+        .clone()
+        .map(|digest| ("digest of all inputs", digest));
     let config = pairs(report.shown_config().chain(digest));
     let config = section_of_pairs("Configuration", "All flags that affect the measurement.", &config);
+
     let machine = section_of_pairs(
         "Machine",
         "Reports from different machines are not comparable.",
         &pairs(of_machine),
     );
-    format!("{}<div class=\"columns\">\n{config}{machine}</div>\n", origin(report))
+
+    format!(
+        "{}<div class=\"columns\">\n{config}{machine}</div>\n",
+        origin(report)
+    )
 }
 
 /// How to reproduce the report.
 fn origin(report: &Report) -> String {
-    let Some(origin) = &report.origin else { return String::new() };
+    let Some(origin) = &report.origin else {
+        return String::new();
+    };
+
     let mut made = vec![("began", origin.began.as_str()), ("build", &origin.profile)];
     made.extend(origin.commit.as_deref().map(|commit| ("commit", commit)));
     let command = format!("<code>{}</code>", shortened(&origin.command, LONGEST));

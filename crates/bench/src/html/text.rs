@@ -21,6 +21,7 @@ pub(super) fn escape(text: &str) -> String {
             c => escaped.push(c),
         }
     }
+
     escaped
 }
 
@@ -45,17 +46,30 @@ pub(super) fn number(count: u64) -> f64 {
 
 /// Formats nanoseconds, such as `812 ns` or `1.25 us`.
 pub(super) fn latency(nanos: f64) -> String {
-    if nanos.is_finite() && nanos >= 0.0 { tame(nanos, format::nanos) } else { NONE.to_owned() }
+    if nanos.is_finite() && nanos >= 0.0 {
+        tame(nanos, format::nanos)
+    } else {
+        NONE.to_owned()
+    }
 }
 
 /// Formats a quantity, such as `2.38 M`.
 pub(super) fn quantity(value: f64) -> String {
-    if value.is_finite() && value >= 0.0 { tame(value, format::quantity) } else { NONE.to_owned() }
+    if value.is_finite() && value >= 0.0 {
+        tame(value, format::quantity)
+    } else {
+        NONE.to_owned()
+    }
 }
 
 /// Uses exponential notation for huge numbers.
 fn tame(value: f64, show: fn(f64) -> String) -> String {
-    let text = if value < 1e15 { show(value) } else { format!("{value:.2e}") };
+    let text = if value < 1e15 {
+        show(value)
+    } else {
+        format!("{value:.2e}")
+    };
+
     // Keep a figure and its unit on one line.
     text.replace(' ', NO_BREAK)
 }
@@ -65,16 +79,23 @@ pub(super) fn duration(seconds: f64) -> String {
     if seconds.is_finite() && (120.0..1e12).contains(&seconds) {
         // Round first, so that 60 seconds become a minute.
         let whole = seconds.round();
-        let (hours, rest) = ((whole / 3600.0).floor(), whole % 3600.0);
-        let (minutes, seconds) = ((rest / 60.0).floor(), rest % 60.0);
-        if hours > 0.0 { format!("{hours} h {minutes} min") } else { format!("{minutes} min {seconds} s") }
+        let hours = (whole / 3600.0).floor();
+        let rest = whole % 3600.0;
+        let minutes = (rest / 60.0).floor();
+        let seconds = rest % 60.0;
+
+        if hours > 0.0 {
+            format!("{hours} h {minutes} min")
+        } else {
+            format!("{minutes} min {seconds} s")
+        }
     } else {
         latency(seconds * 1e9)
     }
 }
 
-/// Formats a share in percent with two decimals. A small share never appears as nothing, and an incomplete one never as
-/// everything.
+/// Formats a share in percent with two decimals. A small share never appears as nothing, and an incomplete
+/// one never as everything.
 pub(super) fn percent(share: f64) -> String {
     let percent = 100.0 * share;
     if !percent.is_finite() {
@@ -97,7 +118,11 @@ pub(super) fn share(part: u64, whole: u64) -> f64 {
 
 /// Formats a count with its noun, such as `1 worker` or `8 workers`.
 pub(super) fn plural(count: u64, one: &str) -> String {
-    format!("{} {one}{}", format::grouped(count), if count == 1 { "" } else { "s" })
+    format!(
+        "{} {one}{}",
+        format::grouped(count),
+        if count == 1 { "" } else { "s" }
+    )
 }
 
 /// Names a quantile, such as `min`, `p99.9` or `max`.
@@ -105,15 +130,22 @@ pub(super) fn quantile_name(quantile: f64) -> String {
     if !quantile.is_finite() {
         return NONE.to_owned();
     }
+
     if quantile <= 0.0 {
         return "min".to_owned();
     }
+
     if quantile >= 1.0 {
         return "max".to_owned();
     }
+
     // Use as many decimals as are needed to distinguish neighbouring quantiles on an axis of nines.
-    let decimals =
-        if nines(quantile) <= 2.0 { 1 } else { nines(quantile).ceil().clamp(2.0, 12.0) as usize - 1 };
+    let decimals = if nines(quantile) <= 2.0 {
+        1
+    } else {
+        nines(quantile).ceil().clamp(2.0, 12.0) as usize - 1
+    };
+
     let percent = format!("{:.decimals$}", 100.0 * quantile);
     format!("p{}", percent.trim_end_matches('0').trim_end_matches('.'))
 }
@@ -129,7 +161,9 @@ pub(super) const MOST_CLASSES: usize = 6;
 
 /// The indices of the most frequent classes, in the order of the report.
 pub(super) fn shown_classes(classes: &[ClassReport]) -> Vec<usize> {
-    let mut places: Vec<usize> = (0..classes.len()).filter(|place| classes[*place].count > 0).collect();
+    let mut places: Vec<usize> = (0..classes.len())
+        .filter(|place| classes[*place].count > 0)
+        .collect();
     places.sort_by_key(|place| std::cmp::Reverse(classes[*place].count));
     places.truncate(MOST_CLASSES);
     places.sort_unstable();
@@ -143,8 +177,12 @@ mod tests {
     #[test]
     fn figures_that_are_none_are_dashes() {
         for none in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
-            assert_eq!([latency(none), quantity(none), percent(none), duration(none)], [NONE; 4]);
+            assert_eq!(
+                [latency(none), quantity(none), percent(none), duration(none)],
+                [NONE; 4]
+            );
         }
+
         assert_eq!(quantity(1e300), "1.00e300");
     }
 
@@ -193,7 +231,10 @@ mod tests {
 
     #[test]
     fn text_cannot_leave_its_place() {
-        assert_eq!(escape("<a b='c' d=\"e\">&\u{202e}\n"), "&lt;a b=&#39;c&#39; d=&quot;e&quot;&gt;&amp;  ");
+        assert_eq!(
+            escape("<a b='c' d=\"e\">&\u{202e}\n"),
+            "&lt;a b=&#39;c&#39; d=&quot;e&quot;&gt;&amp;  "
+        );
         assert_eq!(shortened("\u{e9}\u{e9}\u{e9}", 2), "\u{e9}\u{e9}\u{2026}");
     }
 }

@@ -21,17 +21,25 @@ pub(super) fn section(report: &Report) -> String {
         return "<section>\n<h2>Over time</h2>\n<p>The run was too short for a timeline.</p>\n</section>\n"
             .to_owned();
     };
+
     let kind = match &report.script {
         Some(script) => script.latency.as_str(),
         None if report.response.is_some() => "response time",
         None => "service time",
     };
-    let axis = if report.script.is_some() { "the clock of the script" } else { "one axis of time" };
+
+    let axis = if report.script.is_some() {
+        "the clock of the script"
+    } else {
+        "one axis of time"
+    };
+
     let merged = if spans.len() < report.timeline.len() {
         " Intervals are merged for this plot: p50 is a mean of theirs, p99 and max are their highest."
     } else {
         ""
     };
+
     let pause = pauses.first().map_or(String::new(), |pause| {
         format!(
             " Shaded: no operation ended, for at least {} from {}.",
@@ -39,6 +47,7 @@ pub(super) fn section(report: &Report) -> String {
             duration(pause.from)
         )
     });
+
     format!(
         "<section>\n<figure class=\"timeline\">\n<figcaption>\n<h2>Over time</h2>\n\
          <p>Operations a second by outcome, and below them their {}, on {axis}.{pause}{merged}</p>\n</figcaption>\n\
@@ -51,12 +60,17 @@ pub(super) fn section(report: &Report) -> String {
 
 fn rates(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64) -> String {
     let offered = report.summary.offered_per_s.filter(|rate| rate.is_finite());
-    let most = spans.iter().map(|span| span.ops_per_s).fold(offered.unwrap_or(0.0), f64::max);
+    let most = spans
+        .iter()
+        .map(|span| span.ops_per_s)
+        .fold(offered.unwrap_or(0.0), f64::max);
     let axis = Rates::up_to(most, RATES);
     let styles = Style::of_classes(&report.classes);
     let shown = shown_classes(&report.classes);
+
     let phases = phases(report, seconds);
     let mut lines = shade_phases(&phases, RATES) + &shade(pauses, seconds, RATES);
+
     // Stack the classes from the bottom; those without a colour of their own are on top.
     let mut floor = vec![0.0; spans.len()];
     for place in &shown {
@@ -64,24 +78,47 @@ fn rates(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64) -> Stri
             .map(|(span, floor)| {
                 let bottom = *floor;
                 *floor += span.share(*place) * span.ops_per_s;
-                (span.from / seconds, span.to / seconds, axis.y(*floor), axis.y(bottom))
+
+                (
+                    span.from / seconds,
+                    span.to / seconds,
+                    axis.y(*floor),
+                    axis.y(bottom),
+                )
             })
             .collect();
+
         lines += &bands(&format!("{} area", styles[*place].css), &areas);
     }
+
     let rest: Vec<_> = (spans.iter().zip(&floor))
-        .map(|(span, floor)| (span.from / seconds, span.to / seconds, axis.y(span.ops_per_s), axis.y(*floor)))
+        .map(|(span, floor)| {
+            (
+                span.from / seconds,
+                span.to / seconds,
+                axis.y(span.ops_per_s),
+                axis.y(*floor),
+            )
+        })
         .filter(|(_, _, top, bottom)| bottom - top > 0.05)
         .collect();
+
     lines += &bands("rest area", &rest);
-    let outline: Vec<_> =
-        spans.iter().map(|span| (span.from / seconds, span.to / seconds, axis.y(span.ops_per_s))).collect();
+    let outline: Vec<_> = spans
+        .iter()
+        .map(|span| (span.from / seconds, span.to / seconds, axis.y(span.ops_per_s)))
+        .collect();
+
     lines += &levels("outline", &outline);
-    let mut legend: String =
-        shown.iter().map(|place| styles[*place].entry(&report.classes[*place].name)).collect();
+    let mut legend: String = shown
+        .iter()
+        .map(|place| styles[*place].entry(&report.classes[*place].name))
+        .collect();
+
     if !rest.is_empty() {
         legend += &Style::named("rest").entry("other outcomes");
     }
+
     let mut labels = label_of_pause(pauses, seconds, RATES) + &labels_of_phases(&phases);
     if let Some(offered) = offered {
         let y = axis.y(offered);
@@ -90,6 +127,7 @@ fn rates(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64) -> Stri
             &format!("<text class=\"name\" x=\"100%\" dx=\"8\" y=\"{y:.1}\" dy=\".32em\">offered</text>\n");
         legend += &Style::named("offered").entry("offered");
     }
+
     let plot = Plot {
         label: "Operations a second over time".to_owned(),
         description: describe(report, spans, pauses),
@@ -100,37 +138,64 @@ fn rates(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64) -> Stri
         up_title: "operations a second".to_owned(),
         lines,
         labels,
-        spots: spots(spans, seconds, &phases, |span| rates_of(span, &report.classes, &shown)),
+        spots: spots(spans, seconds, &phases, |span| {
+            rates_of(span, &report.classes, &shown)
+        }),
     };
+
     format!("<ul class=\"legend\">\n{legend}</ul>\n{}", plot.render())
 }
 
 fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kind: &str) -> String {
     let phases = phases(report, seconds);
     let timed: Vec<&Span> = spans.iter().filter(|span| span.is_timed()).collect();
-    let axis = Latencies::over(timed.iter().flat_map(|span| [span.p50, span.p99, span.max]), LATENCIES);
+    let axis = Latencies::over(
+        timed.iter().flat_map(|span| [span.p50, span.p99, span.max]),
+        LATENCIES,
+    );
+
     let lay = |figure: Figure| -> Vec<(f64, f64, f64)> {
-        timed.iter().map(|span| (span.from / seconds, span.to / seconds, axis.y(figure(span)))).collect()
+        timed
+            .iter()
+            .map(|span| (span.from / seconds, span.to / seconds, axis.y(figure(span))))
+            .collect()
     };
+
     let band: Vec<_> = (timed.iter())
-        .map(|span| (span.from / seconds, span.to / seconds, axis.y(span.p99), axis.y(span.p50)))
+        .map(|span| {
+            (
+                span.from / seconds,
+                span.to / seconds,
+                axis.y(span.p99),
+                axis.y(span.p50),
+            )
+        })
         .collect();
-    let series: [(&str, Figure); 3] =
-        [("max", |span| span.max), ("p99", |span| span.p99), ("p50", |span| span.p50)];
+
+    let series: [(&str, Figure); 3] = [
+        ("max", |span| span.max),
+        ("p99", |span| span.p99),
+        ("p50", |span| span.p50),
+    ];
+
     let mut lines =
         shade_phases(&phases, LATENCIES) + &shade(pauses, seconds, LATENCIES) + &bands("spread area", &band);
+
     let mut names = Vec::new();
     for (name, figure) in series {
         let levels_of = lay(figure);
         lines += &levels(&format!("{name} line"), &levels_of);
         names.extend(levels_of.last().map(|(_, _, y)| ((1.0, *y), name)));
     }
+
     super::plot::spread(&mut names, LATENCIES);
+
     let labels: String = (names.iter())
         .map(|((_, y), name)| {
             format!("<text class=\"name\" x=\"100%\" dx=\"8\" y=\"{y:.1}\" dy=\".32em\">{name}</text>\n")
         })
         .collect();
+
     let plot = Plot {
         label: format!("{kind} over time: p50, p99 and maximum"),
         description: describe_latency(spans),
@@ -143,7 +208,12 @@ fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kin
         labels,
         spots: spots(spans, seconds, &phases, latencies_of),
     };
-    let legend: String = series.iter().rev().map(|(name, _)| Style::named(name).entry(name)).collect();
+
+    let legend: String = series
+        .iter()
+        .rev()
+        .map(|(name, _)| Style::named(name).entry(name))
+        .collect();
     format!("<ul class=\"legend\">\n{legend}</ul>\n{}", plot.render())
 }
 
@@ -151,8 +221,10 @@ fn latencies(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64, kin
 type Figure = fn(&Span) -> u64;
 
 fn shade(pauses: &[Span], seconds: f64, height: f64) -> String {
-    let spans: Vec<_> =
-        pauses.iter().map(|pause| (pause.from / seconds, pause.to / seconds, 0.0, height)).collect();
+    let spans: Vec<_> = pauses
+        .iter()
+        .map(|pause| (pause.from / seconds, pause.to / seconds, 0.0, height))
+        .collect();
     bands("pause", &spans)
 }
 
@@ -161,8 +233,13 @@ fn label_of_pause(pauses: &[Span], seconds: f64, height: f64) -> String {
     let Some(pause) = pauses.first().filter(|pause| pause.seconds() > 0.03 * seconds) else {
         return String::new();
     };
-    let (x, anchor, dx) =
-        if pause.from > 0.25 * seconds { (pause.from, "end", -6) } else { (pause.to, "start", 6) };
+
+    let (x, anchor, dx) = if pause.from > 0.25 * seconds {
+        (pause.from, "end", -6)
+    } else {
+        (pause.to, "start", 6)
+    };
+
     format!(
         "<text class=\"name pause-name\" x=\"{:.2}%\" dx=\"{dx}\" y=\"{:.0}\" text-anchor=\"{anchor}\">nothing ended for at least {}</text>\n",
         100.0 * x / seconds,
@@ -187,7 +264,12 @@ fn phases(report: &Report, seconds: f64) -> Vec<(&str, f64, f64)> {
 /// Shades every other phase, so that the phases are distinguishable.
 fn shade_phases(phases: &[(&str, f64, f64)], height: f64) -> String {
     let every_other = phases.iter().skip(1).step_by(2);
-    bands("phase", &every_other.map(|(_, from, to)| (*from, *to, 0.0, height)).collect::<Vec<_>>())
+    bands(
+        "phase",
+        &every_other
+            .map(|(_, from, to)| (*from, *to, 0.0, height))
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// The names of the phases that are wide enough.
@@ -214,9 +296,21 @@ fn spots(
         let middle = f64::midpoint(span.from, span.to) / seconds;
         let phase = phases.iter().find(|(_, from, to)| (*from..*to).contains(&middle));
         let phase = phase.map_or(String::new(), |(name, ..)| format!(", {}", shortened(name, 60)));
-        let text = format!("{} to {}{phase}{}", duration(span.from), duration(span.to), figures(span));
-        HoverStrip { from: span.from / seconds, to: span.to / seconds, text }
+
+        let text = format!(
+            "{} to {}{phase}{}",
+            duration(span.from),
+            duration(span.to),
+            figures(span)
+        );
+
+        HoverStrip {
+            from: span.from / seconds,
+            to: span.to / seconds,
+            text,
+        }
     };
+
     spans.iter().map(spot).collect()
 }
 
@@ -229,6 +323,7 @@ fn rates_of(span: &Span, classes: &[ClassReport], shown: &[usize]) -> String {
             quantity(span.share(*place) * span.ops_per_s)
         );
     }
+
     text
 }
 
@@ -242,11 +337,22 @@ fn latencies_of(span: &Span) -> String {
 }
 
 fn describe(report: &Report, spans: &[Span], pauses: &[Span]) -> String {
-    let least = spans.iter().map(|span| span.ops_per_s).fold(f64::INFINITY, f64::min);
+    let least = spans
+        .iter()
+        .map(|span| span.ops_per_s)
+        .fold(f64::INFINITY, f64::min);
     let most = spans.iter().map(|span| span.ops_per_s).fold(0.0, f64::max);
+
     let pauses: String = (pauses.iter().take(5))
-        .map(|pause| format!(" No operation ended from {} to {}.", duration(pause.from), duration(pause.to)))
+        .map(|pause| {
+            format!(
+                " No operation ended from {} to {}.",
+                duration(pause.from),
+                duration(pause.to)
+            )
+        })
         .collect();
+
     format!(
         "Between {} and {} operations a second, {} over the whole run of {}.{pauses}",
         quantity(least),
@@ -257,12 +363,20 @@ fn describe(report: &Report, spans: &[Span], pauses: &[Span]) -> String {
 }
 
 fn describe_latency(spans: &[Span]) -> String {
-    let worst = spans.iter().max_by_key(|span| span.max).filter(|span| span.is_timed());
+    let worst = spans
+        .iter()
+        .max_by_key(|span| span.max)
+        .filter(|span| span.is_timed());
+
     worst.map_or_else(
         || "No operation was timed.".to_owned(),
         |span| {
-            let (from, to) = (duration(span.from), duration(span.to));
-            format!("The slowest operation, {}, ended between {from} and {to}.", latency(number(span.max)))
+            let from = duration(span.from);
+            let to = duration(span.to);
+            format!(
+                "The slowest operation, {}, ended between {from} and {to}.",
+                latency(number(span.max))
+            )
         },
     )
 }

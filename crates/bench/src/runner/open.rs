@@ -13,7 +13,8 @@ use tokio::{sync::Semaphore, task::JoinSet};
 use super::{Buffer, Phase, worker::DynWorker};
 use crate::{Late, Plan, plan::Schedule};
 
-/// An operation that starts within this time is on schedule, since the jitter of the scheduler is not a missed rate.
+/// An operation that starts within this time is on schedule, since the jitter of the scheduler is not a
+/// missed rate.
 const ON_SCHEDULE: Duration = Duration::from_millis(10);
 /// How long an operation waits for a worker with `Late::Drop`.
 const PATIENCE: Duration = Duration::from_millis(1);
@@ -28,23 +29,34 @@ pub(super) fn spawn(
 ) -> thread::JoinHandle<()> {
     let first = phase.next.load(Ordering::Relaxed);
     let seed = phase.seed ^ first;
+
     let arrivals = Arc::new(Arrivals {
-        queue: Mutex::new(Queue { schedule: plan.schedule(seed), next: first, end: phase.end }),
+        queue: Mutex::new(Queue {
+            schedule: plan.schedule(seed),
+            next: first,
+            end: phase.end,
+        }),
         due: Semaphore::new(0),
-        limit: phase.duration.map_or(u64::MAX, |limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
+        limit: phase.duration.map_or(u64::MAX, |limit| {
+            u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)
+        }),
     });
+
     let count = workers.len();
     for (id, worker) in workers.into_iter().enumerate() {
-        let (phase, arrivals) = (Arc::clone(phase), Arc::clone(&arrivals));
+        let phase = Arc::clone(phase);
+        let arrivals = Arc::clone(&arrivals);
         tasks.spawn(async move { run(&phase, &arrivals, id, worker, start, late).await });
     }
+
     let phase = Arc::clone(phase);
-    // The pacer needs its own thread: Tokio's timers have a resolution of a millisecond, and run late while all workers
-    // are busy.
+    // The pacer needs its own thread: Tokio's timers have a resolution of a millisecond, and run late while
+    // all workers are busy.
     thread::spawn(move || pace(&phase, &arrivals, plan, seed, start, first, count))
 }
 
-/// The operations that are due. Workers take them in order. Only their number is stored, however late they are.
+/// The operations that are due. Workers take them in order. Only their number is stored, however late they
+/// are.
 struct Arrivals {
     queue: Mutex<Queue>,
     /// One permit for each operation that is due and not yet taken.
@@ -66,6 +78,7 @@ impl Arrivals {
         if queue.next >= queue.end {
             return None;
         }
+
         let due = queue.schedule.next().filter(|due| *due < self.limit)?;
         queue.next += 1;
         Some((queue.next - 1, due))
@@ -86,6 +99,7 @@ async fn run(
             // Flush the buffer before waiting, so that the records become visible.
             buffer.flush(phase, id, phase.clock.now());
         }
+
         tokio::select! {
             biased;
             () = phase.stopped.notified() => break,
@@ -94,27 +108,37 @@ async fn run(
                 Err(_closed) => break,
             },
         }
+
         if phase.is_stopped() {
             break;
         }
+
         if phase.clock.now().since(start).as_nanos() >= u128::from(arrivals.limit) {
             // The time is up: operations that were due and have not started never will.
             break;
         }
-        let Some((index, due)) = arrivals.take() else { break };
+
+        let Some((index, due)) = arrivals.take() else {
+            break;
+        };
+
         phase.next.fetch_max(index + 1, Ordering::Relaxed);
         let due = start + Duration::from_nanos(due);
+
         let waited = phase.clock.now().since(due);
         if late == Late::Drop && waited > PATIENCE {
             phase.recorder.add_dropped(id);
             continue;
         }
+
         if waited <= ON_SCHEDULE {
             phase.recorder.add_on_schedule(id);
         }
+
         let (record, now) = worker.step(phase, id, index, Some(due)).await;
         buffer.push(phase, id, record, now);
     }
+
     buffer.flush(phase, id, phase.clock.now());
     worker
 }
@@ -127,8 +151,10 @@ fn pace(phase: &Phase, arrivals: &Arrivals, plan: Plan, seed: u64, start: Time, 
         if !wait_until(phase, start + Duration::from_nanos(due), plan.rate) {
             break;
         }
+
         phase.due.store(place, Ordering::Relaxed);
         arrivals.due.add_permits(1);
+
         let behind =
             place % 1_024 == 0 && phase.clock.now().since(start).as_nanos() >= u128::from(arrivals.limit);
         if behind {
@@ -138,27 +164,32 @@ fn pace(phase: &Phase, arrivals: &Arrivals, plan: Plan, seed: u64, start: Time, 
             break;
         }
     }
+
     arrivals.due.add_permits(workers);
 }
 
 /// Waits until `due`; returns `false` if the run was stopped.
 ///
-/// At low rates, the thread yields for the last moments instead of sleeping, so that an operation is released within
-/// microseconds. At higher rates, this would take a whole processor from the measured code. There, an operation is
-/// released up to 0.1 ms late, which its response time includes.
+/// At low rates, the thread yields for the last moments instead of sleeping, so that an operation is released
+/// within microseconds. At higher rates, this would take a whole processor from the measured code. There, an
+/// operation is released up to 0.1 ms late, which its response time includes.
 fn wait_until(phase: &Phase, due: Time, rate: f64) -> bool {
     /// A sleeping thread may wake up this much late.
     const SLACK: Duration = Duration::from_micros(100);
+
     const LONGEST: Duration = Duration::from_millis(50);
     const PRECISE_UP_TO: f64 = 2_000.0;
+
     loop {
         if phase.is_stopped() {
             return false;
         }
+
         let left = due.since(phase.clock.now());
         if left.is_zero() {
             return true;
         }
+
         if left > 2 * SLACK {
             thread::sleep((left - SLACK).min(LONGEST));
         } else if rate > PRECISE_UP_TO {

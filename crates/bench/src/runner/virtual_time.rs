@@ -25,11 +25,13 @@ pub(super) fn spawn(
             if index >= phase.end || phase.duration.is_some_and(|limit| due >= limit) || phase.is_stopped() {
                 break;
             }
+
             clock.set(origin + due);
             let id = usize::try_from(index).unwrap_or(usize::MAX) % workers.len();
             let (record, now) = workers[id].step(&phase, id, index, None).await;
             buffer.push(&phase, id, record, now);
         }
+
         buffer.flush(&phase, 0, phase.clock.now());
         workers.swap_remove(0)
     });

@@ -55,7 +55,10 @@ impl<W: Workload> DynWorkload for W {
     fn worker(self: Arc<Self>, id: usize) -> BoxFuture<'static, Result<Box<dyn DynWorker>, BoxError>> {
         Box::pin(async move {
             let state = Workload::worker(&*self, id).await?;
-            Ok(Box::new(Worker { workload: self, state }) as Box<dyn DynWorker>)
+            Ok(Box::new(Worker {
+                workload: self,
+                state,
+            }) as Box<dyn DynWorker>)
         })
     }
 
@@ -93,15 +96,27 @@ impl<W: Workload> DynWorker for Worker<W> {
         Box::pin(async move {
             let input = self.input(phase, index);
             let began = phase.clock.now();
+
             if let Some(due) = due {
                 self.workload.due(&mut self.state, due);
             }
+
             let output = self.workload.op(&mut self.state, &input).await;
             let now = phase.clock.now();
             let nanos = |since: Time| now.as_nanos().saturating_sub(since.as_nanos());
-            let timing = Timing { service: nanos(began), response: due.map(nanos) };
+            let timing = Timing {
+                service: nanos(began),
+                response: due.map(nanos),
+            };
             let class = self.settle(phase, id, index, input, output);
-            (Record { class, timing: index.is_multiple_of(phase.sample_every).then_some(timing) }, now)
+
+            (
+                Record {
+                    class,
+                    timing: index.is_multiple_of(phase.sample_every).then_some(timing),
+                },
+                now,
+            )
         })
     }
 }
@@ -121,11 +136,13 @@ impl<W: Workload> Worker<W> {
             let mut digest = digest.lock();
             *digest = digest.wrapping_add(hasher.finish());
         }
+
         let outcome = self.workload.settle(&mut self.state, input, output);
         let class = outcome.class();
         if let Outcome::Error(class, message) = outcome {
             phase.recorder.add_message(id, class, message);
         }
+
         class
     }
 }

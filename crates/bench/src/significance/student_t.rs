@@ -13,27 +13,36 @@ pub(super) fn critical_value(alpha: f64, freedom: f64) -> f64 {
     while two_sided_p(high, freedom) > alpha && high < f64::MAX / 4.0 {
         high *= 2.0;
     }
+
     let mut low = 0.0;
     // Bisect until about the last digit.
     for _ in 0..50 {
         let middle = f64::midpoint(low, high);
-        if two_sided_p(middle, freedom) > alpha { low = middle } else { high = middle }
+        if two_sided_p(middle, freedom) > alpha {
+            low = middle;
+        } else {
+            high = middle;
+        }
     }
+
     high
 }
 
-/// The regularized incomplete beta function, computed by the continued fraction of the NIST Handbook of Mathematical
-/// Functions, 8.17.22, on the side where it converges quickly.
+/// The regularized incomplete beta function, computed by the continued fraction of the NIST Handbook of
+/// Mathematical Functions, 8.17.22, on the side where it converges quickly.
 fn regularized_beta(a: f64, b: f64, x: f64) -> f64 {
     if x <= 0.0 {
         return 0.0;
     }
+
     if x >= 1.0 {
         return 1.0;
     }
+
     if x > (a + 1.0) / (a + b + 2.0) {
         return 1.0 - regularized_beta(b, a, 1.0 - x);
     }
+
     let log_factor = a * x.ln() + b * (-x).ln_1p() + ln_gamma(a + b) - ln_gamma(a) - ln_gamma(b);
     log_factor.exp() / (a * fraction(a, b, x))
 }
@@ -41,7 +50,11 @@ fn regularized_beta(a: f64, b: f64, x: f64) -> f64 {
 /// Evaluates `1 + d1 / (1 + d2 / (1 + ..))` by Lentz's method.
 fn fraction(a: f64, b: f64, x: f64) -> f64 {
     const TINY: f64 = 1e-300;
-    let (mut value, mut c, mut d) = (1.0, 1.0, 0.0);
+
+    let mut value = 1.0;
+    let mut c = 1.0;
+
+    let mut d = 0.0;
     for i in 1..1000 {
         let m = f64::from(i / 2);
         let term = if i % 2 == 0 {
@@ -49,22 +62,26 @@ fn fraction(a: f64, b: f64, x: f64) -> f64 {
         } else {
             -(a + m) * (a + b + m) * x / ((a + 2.0 * m) * (a + 2.0 * m + 1.0))
         };
+
         d = 1.0 + term * d;
         d = if d == 0.0 { 1.0 / TINY } else { 1.0 / d };
         c = 1.0 + term / c;
+
         if c == 0.0 {
             c = TINY;
         }
+
         value *= c * d;
         if (c * d - 1.0).abs() < 1e-15 {
             break;
         }
     }
+
     value
 }
 
-/// The logarithm of the gamma function of a positive number. It uses the recurrence to increase the argument until
-/// Stirling's series is exact.
+/// The logarithm of the gamma function of a positive number. It uses the recurrence to increase the argument
+/// until Stirling's series is exact.
 fn ln_gamma(x: f64) -> f64 {
     let mut shift = 0.0;
     let mut x = x;
@@ -72,6 +89,7 @@ fn ln_gamma(x: f64) -> f64 {
         shift += x.ln();
         x += 1.0;
     }
+
     let inverse = 1.0 / x;
     let square = inverse * inverse;
     let series = inverse * (1.0 / 12.0 - square * (1.0 / 360.0 - square * (1.0 / 1260.0 - square / 1680.0)));
@@ -95,7 +113,10 @@ mod tests {
             (0.05, 1e6, 1.959_966),
         ] {
             let found = critical_value(alpha, freedom);
-            assert!((found - expected).abs() < 2e-6, "alpha {alpha}, freedom {freedom}: {found}");
+            assert!(
+                (found - expected).abs() < 2e-6,
+                "alpha {alpha}, freedom {freedom}: {found}"
+            );
         }
     }
 
@@ -110,6 +131,7 @@ mod tests {
                 two_sided_p(t, freedom) > two_sided_p(t + 0.1, freedom)
             }));
         }
+
         // With one degree of freedom, this is the Cauchy distribution.
         assert!((two_sided_p(1.0, 1.0) - 0.5).abs() < 1e-12);
     }

@@ -11,18 +11,24 @@ use testkit::SplitMix64;
 fn text_equals_that_of_the_java_class() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hgrm");
     let differing = differing(&folder.join("cases.txt"), &folder.join("golden"));
-    assert!(differing.is_empty(), "other text than the Java class: {differing:?}");
+    assert!(
+        differing.is_empty(),
+        "other text than the Java class: {differing:?}"
+    );
 }
 
 #[test]
 fn no_case_lacks_a_golden_file_and_no_file_a_case() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hgrm");
-    let mut expected: Vec<_> =
-        cases(&folder.join("cases.txt")).into_iter().map(|case| format!("{}.hgrm", case.name)).collect();
+    let mut expected: Vec<_> = cases(&folder.join("cases.txt"))
+        .into_iter()
+        .map(|case| format!("{}.hgrm", case.name))
+        .collect();
     let mut found: Vec<_> = fs::read_dir(folder.join("golden"))
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
+
     expected.sort();
     found.sort();
     assert_eq!(found, expected);
@@ -44,9 +50,15 @@ fn counts_beyond_double_precision_end() {
     for (value, count) in [(10, u64::MAX / 4), (20, 1), (30, 1)] {
         histogram.record_n(value, count).unwrap();
     }
+
     let mut text = Vec::new();
     write_hgrm(&mut text, &histogram, 1.0).unwrap();
-    assert!(String::from_utf8(text).unwrap().contains("      30.000 1.000000000000 4611686018427387905\n"));
+
+    assert!(
+        String::from_utf8(text)
+            .unwrap()
+            .contains("      30.000 1.000000000000 4611686018427387905\n")
+    );
 }
 
 /// The names of the cases whose text differs from the file of the same name in `golden`.
@@ -57,7 +69,12 @@ fn differing(case_file: &Path, golden: &Path) -> Vec<String> {
         let file: PathBuf = golden.join(format!("{}.hgrm", case.name));
         text != fs::read(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
     };
-    cases(case_file).into_iter().filter(is_different).map(|case| case.name).collect()
+
+    cases(case_file)
+        .into_iter()
+        .filter(is_different)
+        .map(|case| case.name)
+        .collect()
 }
 
 struct Case {
@@ -69,19 +86,28 @@ struct Case {
 /// Reads a case file. Its header describes the operations.
 fn cases(path: &Path) -> Vec<Case> {
     let text = fs::read_to_string(path).unwrap();
-    let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
+    let lines = text
+        .lines()
+        .filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
+
     lines
         .map(|line| {
             let words: Vec<&str> = line.split_whitespace().collect();
             let [name, low, high, digits, scale, operations @ ..] = words.as_slice() else {
                 panic!("too few words: {line}");
             };
+
             let mut histogram =
                 Histogram::new_with_bounds(number(low), number(high), digits.parse().unwrap()).unwrap();
             for operation in operations {
                 record(&mut histogram, operation);
             }
-            Case { name: (*name).to_owned(), unit_scale: scale.parse().unwrap(), histogram }
+
+            Case {
+                name: (*name).to_owned(),
+                unit_scale: scale.parse().unwrap(),
+                histogram,
+            }
         })
         .collect()
 }

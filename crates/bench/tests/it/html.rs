@@ -41,12 +41,23 @@ fn a_page_loads_nothing() {
     for (name, mut report) in all() {
         report.config.clear();
         let page = render(&report).to_lowercase();
-        for outside in ["http:", "https:", "src=", "@import", "url(", "//cdn", "<iframe", "<object", "<base"]
-        {
+
+        for outside in [
+            "http:", "https:", "src=", "@import", "url(", "//cdn", "<iframe", "<object", "<base",
+        ] {
             assert!(!page.contains(outside), "{name}: {outside}");
         }
-        assert_eq!(page.matches("href=").count(), page.matches("href=\"data:,\"").count(), "{name}");
-        assert!(page.contains("content-security-policy\" content=\"default-src 'none';"), "{name}");
+
+        assert_eq!(
+            page.matches("href=").count(),
+            page.matches("href=\"data:,\"").count(),
+            "{name}"
+        );
+
+        assert!(
+            page.contains("content-security-policy\" content=\"default-src 'none';"),
+            "{name}"
+        );
     }
 }
 
@@ -57,10 +68,15 @@ fn every_point_lies_in_its_plot() {
         for plot in page.split("<svg class=\"lines\"").skip(1) {
             let plot = &plot[..plot.find("</svg>").unwrap()];
             let height: f64 = attribute(plot, "height").parse().unwrap();
+
             for data in plot.split(" d=\"").skip(1) {
                 let data = &data[..data.find('"').unwrap()];
-                let across: Vec<f64> =
-                    coordinates(data).iter().filter(|(way, _)| *way == 'x').map(|(_, x)| *x).collect();
+                let across: Vec<f64> = coordinates(data)
+                    .iter()
+                    .filter(|(way, _)| *way == 'x')
+                    .map(|(_, x)| *x)
+                    .collect();
+
                 assert!(data.ends_with('z') || across.is_sorted(), "{name}: {data}");
                 for (command, x_or_y) in coordinates(data) {
                     let most = if command == 'y' { height } else { 1_000.0 };
@@ -68,7 +84,12 @@ fn every_point_lies_in_its_plot() {
                 }
             }
         }
-        for x in page.split("x=\"").skip(1).filter_map(|rest| rest.split_once("%\"")?.0.parse::<f64>().ok()) {
+
+        for x in page
+            .split("x=\"")
+            .skip(1)
+            .filter_map(|rest| rest.split_once("%\"")?.0.parse::<f64>().ok())
+        {
             assert!((0.0..=100.0).contains(&x), "{name}: {x} %");
         }
     }
@@ -91,12 +112,14 @@ fn text_of_a_report_stays_text() {
     ] {
         *text = hostile.to_owned();
     }
+
     report.classes[2].messages[0] = hostile.to_owned();
     report.facts[0].value = hostile.to_owned();
     report.invariants[0].detail = hostile.to_owned();
     report.machine.cpu = Some(hostile.to_owned());
     report.summary.input_digest = Some(hostile.to_owned());
     report.config.insert(hostile.to_owned(), hostile.to_owned());
+
     let page = render(&report);
     check_tags(&page).unwrap();
     assert_eq!(page.matches("<script>").count(), 1);
@@ -125,7 +148,10 @@ fn an_open_loop_shows_response_and_service_time_and_the_stall() {
         "client used 12.50 % of 2 processors",
         "Reading the clock takes 12.0 ns",
     ] {
-        assert!(page.to_lowercase().contains(&said.to_lowercase()), "{said:?} is not in {page}");
+        assert!(
+            page.to_lowercase().contains(&said.to_lowercase()),
+            "{said:?} is not in {page}"
+        );
     }
 }
 
@@ -133,7 +159,14 @@ fn an_open_loop_shows_response_and_service_time_and_the_stall() {
 fn a_closed_loop_says_that_it_knows_service_time_only() {
     let page = text_of(&closed());
     // Once each with the key figures, the plot and the table.
-    assert_eq!(page.to_lowercase().matches("closed loop: service time only").count(), 3, "{page}");
+    assert_eq!(
+        page.to_lowercase()
+            .matches("closed loop: service time only")
+            .count(),
+        3,
+        "{page}"
+    );
+
     assert!(page.contains("with 4 workers in a closed loop"), "{page}");
     let figures = &page[..page.find("Words used here").unwrap()];
     assert!(!figures.to_lowercase().contains("response"), "{figures}");
@@ -147,8 +180,10 @@ fn a_broken_invariant_comes_before_any_figure() {
         held: false,
         detail: "3 and 4".to_owned(),
     });
+
     let page = text_of(&report);
-    let (warning, figure) = (page.find("Invariant broken").unwrap(), page.find("Throughput").unwrap());
+    let warning = page.find("Invariant broken").unwrap();
+    let figure = page.find("Throughput").unwrap();
     assert!(warning < figure);
     assert!(page.contains("1 of 2"));
     assert!(page.contains("broken sums agree 3 and 4"), "{page}");
@@ -178,20 +213,27 @@ fn only_a_part_being_timed_is_said() {
 fn text_of(report: &Report) -> String {
     let page = render(report);
     let body = &page[page.find("<main>").unwrap()..page.find("<script>").unwrap()];
+
     let mut text = String::new();
     for piece in body.split('<').skip(1) {
         let (tag, behind) = piece.split_once('>').unwrap();
-        let within_line =
-            ["strong", "/strong", "span", "/span"].iter().any(|name| tag.split(' ').next() == Some(name));
+        let within_line = ["strong", "/strong", "span", "/span"]
+            .iter()
+            .any(|name| tag.split(' ').next() == Some(name));
         text.push_str(if within_line { "" } else { " " });
         text.push_str(behind);
     }
-    let text = text.replace('\u{a0}', " ").replace("&lt;", "<").replace("&gt;", ">").replace("&#8217;", "'");
+
+    let text = text
+        .replace('\u{a0}', " ")
+        .replace("&lt;", "<")
+        .replace("&gt;", ">")
+        .replace("&#8217;", "'");
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Checks that tags are closed in order, that attributes are quoted and unique, and that text contains no bare `<`, `>`
-/// or `&`.
+/// Checks that tags are closed in order, that attributes are quoted and unique, and that text contains no
+/// bare `<`, `>` or `&`.
 fn check_tags(page: &str) -> Result<(), String> {
     let mut open: Vec<&str> = Vec::new();
     let mut rest = page.strip_prefix("<!DOCTYPE html>").ok_or("no doctype")?;
@@ -201,6 +243,7 @@ fn check_tags(page: &str) -> Result<(), String> {
             tag_end(&rest[start..]).ok_or_else(|| format!("unclosed tag: {:.80}", &rest[start..]))? + start;
         let tag = &rest[start + 1..end];
         rest = &rest[end + 1..];
+
         if let Some(name) = tag.strip_prefix('/') {
             let opened = open.pop();
             if opened != Some(name) {
@@ -208,16 +251,25 @@ fn check_tags(page: &str) -> Result<(), String> {
             }
             continue;
         }
+
         let name = tag.split([' ', '/']).next().unwrap_or_default();
         check_attributes(tag[name.len()..].trim_end_matches('/'))?;
+
         if matches!(name, "style" | "script") {
-            let (_, behind) = rest.split_once(&format!("</{name}>")).ok_or("unclosed raw text")?;
+            let (_, behind) = rest
+                .split_once(&format!("</{name}>"))
+                .ok_or("unclosed raw text")?;
             rest = behind;
         } else if !tag.ends_with('/') && !matches!(name, "meta" | "link") {
             open.push(name);
         }
     }
-    if open.is_empty() { Ok(()) } else { Err(format!("never closed: {open:?}")) }
+
+    if open.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("never closed: {open:?}"))
+    }
 }
 
 fn tag_end(text: &str) -> Option<usize> {
@@ -230,27 +282,41 @@ fn tag_end(text: &str) -> Option<usize> {
 
 fn check_text(text: &str) -> Result<(), String> {
     let known = ["&amp;", "&lt;", "&gt;", "&quot;", "&#"];
-    let bare =
-        text.match_indices('&').find(|(at, _)| !known.iter().any(|entity| text[*at..].starts_with(entity)));
-    if text.contains('>') || bare.is_some() { Err(format!("bare character in {text:?}")) } else { Ok(()) }
+    let bare = text
+        .match_indices('&')
+        .find(|(at, _)| !known.iter().any(|entity| text[*at..].starts_with(entity)));
+
+    if text.contains('>') || bare.is_some() {
+        Err(format!("bare character in {text:?}"))
+    } else {
+        Ok(())
+    }
 }
 
 fn check_attributes(text: &str) -> Result<(), String> {
     let mut names = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        let (name, behind) = rest.split_once("=\"").ok_or_else(|| format!("unquoted: {rest:?}"))?;
-        let (value, behind) = behind.split_once('"').ok_or_else(|| format!("unended: {rest:?}"))?;
+        let (name, behind) = rest
+            .split_once("=\"")
+            .ok_or_else(|| format!("unquoted: {rest:?}"))?;
+        let (value, behind) = behind
+            .split_once('"')
+            .ok_or_else(|| format!("unended: {rest:?}"))?;
+
         check_text(value)?;
+
         if value.contains('<')
             || names.contains(&name)
             || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
         {
             return Err(format!("attribute {name:?} in {text:?}"));
         }
+
         names.push(name);
         rest = behind.trim_start();
     }
+
     Ok(())
 }
 
@@ -262,7 +328,11 @@ fn attribute<'a>(tag: &'a str, name: &str) -> &'a str {
 /// The numbers of a path, each with its axis: `x` or `y`.
 fn coordinates(path: &str) -> Vec<(char, f64)> {
     let mut found = Vec::new();
-    let starts = path.char_indices().filter(|(_, c)| c.is_ascii_alphabetic()).map(|(at, _)| at);
+    let starts = path
+        .char_indices()
+        .filter(|(_, c)| c.is_ascii_alphabetic())
+        .map(|(at, _)| at);
+
     let starts: Vec<usize> = starts.chain([path.len()]).collect();
     for command in starts.windows(2).map(|pair| &path[pair[0]..pair[1]]) {
         let directions = match &command[..1] {
@@ -270,8 +340,12 @@ fn coordinates(path: &str) -> Vec<(char, f64)> {
             "V" => "y",
             _ => "xy",
         };
-        let numbers = command[1..].split_whitespace().map(|number| number.parse::<f64>().unwrap());
+
+        let numbers = command[1..]
+            .split_whitespace()
+            .map(|number| number.parse::<f64>().unwrap());
         found.extend(directions.chars().zip(numbers));
     }
+
     found
 }

@@ -12,13 +12,22 @@ use bench::{
 use clock::{Clock, ManualClock, PreciseClock};
 
 const CLASSES: &[Class] = &[
-    Class { name: "even", kind: ClassKind::Success },
-    Class { name: "odd", kind: ClassKind::Rejected },
-    Class { name: "failed", kind: ClassKind::Error },
+    Class {
+        name: "even",
+        kind: ClassKind::Success,
+    },
+    Class {
+        name: "odd",
+        kind: ClassKind::Rejected,
+    },
+    Class {
+        name: "failed",
+        kind: ClassKind::Error,
+    },
 ];
 
-/// Draws a number, and reports whether it is even. Every `fail_every`th operation fails, and the first operation from
-/// `stall` on takes a second.
+/// Draws a number, and reports whether it is even. Every `fail_every`th operation fails, and the first
+/// operation from `stall` on takes a second.
 struct Draw {
     fail_every: u64,
     stall: Option<u64>,
@@ -49,7 +58,11 @@ impl Workload for Draw {
     }
 
     async fn worker(&self, id: usize) -> Result<usize, BoxError> {
-        if id == 99 { Err("worker 99 cannot connect".into()) } else { Ok(id) }
+        if id == 99 {
+            Err("worker 99 cannot connect".into())
+        } else {
+            Ok(id)
+        }
     }
 
     fn input(&self, index: u64, rng: &mut Rng) -> (u64, u64) {
@@ -74,7 +87,12 @@ impl Workload for Draw {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let settled = self.settled.load(Ordering::Relaxed);
         let held = settled == run.operations && !self.broken.load(Ordering::Relaxed);
-        vec![Invariant { name: "settled once".to_owned(), held, detail: format!("{settled} settled") }]
+
+        vec![Invariant {
+            name: "settled once".to_owned(),
+            held,
+            detail: format!("{settled} settled"),
+        }]
     }
 }
 
@@ -93,7 +111,14 @@ fn config() -> Config {
 }
 
 fn open(rate: f64, late: Late) -> Pacing {
-    Pacing::Open { plan: Plan { rate, arrivals: Arrivals::Constant, shape: Shape::Flat }, late }
+    Pacing::Open {
+        plan: Plan {
+            rate,
+            arrivals: Arrivals::Constant,
+            shape: Shape::Flat,
+        },
+        late,
+    }
 }
 
 fn report(workload: Draw, config: &Config) -> Report {
@@ -107,13 +132,31 @@ fn counts(report: &Report) -> Vec<u64> {
 
 #[test]
 fn every_operation_is_counted_once_in_every_view() {
-    let workload = Draw { fail_every: 10, ..Draw::new() };
-    let config = Config { warmup: Some(Amount::Requests(1_000)), concurrency: 5, ..config() };
+    let workload = Draw {
+        fail_every: 10,
+        ..Draw::new()
+    };
+
+    let config = Config {
+        warmup: Some(Amount::Requests(1_000)),
+        concurrency: 5,
+        ..config()
+    };
+
     let report = report(workload, &config);
     assert_eq!(report.summary.operations, 100_000);
     assert_eq!(counts(&report).iter().sum::<u64>(), 100_000);
     assert_eq!(counts(&report)[2], 10_000);
-    assert_eq!(report.timeline.iter().flat_map(|sample| &sample.counts).sum::<u64>(), 100_000);
+
+    assert_eq!(
+        report
+            .timeline
+            .iter()
+            .flat_map(|sample| &sample.counts)
+            .sum::<u64>(),
+        100_000
+    );
+
     assert_eq!(report.series.operations.iter().sum::<u64>(), 100_000);
     assert_eq!(report.service.as_ref().unwrap().count, 100_000);
     assert!((report.summary.error_rate - 0.1).abs() < 1e-9);
@@ -123,27 +166,57 @@ fn every_operation_is_counted_once_in_every_view() {
 
 #[test]
 fn the_seed_alone_decides_the_inputs() {
-    let of = |seed, concurrency| report(Draw::new(), &Config { seed, concurrency, ..config() });
-    let (one, eight, other) = (of(1, 1), of(1, 8), of(2, 8));
+    let of = |seed, concurrency| {
+        report(
+            Draw::new(),
+            &Config {
+                seed,
+                concurrency,
+                ..config()
+            },
+        )
+    };
+
+    let one = of(1, 1);
+    let eight = of(1, 8);
+    let other = of(2, 8);
     assert_eq!(one.summary.input_digest, eight.summary.input_digest);
     assert_eq!(counts(&one), counts(&eight));
     assert_ne!(one.summary.input_digest, other.summary.input_digest);
-    let warm = report(Draw::new(), &Config { warmup: Some(Amount::Requests(500)), ..config() });
+
+    let warm = report(
+        Draw::new(),
+        &Config {
+            warmup: Some(Amount::Requests(500)),
+            ..config()
+        },
+    );
     assert_eq!(warm.summary.input_digest, one.summary.input_digest);
 }
 
 #[test]
 fn some_are_timed_when_some_are_asked_for() {
-    let report = report(Draw::new(), &Config { sample_every: 64, ..config() });
+    let report = report(
+        Draw::new(),
+        &Config {
+            sample_every: 64,
+            ..config()
+        },
+    );
+
     assert_eq!(report.summary.operations, 100_000);
     assert_eq!(report.service.unwrap().count, 100_000_u64.div_ceil(64));
 }
 
-/// A run of ten seconds at 1,000/s with a stall of one second. The operations that were due during the stall wait
-/// between one second and zero, so the slowest 1 % of all operations wait at least 0.9 s.
+/// A run of ten seconds at 1,000/s with a stall of one second. The operations that were due during the stall
+/// wait between one second and zero, so the slowest 1 % of all operations wait at least 0.9 s.
 #[test]
 fn a_stall_shows_in_every_operation_that_it_held_up() {
-    let workload = Draw { stall: Some(5_000), ..Draw::new() };
+    let workload = Draw {
+        stall: Some(5_000),
+        ..Draw::new()
+    };
+
     let config = Config {
         pacing: open(1_000.0, Late::Queue),
         amount: Amount::Requests(10_000),
@@ -151,12 +224,17 @@ fn a_stall_shows_in_every_operation_that_it_held_up() {
         digest: false,
         ..config()
     };
+
     let mut report = report(workload, &config);
     let p99 = report.response.as_ref().unwrap().at(0.99).unwrap();
     assert!((855_000_000..945_000_000).contains(&p99), "response p99 {p99} ns");
+
     let service = report.service.as_ref().unwrap().at(0.99).unwrap();
     assert!(service < 5_000_000, "service p99 {service} ns");
-    assert_eq!((report.summary.operations, report.summary.planned), (10_000, Some(10_000)));
+    assert_eq!(
+        (report.summary.operations, report.summary.planned),
+        (10_000, Some(10_000))
+    );
     assert_eq!(report.judge(&[Threshold::rate_held(0.99)]), ExitStatus::Rate);
     assert_eq!(report.judge(&[Threshold::rate_held(0.5)]), ExitStatus::Ok);
 }
@@ -164,18 +242,42 @@ fn a_stall_shows_in_every_operation_that_it_held_up() {
 /// A closed loop times each operation separately, so a stall is a single slow operation.
 #[test]
 fn a_stall_in_a_closed_loop_is_one_slow_operation() {
-    let workload = Draw { stall: Some(50_000), ..Draw::new() };
-    let report = report(workload, &Config { concurrency: 1, digest: false, ..config() });
+    let workload = Draw {
+        stall: Some(50_000),
+        ..Draw::new()
+    };
+
+    let report = report(
+        workload,
+        &Config {
+            concurrency: 1,
+            digest: false,
+            ..config()
+        },
+    );
+
     let service = report.service.as_ref().unwrap();
     assert!(service.max_ns >= 990_000_000, "{}", service.max_ns);
-    assert!(service.at(0.9999).unwrap() < 500_000_000, "{}", service.at(0.9999).unwrap());
+
+    assert!(
+        service.at(0.9999).unwrap() < 500_000_000,
+        "{}",
+        service.at(0.9999).unwrap()
+    );
+
     assert!(service.at(0.5).unwrap() < 100_000, "{}", service.at(0.5).unwrap());
 }
 
 #[test]
 fn a_plan_that_cannot_be_kept_ends_in_time_and_says_so() {
     let amount = Amount::Duration(Duration::from_millis(300));
-    let config = Config { pacing: open(900e6, Late::Queue), amount, digest: false, ..config() };
+    let config = Config {
+        pacing: open(900e6, Late::Queue),
+        amount,
+        digest: false,
+        ..config()
+    };
+
     let summary = report(Draw::new(), &config).summary;
     assert!(summary.elapsed_s < 10.0, "{} s", summary.elapsed_s);
     assert!(summary.planned.unwrap() >= 260_000_000, "{:?}", summary.planned);
@@ -184,7 +286,11 @@ fn a_plan_that_cannot_be_kept_ends_in_time_and_says_so() {
 
 #[test]
 fn late_operations_are_dropped_and_counted_when_asked() {
-    let workload = Draw { stall: Some(500), ..Draw::new() };
+    let workload = Draw {
+        stall: Some(500),
+        ..Draw::new()
+    };
+
     let config = Config {
         pacing: open(1_000.0, Late::Drop),
         amount: Amount::Requests(2_000),
@@ -192,6 +298,7 @@ fn late_operations_are_dropped_and_counted_when_asked() {
         digest: false,
         ..config()
     };
+
     let summary = report(workload, &config).summary;
     assert_eq!(summary.operations + summary.dropped, 2_000);
     assert!(summary.dropped >= 900, "{} dropped", summary.dropped);
@@ -200,18 +307,33 @@ fn late_operations_are_dropped_and_counted_when_asked() {
 #[test]
 fn an_open_loop_by_time_ends_in_time_and_accounts_for_its_plan() {
     for arrivals in [Arrivals::Constant, Arrivals::Poisson] {
-        let plan = Plan { rate: 2_000.0, arrivals, shape: Shape::Flat };
+        let plan = Plan {
+            rate: 2_000.0,
+            arrivals,
+            shape: Shape::Flat,
+        };
+
         let config = Config {
-            pacing: Pacing::Open { plan, late: Late::Queue },
+            pacing: Pacing::Open {
+                plan,
+                late: Late::Queue,
+            },
             amount: Amount::Duration(Duration::from_millis(500)),
             concurrency: 4,
             ..config()
         };
+
         let summary = report(Draw::new(), &config).summary;
         // Operations that were due at the very end may not have started.
         let planned = summary.planned.unwrap();
         assert!((850..1_150).contains(&planned), "{planned}");
-        assert!((1..=planned).contains(&summary.operations), "{} of {planned}", summary.operations);
+
+        assert!(
+            (1..=planned).contains(&summary.operations),
+            "{} of {planned}",
+            summary.operations
+        );
+
         assert!((0.4..5.0).contains(&summary.elapsed_s), "{}", summary.elapsed_s);
     }
 }
@@ -220,12 +342,31 @@ fn an_open_loop_by_time_ends_in_time_and_accounts_for_its_plan() {
 fn virtual_time_moves_the_workloads_clock_and_nothing_else() {
     let of = |concurrency| {
         let clock = ManualClock::new();
-        let plan = Plan { rate: 1_000.0, arrivals: Arrivals::Poisson, shape: Shape::Flat };
-        let pacing = Pacing::Virtual { plan, clock: clock.clone() };
+        let plan = Plan {
+            rate: 1_000.0,
+            arrivals: Arrivals::Poisson,
+            shape: Shape::Flat,
+        };
+
+        let pacing = Pacing::Virtual {
+            plan,
+            clock: clock.clone(),
+        };
         let amount = Amount::Duration(Duration::from_secs(60));
-        let report = report(Draw::new(), &Config { pacing, amount, concurrency, ..config() });
+
+        let report = report(
+            Draw::new(),
+            &Config {
+                pacing,
+                amount,
+                concurrency,
+                ..config()
+            },
+        );
+
         (counts(&report), report.summary.input_digest, clock.now())
     };
+
     let (counts, _, end) = of(1);
     assert!((59_000..61_000).contains(&counts.iter().sum::<u64>()));
     assert!(end.as_nanos() > 59_900_000_000);
@@ -234,7 +375,10 @@ fn virtual_time_moves_the_workloads_clock_and_nothing_else() {
 
 #[test]
 fn a_broken_invariant_outweighs_every_threshold() {
-    let workload = Draw { broken: AtomicBool::new(true), ..Draw::new() };
+    let workload = Draw {
+        broken: AtomicBool::new(true),
+        ..Draw::new()
+    };
     let mut report = report(workload, &config());
     let thresholds = ["max<1ns".parse().unwrap()];
     assert_eq!(report.judge(&thresholds), ExitStatus::Invariant);
@@ -245,7 +389,15 @@ fn a_broken_invariant_outweighs_every_threshold() {
 
 #[test]
 fn a_worker_that_cannot_be_prepared_ends_the_run() {
-    let error = run(Draw::new(), &Config { concurrency: 100, ..config() }).unwrap_err();
+    let error = run(
+        Draw::new(),
+        &Config {
+            concurrency: 100,
+            ..config()
+        },
+    )
+    .unwrap_err();
+
     assert_eq!(error.to_string(), "worker 99 cannot connect");
 }
 
@@ -253,8 +405,20 @@ fn a_worker_that_cannot_be_prepared_ends_the_run() {
 fn memory_does_not_grow_with_operations() {
     let peak = |requests| {
         let amount = Amount::Requests(requests);
-        report(Draw::new(), &Config { amount, digest: false, ..config() }).summary.peak_rss_bytes.unwrap()
+        report(
+            Draw::new(),
+            &Config {
+                amount,
+                digest: false,
+                ..config()
+            },
+        )
+        .summary
+        .peak_rss_bytes
+        .unwrap()
     };
-    let (few, many) = (peak(20_000), peak(2_000_000));
+
+    let few = peak(20_000);
+    let many = peak(2_000_000);
     assert!(many < few + (4 << 20), "{few} then {many} bytes");
 }

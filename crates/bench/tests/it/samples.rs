@@ -11,6 +11,7 @@ use bench::{
 pub(crate) fn full() -> Report {
     let service = latency(9_000, 3.0, 900);
     let response = latency(9_000, 30.0, 900_000_000);
+
     let class = |name: &str, kind, count: u64, messages: &[&str]| ClassReport {
         name: name.to_owned(),
         kind,
@@ -19,6 +20,7 @@ pub(crate) fn full() -> Report {
         response: Some(latency(count, 20.0, 800_000_000)),
         messages: messages.iter().map(ToString::to_string).collect(),
     };
+
     Report {
         schema: SCHEMA_VERSION,
         benchmark: "rate-limiter".to_owned(),
@@ -60,29 +62,68 @@ pub(crate) fn full() -> Report {
             class("denied", ClassKind::Rejected, 2_500, &[]),
             class("timeout", ClassKind::Error, 500, &["no answer within 1 s"]),
         ],
-        stages: vec![StageReport { name: "delivery".to_owned(), latency: latency(9_000, 40.0, 2_000_000) }],
+        stages: vec![StageReport {
+            name: "delivery".to_owned(),
+            latency: latency(9_000, 40.0, 2_000_000),
+        }],
         script: Some(Script {
             latency: "response time".to_owned(),
             phases: [("healthy", 0.0, 5.0), ("down", 5.0, 10.0)]
-                .map(|(name, from_s, to_s)| ScriptPhase { name: name.to_owned(), from_s, to_s })
+                .map(|(name, from_s, to_s)| ScriptPhase {
+                    name: name.to_owned(),
+                    from_s,
+                    to_s,
+                })
                 .into(),
         }),
-        timeline: (1..=100).map(|tenth| sample(tenth, !(51..=60).contains(&tenth))).collect(),
-        series: Series { seconds: vec![0.1], operations: vec![100], mean_ns: vec![5.5], cpu_s: vec![0.01] },
-        harness: Harness { clock_ns: 12.0, noop_ns: 45.0, share: Some(0.1) },
-        ceilings: vec![Ceiling { name: "redis-benchmark".to_owned(), ops_per_s: 3_600.0 }],
-        facts: vec![Fact { name: "bytes a key".to_owned(), value: "48 B".to_owned() }],
+        timeline: (1..=100)
+            .map(|tenth| sample(tenth, !(51..=60).contains(&tenth)))
+            .collect(),
+        series: Series {
+            seconds: vec![0.1],
+            operations: vec![100],
+            mean_ns: vec![5.5],
+            cpu_s: vec![0.01],
+        },
+        harness: Harness {
+            clock_ns: 12.0,
+            noop_ns: 45.0,
+            share: Some(0.1),
+        },
+        ceilings: vec![Ceiling {
+            name: "redis-benchmark".to_owned(),
+            ops_per_s: 3_600.0,
+        }],
+        facts: vec![Fact {
+            name: "bytes a key".to_owned(),
+            value: "48 B".to_owned(),
+        }],
         invariants: vec![Invariant {
             name: "no key exceeds its quota".to_owned(),
             held: true,
             detail: "64 keys".to_owned(),
         }],
         thresholds: vec![
-            ThresholdResult { text: "p99<5ms".to_owned(), kept: false, found: Some(900_000_000.0) },
-            ThresholdResult { text: "error_rate<0.1".to_owned(), kept: true, found: Some(0.055) },
-            ThresholdResult { text: "throughput>1".to_owned(), kept: true, found: Some(900.0) },
+            ThresholdResult {
+                text: "p99<5ms".to_owned(),
+                kept: false,
+                found: Some(900_000_000.0),
+            },
+            ThresholdResult {
+                text: "error_rate<0.1".to_owned(),
+                kept: true,
+                found: Some(0.055),
+            },
+            ThresholdResult {
+                text: "throughput>1".to_owned(),
+                kept: true,
+                found: Some(900.0),
+            },
         ],
-        verdict: Verdict { exit_code: 3, text: "threshold crossed: p99<5ms does not hold".to_owned() },
+        verdict: Verdict {
+            exit_code: 3,
+            text: "threshold crossed: p99<5ms does not hold".to_owned(),
+        },
     }
 }
 
@@ -100,7 +141,10 @@ pub(crate) fn closed() -> Report {
     report.summary.error_rate = 0.0;
     report.config.insert("loop".to_owned(), "closed".to_owned());
     report.thresholds.clear();
-    report.verdict = Verdict { exit_code: 0, text: "ok".to_owned() };
+    report.verdict = Verdict {
+        exit_code: 0,
+        text: "ok".to_owned(),
+    };
     report
 }
 
@@ -108,14 +152,30 @@ pub(crate) fn closed() -> Report {
 pub(crate) fn empty() -> Report {
     let mut report = closed();
     report.service = None;
-    report.classes[0] = ClassReport { count: 0, service: None, ..report.classes[0].clone() };
+
+    report.classes[0] = ClassReport {
+        count: 0,
+        service: None,
+        ..report.classes[0].clone()
+    };
+
     report.timeline.clear();
     report.stages.clear();
     report.series = Series::default();
     report.harness = Harness::default();
     report.config = BTreeMap::new();
-    report.machine = Machine { os: String::new(), cpu: None, cpus: 1, load: None };
-    (report.ceilings, report.facts, report.invariants) = (Vec::new(), Vec::new(), Vec::new());
+
+    report.machine = Machine {
+        os: String::new(),
+        cpu: None,
+        cpus: 1,
+        load: None,
+    };
+
+    report.ceilings = Vec::new();
+    report.facts = Vec::new();
+    report.invariants = Vec::new();
+
     report.summary = Summary {
         operations: 0,
         planned: None,
@@ -127,7 +187,11 @@ pub(crate) fn empty() -> Report {
         input_digest: None,
         ..report.summary
     };
-    report.verdict = Verdict { exit_code: 130, text: "interrupted".to_owned() };
+
+    report.verdict = Verdict {
+        exit_code: 130,
+        text: "interrupted".to_owned(),
+    };
     report
 }
 
@@ -135,7 +199,9 @@ pub(crate) fn empty() -> Report {
 pub(crate) fn huge() -> Report {
     let mut report = full();
     let most = || Some(flat(u64::MAX, u64::MAX));
-    (report.service, report.response) = (most(), most());
+    report.service = most();
+    report.response = most();
+
     let class = |place: usize| ClassReport {
         name: format!("{place} {}", "long ".repeat(200)),
         kind: [ClassKind::Success, ClassKind::Rejected, ClassKind::Error][place % 3],
@@ -144,7 +210,9 @@ pub(crate) fn huge() -> Report {
         response: most(),
         messages: vec!["message ".repeat(1_000); 3],
     };
+
     report.classes = (0..30).map(class).collect();
+
     report.timeline = (1..=28_000)
         .map(|second| Sample {
             at_s: f64::from(second),
@@ -155,6 +223,7 @@ pub(crate) fn huge() -> Report {
             max_ns: u64::MAX,
         })
         .collect();
+
     report.summary.operations = u64::MAX;
     report.summary.planned = Some(u64::MAX);
     report.summary.dropped = u64::MAX;
@@ -162,7 +231,9 @@ pub(crate) fn huge() -> Report {
     report.summary.offered_per_s = Some(1e300);
     report.summary.elapsed_s = 1e12;
     report.summary.peak_rss_bytes = Some(u64::MAX);
-    report.config.insert("store".to_owned(), "redis://127.0.0.1:7000,".repeat(10_000));
+    report
+        .config
+        .insert("store".to_owned(), "redis://127.0.0.1:7000,".repeat(10_000));
     report.verdict.text = "why ".repeat(10_000);
     report
 }
@@ -172,8 +243,16 @@ pub(crate) fn zero_latencies() -> Report {
     let mut report = closed();
     report.service = Some(flat(1, 0));
     report.classes[0].service = Some(flat(1, 0));
-    report.timeline =
-        vec![Sample { at_s: 0.1, ops_per_s: 10.0, counts: vec![1], p50_ns: 0, p99_ns: 0, max_ns: 0 }];
+
+    report.timeline = vec![Sample {
+        at_s: 0.1,
+        ops_per_s: 10.0,
+        counts: vec![1],
+        p50_ns: 0,
+        p99_ns: 0,
+        max_ns: 0,
+    }];
+
     report
 }
 
@@ -191,17 +270,20 @@ pub(crate) fn no_numbers() -> Report {
     ] {
         *figure = f64::NAN;
     }
+
     report.timeline[3].at_s = f64::NAN;
     report.timeline[5].ops_per_s = f64::INFINITY;
     report.summary.on_schedule = Some(f64::INFINITY);
     report.summary.offered_per_s = Some(f64::NEG_INFINITY);
     report.thresholds[0].found = Some(f64::NAN);
     report.machine.load = Some(f64::INFINITY);
+
     if let Some(service) = &mut report.service {
         service.mean_ns = f64::NAN;
         service.stdev_ns = f64::INFINITY;
         service.spectrum[4].quantile = f64::NAN;
     }
+
     if let Some(response) = &mut report.response {
         response.percentiles[2].quantile = f64::NAN;
     }
@@ -220,20 +302,27 @@ fn sample(tenth: u32, busy: bool) -> Sample {
     }
 }
 
-/// A distribution from `least` to `most`, in which each nine is slower than the previous one by a constant factor.
+/// A distribution from `least` to `most`, in which each nine is slower than the previous one by a constant
+/// factor.
 fn latency(count: u64, least: f64, most: u64) -> Latency {
     let nines = (count as f64).log10();
     let at = |quantile: f64| {
         let share = (-(1.0 - quantile).log10() / nines).min(1.0);
-        Quantile { quantile, ns: (least * (most as f64 / least).powf(share)) as u64 }
+        Quantile {
+            quantile,
+            ns: (least * (most as f64 / least).powf(share)) as u64,
+        }
     };
+
     Latency {
         count,
         mean_ns: 2.0 * least,
         stdev_ns: least,
         min_ns: least as u64,
         max_ns: most,
-        percentiles: [0.0, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999, 0.99999, 1.0].map(at).to_vec(),
+        percentiles: [0.0, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999, 0.99999, 1.0]
+            .map(at)
+            .to_vec(),
         spectrum: (0..=(10.0 * nines) as i32)
             .map(|step| 1.0 - 10_f64.powf(f64::from(-step) / 10.0))
             .chain([1.0])
@@ -248,5 +337,13 @@ fn flat(count: u64, ns: u64) -> Latency {
     for point in flat.percentiles.iter_mut().chain(&mut flat.spectrum) {
         point.ns = ns;
     }
-    Latency { count, mean_ns: ns as f64, stdev_ns: 0.0, min_ns: ns, max_ns: ns, ..flat }
+
+    Latency {
+        count,
+        mean_ns: ns as f64,
+        stdev_ns: 0.0,
+        min_ns: ns,
+        max_ns: ns,
+        ..flat
+    }
 }

@@ -18,7 +18,10 @@ fn schema() -> Value {
 /// The violations of the schema in `report`.
 fn faults(report: &Value) -> Vec<String> {
     let validator = jsonschema::draft202012::new(&schema()).unwrap();
-    validator.iter_errors(report).map(|error| format!("{}: {error}", error.instance_path())).collect()
+    validator
+        .iter_errors(report)
+        .map(|error| format!("{}: {error}", error.instance_path()))
+        .collect()
 }
 
 #[test]
@@ -52,8 +55,17 @@ fn reports_of_runs_are_valid_however_little_was_run() {
             progress: Progress::Quiet,
             clock: PreciseClock::new(),
         };
+
         let run = run(Nothing, &config).unwrap();
-        let mut report = Report::new("nothing", "1.0.0", Nothing.classes(), &config, &run, Machine::this());
+        let mut report = Report::new(
+            "nothing",
+            "1.0.0",
+            Nothing.classes(),
+            &config,
+            &run,
+            Machine::this(),
+        );
+
         report.harness = calibrate::calibrate(&config).unwrap().with_run(&config, &run);
         report.judge(&["p99<5ms".parse().unwrap()]);
         assert_eq!(faults(&serde_json::to_value(&report).unwrap()), [] as [String; 0]);
@@ -66,10 +78,14 @@ fn the_schema_and_a_full_report_have_the_same_fields() {
     let schema = schema();
     let mut described = BTreeSet::new();
     fields_of_schema(&schema, &schema, "", &mut described);
+
     let mut written = BTreeSet::new();
     fields_of_value(&serde_json::to_value(full()).unwrap(), "", &mut written);
     assert_eq!(described, written);
-    assert!(described.contains("/classes/*/response/spectrum/*/ns"), "{described:?}");
+    assert!(
+        described.contains("/classes/*/response/spectrum/*/ns"),
+        "{described:?}"
+    );
 }
 
 #[test]
@@ -77,24 +93,44 @@ fn every_field_is_required_and_explained_and_no_other_is_allowed() {
     fn check(schema: &Value, place: &str) {
         if let Some(properties) = schema["properties"].as_object() {
             assert_eq!(schema["additionalProperties"], false, "{place}");
-            let required: BTreeSet<&str> =
-                schema["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
-            assert_eq!(required, properties.keys().map(String::as_str).collect(), "{place}");
+
+            let required: BTreeSet<&str> = schema["required"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter_map(Value::as_str)
+                .collect();
+
+            assert_eq!(
+                required,
+                properties.keys().map(String::as_str).collect(),
+                "{place}"
+            );
+
             for (name, property) in properties {
                 let explained = property["description"].is_string() || property["$ref"].is_string();
                 assert!(explained, "{place}/{name}");
-                let has_unit =
-                    |unit: &str| property["description"].as_str().is_some_and(|text| text.contains(unit));
-                for (ending, unit) in
-                    [("_bytes", "in bytes"), ("elapsed_s", "in seconds"), ("mean_ns", "in nanoseconds")]
-                {
+
+                let has_unit = |unit: &str| {
+                    property["description"]
+                        .as_str()
+                        .is_some_and(|text| text.contains(unit))
+                };
+
+                for (ending, unit) in [
+                    ("_bytes", "in bytes"),
+                    ("elapsed_s", "in seconds"),
+                    ("mean_ns", "in nanoseconds"),
+                ] {
                     assert!(!name.ends_with(ending) || has_unit(unit), "{place}/{name}");
                 }
             }
         }
     }
+
     let schema = schema();
     check(&schema, "");
+
     for (name, definition) in schema["$defs"].as_object().unwrap() {
         check(definition, name);
     }
@@ -113,12 +149,17 @@ fn whatever_is_wrong_is_found() {
         ("/verdict/exit_code", 7.into()),
         ("/config/seed", 1.into()),
     ];
+
     for (place, wrong) in changes {
         let mut report = serde_json::to_value(full()).unwrap();
         *report.pointer_mut(place).unwrap() = wrong;
         let faults = faults(&report);
-        assert!(faults.iter().any(|fault| fault.starts_with(place)), "{place}: {faults:?}");
+        assert!(
+            faults.iter().any(|fault| fault.starts_with(place)),
+            "{place}: {faults:?}"
+        );
     }
+
     let mut report = serde_json::to_value(full()).unwrap();
     report["summary"]["latency"] = 1.into();
     assert_eq!(faults(&report).len(), 1);
@@ -129,6 +170,7 @@ fn whatever_is_wrong_is_found() {
 fn the_version_is_that_of_the_code_and_can_be_read_from_any_form() {
     assert_eq!(schema()["properties"]["schema"]["const"], SCHEMA_VERSION);
     assert_eq!(schema()["$id"], format!("urn:bench:report:{SCHEMA_VERSION}"));
+
     for other in [0, SCHEMA_VERSION + 1] {
         let mut report = serde_json::to_value(full()).unwrap();
         report["schema"] = other.into();
@@ -144,9 +186,19 @@ fn the_version_is_that_of_the_code_and_can_be_read_from_any_form() {
 fn a_figure_that_is_no_number_does_not_pass_for_one() {
     let value = serde_json::to_value(no_numbers()).unwrap();
     let faults = faults(&value);
-    for place in ["/summary/ops_per_s", "/ceilings/0/ops_per_s", "/service/mean_ns", "/harness/noop_ns"] {
-        assert!(faults.iter().any(|fault| fault.starts_with(place)), "{place}: {faults:?}");
+
+    for place in [
+        "/summary/ops_per_s",
+        "/ceilings/0/ops_per_s",
+        "/service/mean_ns",
+        "/harness/noop_ns",
+    ] {
+        assert!(
+            faults.iter().any(|fault| fault.starts_with(place)),
+            "{place}: {faults:?}"
+        );
     }
+
     serde_json::from_value::<Report>(value).unwrap_err();
 }
 
@@ -155,12 +207,15 @@ fn fields_of_schema(root: &Value, schema: &Value, place: &str, fields: &mut BTre
         let target = root.pointer(reference.trim_start_matches('#')).unwrap();
         fields_of_schema(root, target, place, fields);
     }
+
     for option in schema["anyOf"].as_array().into_iter().flatten() {
         fields_of_schema(root, option, place, fields);
     }
+
     if schema["items"].is_object() {
         fields_of_schema(root, &schema["items"], &format!("{place}/*"), fields);
     }
+
     for (name, property) in schema["properties"].as_object().into_iter().flatten() {
         let place = format!("{place}/{name}");
         fields.insert(place.clone());
@@ -180,7 +235,9 @@ fn fields_of_value(value: &Value, place: &str, fields: &mut BTreeSet<String>) {
             }
         }
         Value::Array(items) => {
-            items.iter().for_each(|item| fields_of_value(item, &format!("{place}/*"), fields));
+            items
+                .iter()
+                .for_each(|item| fields_of_value(item, &format!("{place}/*"), fields));
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
@@ -194,7 +251,16 @@ impl Workload for Nothing {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[Class { name: "done", kind: ClassKind::Success }, Class { name: "never", kind: ClassKind::Error }]
+        &[
+            Class {
+                name: "done",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "never",
+                kind: ClassKind::Error,
+            },
+        ]
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {

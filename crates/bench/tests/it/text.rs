@@ -9,22 +9,37 @@ fn columns_with_long_names_stand_apart_and_in_line() {
     let mut report = full();
     "spacing of departures".clone_into(&mut report.stages[0].name);
     let text = report.to_string();
-    let mut lines = text.lines().skip_while(|line| !line.ends_with("  spacing of departures"));
+    let mut lines = text
+        .lines()
+        .skip_while(|line| !line.ends_with("  spacing of departures"));
     let head = lines.next().unwrap();
     let rows: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-    assert!(rows.len() > 5 && rows.iter().all(|row| row.chars().count() == head.len()), "{text}");
+
+    assert!(
+        rows.len() > 5 && rows.iter().all(|row| row.chars().count() == head.len()),
+        "{text}"
+    );
 }
 
 /// The text before the first section.
 fn beginning(report: &Report) -> String {
-    report.to_string().split("\n\noutcomes\n").next().unwrap().to_owned()
+    report
+        .to_string()
+        .split("\n\noutcomes\n")
+        .next()
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
 fn a_report_begins_with_the_verdict_and_three_figures() {
     let text = beginning(&closed());
     let lines: Vec<_> = text.lines().filter(|line| !line.is_empty()).collect();
-    assert_eq!(lines[0], "OK  rate-limiter: the run is complete, and its invariant held");
+    assert_eq!(
+        lines[0],
+        "OK  rate-limiter: the run is complete, and its invariant held"
+    );
+
     for (line, begins) in lines[1..].iter().zip([
         "  throughput   900/s ",
         "  p99 latency  ",
@@ -32,6 +47,7 @@ fn a_report_begins_with_the_verdict_and_three_figures() {
     ]) {
         assert!(line.starts_with(begins), "{text}");
     }
+
     assert_eq!(lines.len(), 4, "{text}");
 }
 
@@ -40,9 +56,16 @@ fn a_run_that_was_not_correct_begins_with_what_broke_and_no_figure() {
     let mut report = closed();
     report.invariants[0].held = false;
     report.judge(&[]);
+
     let text = beginning(&report);
-    assert!(text.starts_with("FAILED  rate-limiter: the run was not correct"), "{text}");
-    assert!(text.ends_with("  broken       no key exceeds its quota: 64 keys"), "{text}");
+    assert!(
+        text.starts_with("FAILED  rate-limiter: the run was not correct"),
+        "{text}"
+    );
+    assert!(
+        text.ends_with("  broken       no key exceeds its quota: 64 keys"),
+        "{text}"
+    );
     assert!(!text.contains("throughput"), "{text}");
 }
 

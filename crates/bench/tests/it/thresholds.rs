@@ -24,20 +24,31 @@ fn what_was_not_measured_keeps_no_threshold() {
     // A closed loop has no plan, so no rate.
     assert_eq!(judged(&mut report, "rate>=0"), ExitStatus::Rate);
     report.service = None;
+
     for threshold in ["p99<1h", "p50>=0s", "max<1h", "mean<1h"] {
-        assert_eq!(judged(&mut report, threshold), ExitStatus::Threshold, "{threshold}");
-        assert_eq!((report.thresholds[0].kept, report.thresholds[0].found), (false, None), "{threshold}");
+        assert_eq!(
+            judged(&mut report, threshold),
+            ExitStatus::Threshold,
+            "{threshold}"
+        );
+
+        assert_eq!(
+            (report.thresholds[0].kept, report.thresholds[0].found),
+            (false, None),
+            "{threshold}"
+        );
     }
 }
 
 #[test]
 fn each_percentile_is_the_one_that_it_names() {
-    // Each of 100,000 operations takes a microsecond longer than the previous one, so every percentile of the table is
-    // different.
+    // Each of 100,000 operations takes a microsecond longer than the previous one, so every percentile of the
+    // table is different.
     let mut histogram = Histogram::<u64>::new(3).unwrap();
     (1..=100_000).for_each(|number| histogram.record(number * 1_000).unwrap());
     let mut report = samples::closed();
     report.service = Latency::of(&histogram);
+
     let text = report.to_string();
     for (name, millis) in [
         ("p50", 50.0),
@@ -49,10 +60,30 @@ fn each_percentile_is_the_one_that_it_names() {
         ("p99.99", 99.99),
         ("max", 100.0),
     ] {
-        let (least, most) = (millis * 0.998, millis * 1.002);
-        assert_eq!(judged(&mut report, &format!("{name}>={least}ms")), ExitStatus::Ok, "{name}");
-        assert_eq!(judged(&mut report, &format!("{name}<={most}ms")), ExitStatus::Ok, "{name}");
-        let row = |line: &str| line.trim().strip_prefix(name)?.split_whitespace().next()?.parse().ok();
+        let least = millis * 0.998;
+        let most = millis * 1.002;
+
+        assert_eq!(
+            judged(&mut report, &format!("{name}>={least}ms")),
+            ExitStatus::Ok,
+            "{name}"
+        );
+
+        assert_eq!(
+            judged(&mut report, &format!("{name}<={most}ms")),
+            ExitStatus::Ok,
+            "{name}"
+        );
+
+        let row = |line: &str| {
+            line.trim()
+                .strip_prefix(name)?
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()
+        };
+
         let shown: f64 = text.lines().find_map(row).unwrap();
         assert!((shown - millis).abs() < 0.2, "{name}: {shown} ms");
     }

@@ -11,8 +11,8 @@ pub(crate) fn check(value: &impl Serialize) -> Result<(), &'static str> {
     })
 }
 
-/// A serializer that refuses values which JSON writes as `null` although they are not empty: numbers that are not
-/// finite, and a `Some` that contains an empty value.
+/// A serializer that refuses values which JSON writes as `null` although they are not empty: numbers that are
+/// not finite, and a `Some` that contains an empty value.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lossless {
     in_some: bool,

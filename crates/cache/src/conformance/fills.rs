@@ -88,10 +88,12 @@ async fn of_many_loads_at_once_one_is_stored(f: Fixture) {
             })
         })
     });
+
     let mut stored = Vec::new();
     for load in loads.collect::<Vec<_>>() {
         stored.extend(load.await.unwrap_or_else(|error| panic!("{error}")));
     }
+
     assert_eq!(stored.len(), 1);
     assert_eq!(f.value("k").await, stored.pop());
 }

@@ -76,12 +76,19 @@ async fn an_invalidation_revokes_the_lease_of_a_refresh(f: Fixture) {
 async fn an_invalidation_that_leaves_no_floor_revokes_all_the_same(f: Fixture) {
     f.lease("leased", 1).await;
     f.load("filled", row("v", 1)).await;
+
     for key in ["leased", "filled", "never"] {
         f.invalidate(key, at(9), Duration::ZERO).await;
         assert_eq!(f.get(key).await, None);
     }
+
     assert_eq!(f.fill("leased", 1, row("stale", 10)).await, REVOKED);
-    assert_eq!(f.load("filled", row("v", 1)).await, Filled::Stored, "there is no floor");
+
+    assert_eq!(
+        f.load("filled", row("v", 1)).await,
+        Filled::Stored,
+        "there is no floor"
+    );
 }
 
 async fn an_invalidated_key_grants_a_lease_at_once(f: Fixture) {
@@ -125,7 +132,11 @@ async fn a_floor_below_a_version_lets_that_version_in(f: Fixture) {
 }
 
 async fn absence_is_refused_under_any_floor(f: Fixture) {
-    for (key, floor) in [("unknown", Floor::UNKNOWN), ("below", Floor::below(version(1))), ("at", at(7))] {
+    for (key, floor) in [
+        ("unknown", Floor::UNKNOWN),
+        ("below", Floor::below(version(1))),
+        ("at", at(7)),
+    ] {
         f.invalidate(key, floor, MINUTE).await;
         assert_eq!(f.load(key, no_row()).await, TIE, "{key}");
         assert_eq!(f.get(key).await, None);
@@ -205,7 +216,10 @@ async fn a_floor_at_the_highest_version_refuses_all(f: Fixture) {
     assert_eq!(f.load("k", row("stale", Version::MAX.get() - 1)).await, OLDER);
     f.invalidate("exact", Floor::below(Version::MAX), MINUTE).await;
     assert_eq!(f.load("exact", row("stale", Version::MAX.get() - 1)).await, TIE);
-    assert_eq!(f.load("exact", row("v", Version::MAX.get())).await, Filled::Stored);
+    assert_eq!(
+        f.load("exact", row("v", Version::MAX.get())).await,
+        Filled::Stored
+    );
 }
 
 async fn many_invalidations_at_once_leave_the_highest_floor(f: Fixture) {
@@ -213,9 +227,11 @@ async fn many_invalidations_at_once_leave_the_highest_floor(f: Fixture) {
         let f = f.clone();
         tokio::spawn(async move { f.invalidate("k", at(of * 7 % 33), MINUTE).await })
     });
+
     for write in writes.collect::<Vec<_>>() {
         write.await.unwrap_or_else(|error| panic!("{error}"));
     }
+
     assert_eq!(f.load("k", row("stale", 31)).await, OLDER);
     assert_eq!(f.load("k", row("which", 32)).await, TIE);
     assert_eq!(f.load("k", row("v", 33)).await, Filled::Stored);
@@ -225,14 +241,19 @@ async fn a_load_that_races_an_invalidation_does_not_outlive_it(f: Fixture) {
     for round in 0..50 {
         let key = format!("k{round}");
         assert_eq!(f.lease(&key, 1).await, Leased::Granted);
+
         let load = tokio::spawn({
-            let (f, key) = (f.clone(), key.clone());
+            let f = f.clone();
+            let key = key.clone();
             async move { f.fill(&key, 1, row("stale", 9)).await }
         });
+
         let write = tokio::spawn({
-            let (f, key) = (f.clone(), key.clone());
+            let f = f.clone();
+            let key = key.clone();
             async move { f.invalidate(&key, Floor::UNKNOWN, MINUTE).await }
         });
+
         let filled = load.await.unwrap_or_else(|error| panic!("{error}"));
         assert!([Filled::Stored, REVOKED].contains(&filled), "{filled:?}");
         write.await.unwrap_or_else(|error| panic!("{error}"));

@@ -32,7 +32,11 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 fn renews(capability: &Capability) -> Result<(), &'static str> {
-    if capability.renews { Ok(()) } else { Err("leases that can be renewed") }
+    if capability.renews {
+        Ok(())
+    } else {
+        Err("leases that can be renewed")
+    }
 }
 
 async fn a_renewed_lease_holds_for_longer(f: Fixture) {
@@ -43,11 +47,17 @@ async fn a_renewed_lease_holds_for_longer(f: Fixture) {
     assert_eq!(f.lease("k", 2).await, Leased::Held { for_ms: 5_000 });
     assert_eq!(f.fill("k", 1, row("v", 1)).await, Filled::Stored);
     f.load("stale", row("v", 1)).await;
+
     let seen = f.entry("stale").await.fresh_until;
     f.wish("stale", 1, 20 * SECOND, Some(seen)).await;
     assert!(f.renew("stale", 1, 2 * MINUTE).await);
     f.advance(MINUTE).await;
-    assert_eq!(f.lease("stale", 2).await, Leased::Held { for_ms: 60_000 }, "it outlives the entry");
+
+    assert_eq!(
+        f.lease("stale", 2).await,
+        Leased::Held { for_ms: 60_000 },
+        "it outlives the entry"
+    );
 }
 
 async fn a_renewed_lease_never_ends_sooner(f: Fixture) {
@@ -62,7 +72,10 @@ async fn a_lease_that_was_revoked_or_ran_out_is_not_renewed(f: Fixture) {
     assert!(!f.renew("k", 2, MINUTE).await, "it is another's");
     f.invalidate("k", Floor::UNKNOWN, SECOND).await;
     assert!(!f.renew("k", 1, MINUTE).await);
-    assert_eq!(f.fill("k", 1, row("old", 1)).await, Filled::Refused(Refusal::Revoked));
+    assert_eq!(
+        f.fill("k", 1, row("old", 1)).await,
+        Filled::Refused(Refusal::Revoked)
+    );
     f.wish("late", 1, 20 * SECOND, None).await;
     f.advance(20 * SECOND).await;
     assert!(!f.renew("late", 1, MINUTE).await);
@@ -140,7 +153,10 @@ async fn an_entry_that_replaced_the_one_seen_is_news(f: Fixture) {
     let seen = f.entry("k").await.fresh_until;
     f.advance(SECOND).await;
     f.load("k", row("new", 2)).await;
-    assert_eq!(f.wish("k", 1, MINUTE, Some(seen)).await, Leased::Filled(f.entry("k").await));
+    assert_eq!(
+        f.wish("k", 1, MINUTE, Some(seen)).await,
+        Leased::Filled(f.entry("k").await)
+    );
 }
 
 async fn an_expired_entry_is_no_news(f: Fixture) {
@@ -158,14 +174,22 @@ async fn an_entry_is_served_while_it_is_being_replaced(f: Fixture) {
     let entry = f.entry("k").await;
     f.wish("k", 1, MINUTE, Some(entry.fresh_until)).await;
     assert_eq!(f.entry("k").await, entry);
-    assert_eq!(f.lease("k", 2).await, Leased::Filled(entry), "a caller without an entry gets it");
+
+    assert_eq!(
+        f.lease("k", 2).await,
+        Leased::Filled(entry),
+        "a caller without an entry gets it"
+    );
 }
 
 async fn a_refresh_is_granted_to_one_at_a_time(f: Fixture) {
     f.load("k", row("old", 1)).await;
     let seen = Some(f.entry("k").await.fresh_until);
     assert_eq!(f.wish("k", 1, 20 * SECOND, seen).await, Leased::Granted);
-    assert_eq!(f.wish("k", 2, 20 * SECOND, seen).await, Leased::Held { for_ms: 20_000 });
+    assert_eq!(
+        f.wish("k", 2, 20 * SECOND, seen).await,
+        Leased::Held { for_ms: 20_000 }
+    );
     f.advance(20 * SECOND).await;
     assert_eq!(f.wish("k", 2, 20 * SECOND, seen).await, Leased::Granted);
 }
@@ -176,6 +200,7 @@ async fn of_64_wishes_at_once_one_is_granted(f: Fixture) {
             let f = f.clone();
             tokio::spawn(async move { f.lease(&format!("k{round}"), number).await })
         });
+
         let mut granted = 0;
         for wish in wishes.collect::<Vec<_>>() {
             match wish.await {
@@ -184,6 +209,7 @@ async fn of_64_wishes_at_once_one_is_granted(f: Fixture) {
                 other => panic!("{other:?}"),
             }
         }
+
         assert_eq!(granted, 1);
     }
 }
@@ -218,7 +244,10 @@ async fn releasing_a_refresh_keeps_the_entry(f: Fixture) {
     f.wish("k", 1, MINUTE, Some(entry.fresh_until)).await;
     f.release("k", 1).await;
     assert_eq!(f.entry("k").await, entry);
-    assert_eq!(f.wish("k", 2, MINUTE, Some(entry.fresh_until)).await, Leased::Granted);
+    assert_eq!(
+        f.wish("k", 2, MINUTE, Some(entry.fresh_until)).await,
+        Leased::Granted
+    );
 }
 
 async fn releasing_after_the_fill_keeps_the_entry(f: Fixture) {

@@ -62,16 +62,28 @@ async fn values_of_any_text_come_back_unchanged(f: Fixture) {
 
 async fn the_lowest_and_the_highest_version_come_back_unchanged(f: Fixture) {
     for of in [Version::ABSENT, version(1), version((1 << 53) - 2), Version::MAX] {
-        f.put("k", Fill { version: of, ..row("v", 1) }).await;
+        f.put(
+            "k",
+            Fill {
+                version: of,
+                ..row("v", 1)
+            },
+        )
+        .await;
+
         assert_eq!(f.entry("k").await.version, of);
     }
 }
 
 async fn keys_of_any_text_are_kept_apart(f: Fixture) {
-    let keys = ["", " ", ":", "a", "a:", "a:b", "A", "{a}", "{a}b", "*", "ä", "a\0", "a\n", "%s"];
+    let keys = [
+        "", " ", ":", "a", "a:", "a:b", "A", "{a}", "{a}b", "*", "ä", "a\0", "a\n", "%s",
+    ];
+
     for (i, key) in keys.into_iter().enumerate() {
         f.put(key, row(&i.to_string(), 1)).await;
     }
+
     for (i, key) in keys.into_iter().enumerate() {
         assert_eq!(f.value(key).await, Some(i.to_string()), "{key:?}");
     }
@@ -79,7 +91,13 @@ async fn keys_of_any_text_are_kept_apart(f: Fixture) {
 
 async fn an_entry_tells_how_long_it_is_fresh_and_kept(f: Fixture) {
     f.load("k", row("v", 1)).await;
-    for (fresh_ms, expires_ms) in [(30_000, 60_000), (18_000, 48_000), (6_000, 36_000), (-6_000, 24_000)] {
+
+    for (fresh_ms, expires_ms) in [
+        (30_000, 60_000),
+        (18_000, 48_000),
+        (6_000, 36_000),
+        (-6_000, 24_000),
+    ] {
         let entry = f.entry("k").await;
         assert_eq!((entry.fresh_ms, entry.expires_ms), (fresh_ms, expires_ms));
         f.advance(12 * SECOND).await;
@@ -87,7 +105,15 @@ async fn an_entry_tells_how_long_it_is_fresh_and_kept(f: Fixture) {
 }
 
 async fn an_entry_tells_how_long_its_load_took(f: Fixture) {
-    f.load("k", Fill { load_time: Duration::from_millis(345), ..row("v", 1) }).await;
+    f.load(
+        "k",
+        Fill {
+            load_time: Duration::from_millis(345),
+            ..row("v", 1)
+        },
+    )
+    .await;
+
     assert_eq!(f.entry("k").await.load_ms, 345);
 }
 
@@ -95,6 +121,7 @@ async fn a_stale_entry_is_served_until_it_expires(f: Fixture) {
     f.load("k", row("v", 1)).await;
     assert!(f.entry("k").await.fresh_ms > 0);
     f.advance(MINUTE / 2).await;
+
     let entry = f.entry("k").await;
     assert_eq!((entry.fresh_ms, entry.value.as_deref()), (0, Some("v")));
     f.advance(29 * SECOND).await;
@@ -102,7 +129,15 @@ async fn a_stale_entry_is_served_until_it_expires(f: Fixture) {
 }
 
 async fn an_entry_that_is_never_fresh_is_served_stale(f: Fixture) {
-    f.load("k", Fill { fresh: Duration::ZERO, ..row("v", 1) }).await;
+    f.load(
+        "k",
+        Fill {
+            fresh: Duration::ZERO,
+            ..row("v", 1)
+        },
+    )
+    .await;
+
     let entry = f.entry("k").await;
     assert_eq!((entry.fresh_ms, entry.expires_ms), (0, 60_000));
 }
@@ -136,26 +171,50 @@ async fn many_reads_answer_in_the_order_of_their_keys(f: Fixture) {
     for number in &numbers {
         f.put(number, row(number, 1)).await;
     }
+
     let keys: Vec<String> = numbers.iter().map(|number| f.key(number)).collect();
     let answers = f.store.get_many(&keys).await;
     assert_eq!(answers.len(), keys.len());
+
     for (number, answer) in numbers.iter().zip(answers) {
         assert_eq!(done(answer).and_then(|entry| entry.value).as_ref(), Some(number));
     }
 }
 
 async fn many_reads_tell_hits_absence_misses_and_the_expired_apart(f: Fixture) {
-    f.put("expired", Fill { fresh: 10 * SECOND, keep: 10 * SECOND, ..row("v", 1) }).await;
-    f.put("stale", Fill { fresh: 10 * SECOND, ..row("s", 2) }).await;
+    f.put(
+        "expired",
+        Fill {
+            fresh: 10 * SECOND,
+            keep: 10 * SECOND,
+            ..row("v", 1)
+        },
+    )
+    .await;
+
+    f.put(
+        "stale",
+        Fill {
+            fresh: 10 * SECOND,
+            ..row("s", 2)
+        },
+    )
+    .await;
+
     f.put("absent", no_row()).await;
     f.put("fresh", row("f", 3)).await;
     f.lease("leased", 1).await;
     f.invalidate("floor", Floor::UNKNOWN, MINUTE).await;
     f.advance(10 * SECOND).await;
+
     let keys = ["expired", "stale", "never", "absent", "leased", "fresh", "floor"].map(|key| f.key(key));
     let answers = f.store.get_many(&keys).await;
-    let values: Vec<_> = answers.into_iter().map(|answer| done(answer).map(|entry| entry.value)).collect();
+    let values: Vec<_> = answers
+        .into_iter()
+        .map(|answer| done(answer).map(|entry| entry.value))
+        .collect();
     let text = |text: &str| Some(Some(text.to_owned()));
+
     assert_eq!(values, [None, text("s"), None, Some(None), None, text("f"), None]);
 }
 

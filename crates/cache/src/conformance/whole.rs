@@ -9,21 +9,47 @@ use crate::{
 };
 
 pub(super) fn cases() -> Vec<Case> {
-    let mut cases =
-        backends::cases![random_steps_are_answered_as_the_rule_says, a_store_is_healthy_until_it_is_closed];
-    cases.extend(backends::cases![a_closed_store_answers_closed, closing_twice_is_no_error]);
+    let mut cases = backends::cases![
+        random_steps_are_answered_as_the_rule_says,
+        a_store_is_healthy_until_it_is_closed
+    ];
+    cases.extend(backends::cases![
+        a_closed_store_answers_closed,
+        closing_twice_is_no_error
+    ]);
+
     cases.push(
         Case::new("an_ack_of_replicas_that_cannot_be_given_is_unsupported", |f| {
             Box::pin(unsupported(f, Ack::Replicas(1)))
         })
-        .needs(|capability| if capability.replicas { Err("no acks of replicas") } else { Ok(()) }),
+        .needs(|capability| {
+            if capability.replicas {
+                Err("no acks of replicas")
+            } else {
+                Ok(())
+            }
+        }),
     );
+
     cases.push(
         Case::new("an_ack_of_the_disk_that_cannot_be_given_is_unsupported", |f| {
-            Box::pin(unsupported(f, Ack::Fsync { local: true, replicas: 0 }))
+            Box::pin(unsupported(
+                f,
+                Ack::Fsync {
+                    local: true,
+                    replicas: 0,
+                },
+            ))
         })
-        .needs(|capability| if capability.fsync { Err("no acks of the disk") } else { Ok(()) }),
+        .needs(|capability| {
+            if capability.fsync {
+                Err("no acks of the disk")
+            } else {
+                Ok(())
+            }
+        }),
     );
+
     cases
 }
 
@@ -45,8 +71,15 @@ async fn a_store_is_healthy_until_it_is_closed(f: Fixture) {
 async fn a_closed_store_answers_closed(f: Fixture) {
     f.put("k", row("v", 1)).await;
     f.store.close().await.unwrap_or_else(|error| panic!("{error}"));
-    let (store, key) = (&f.store, f.key("k"));
-    let wish = Wish { token: token(1), ttl: MINUTE, seen: None };
+    let store = &f.store;
+    let key = f.key("k");
+
+    let wish = Wish {
+        token: token(1),
+        ttl: MINUTE,
+        seen: None,
+    };
+
     let kinds = [
         kind_of(store.get(&key).await),
         kind_of(store.lease(&key, wish).await),
@@ -56,9 +89,13 @@ async fn a_closed_store_answers_closed(f: Fixture) {
         kind_of(store.put(&key, row("v", 1)).await),
         kind_of(store.remove(&key).await),
     ];
+
     assert_eq!(kinds, [ErrorKind::Closed; 7]);
     let answers = store.get_many(&[key.clone(), key]).await;
-    assert_eq!(answers.into_iter().map(kind_of).collect::<Vec<_>>(), [ErrorKind::Closed; 2]);
+    assert_eq!(
+        answers.into_iter().map(kind_of).collect::<Vec<_>>(),
+        [ErrorKind::Closed; 2]
+    );
 }
 
 async fn closing_twice_is_no_error(f: Fixture) {
@@ -77,39 +114,69 @@ const KEYS: usize = 3;
 const STEPS: usize = 1_500;
 
 async fn random_steps_are_answered_as_the_rule_says(f: Fixture) {
-    let mut model = Model { now: 0, slots: Default::default() };
+    let mut model = Model {
+        now: 0,
+        slots: Default::default(),
+    };
+
     let mut random = 7_u64;
     let mut draw = |below: u64| {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (random >> 33) % below
     };
+
     for step in 0..STEPS {
         let index = draw(KEYS as u64) as usize;
-        let (key, number, of) = (["a", "b", "c"][index], 1 + draw(3), draw(8));
+        let key = ["a", "b", "c"][index];
+        let number = 1 + draw(3);
+        let of = draw(8);
         let seconds = 10 * (1 + draw(4));
-        let fill = if draw(5) == 0 { no_row() } else { row(&format!("{step}"), 1 + of) };
+
+        let fill = if draw(5) == 0 {
+            no_row()
+        } else {
+            row(&format!("{step}"), 1 + of)
+        };
+
         let keep = Duration::from_secs(seconds + 10 * draw(3));
-        let fill = Fill { fresh: Duration::from_secs(seconds), keep, ..fill };
+        let fill = Fill {
+            fresh: Duration::from_secs(seconds),
+            keep,
+            ..fill
+        };
+
         let before = f.get(key).await;
         let slot = &mut model.slots[index];
-        assert_eq!(before.as_ref().map(seen), slot.get(model.now).map(|content| fields(content, model.now)));
+        assert_eq!(
+            before.as_ref().map(seen),
+            slot.get(model.now).map(|content| fields(content, model.now))
+        );
+
         match draw(12) {
             0..=3 => {
                 // Either both have seen the current entry, or neither has.
                 let has_seen = draw(3) > 0;
                 let theirs = before.filter(|_| has_seen).map(|entry| entry.fresh_until);
-                let ours = slot.get(model.now).filter(|_| has_seen).map(|content| content.fresh_until);
+                let ours = slot
+                    .get(model.now)
+                    .filter(|_| has_seen)
+                    .map(|content| content.fresh_until);
+
                 let leased = f.wish(key, number, Duration::from_secs(seconds), theirs).await;
                 let leased = match &leased {
                     Leased::Granted => Leased::Granted,
                     Leased::Held { for_ms } => Leased::Held { for_ms: *for_ms },
                     Leased::Filled(entry) => Leased::Filled(seen(entry)),
                 };
+
                 let expected = match slot.lease(model.now, token(number), seconds * 1_000, ours) {
                     Leased::Granted => Leased::Granted,
                     Leased::Held { for_ms } => Leased::Held { for_ms },
                     Leased::Filled(content) => Leased::Filled(fields(content, model.now)),
                 };
+
                 assert_eq!(leased, expected, "step {step}");
             }
             4..=7 => {
@@ -121,7 +188,12 @@ async fn random_steps_are_answered_as_the_rule_says(f: Fixture) {
                 f.release(key, number).await;
             }
             9 => {
-                let floor = if draw(3) == 0 { Floor::UNKNOWN } else { Floor::at(version(of)) };
+                let floor = if draw(3) == 0 {
+                    Floor::UNKNOWN
+                } else {
+                    Floor::at(version(of))
+                };
+
                 slot.invalidate(model.now, floor, seconds * 1_000);
                 f.invalidate(key, floor, Duration::from_secs(seconds)).await;
             }
@@ -141,12 +213,22 @@ async fn random_steps_are_answered_as_the_rule_says(f: Fixture) {
 type EntryFields = (Option<String>, u64, i64, u64);
 
 fn seen(entry: &Entry<String>) -> EntryFields {
-    (entry.value.clone(), entry.version.get(), entry.fresh_ms, entry.expires_ms)
+    (
+        entry.value.clone(),
+        entry.version.get(),
+        entry.fresh_ms,
+        entry.expires_ms,
+    )
 }
 
 fn fields(content: &Content<String>, now: u64) -> EntryFields {
     let fresh_ms = content.fresh_until.cast_signed() - now.cast_signed();
-    (content.value.clone(), content.version.get(), fresh_ms, content.expires_at - now)
+    (
+        content.value.clone(),
+        content.version.get(),
+        fresh_ms,
+        content.expires_at - now,
+    )
 }
 
 fn content(fill: &Fill<String>, now: u64) -> Content<String> {

@@ -34,8 +34,8 @@ enum ClockOf<C> {
 }
 
 impl Memory<(), ()> {
-    /// Returns a builder. By default the store has room for 100,000 entries, uses S3-FIFO, and has a clock with a
-    /// resolution of one millisecond.
+    /// Returns a builder. By default the store has room for 100,000 entries, uses S3-FIFO, and has a clock
+    /// with a resolution of one millisecond.
     #[must_use]
     pub const fn builder() -> MemoryBuilder {
         MemoryBuilder {
@@ -50,13 +50,21 @@ impl Memory<(), ()> {
 /// Returns the clock that all stores of the process share. It needs only one thread.
 fn shared_clock() -> Result<CoarseClock> {
     static SHARED: OnceLock<CoarseClock> = OnceLock::new();
+
     if let Some(clock) = SHARED.get() {
         return Ok(clock.clone());
     }
+
     let started = CoarseClock::start(Duration::from_millis(1)).map_err(|error| {
-        Error::new(ErrorKind::Unavailable, BACKEND, "build", "the thread of the clock did not start")
-            .with_source(error)
+        Error::new(
+            ErrorKind::Unavailable,
+            BACKEND,
+            "build",
+            "the thread of the clock did not start",
+        )
+        .with_source(error)
     })?;
+
     Ok(SHARED.get_or_init(|| started).clone())
 }
 
@@ -64,7 +72,10 @@ impl<C: Clock> MemoryBuilder<C> {
     /// Sets the maximum number of entries.
     #[must_use]
     pub fn capacity(self, entries: usize) -> Self {
-        Self { capacity: entries, ..self }
+        Self {
+            capacity: entries,
+            ..self
+        }
     }
 
     /// Sets the eviction policy.
@@ -73,27 +84,41 @@ impl<C: Clock> MemoryBuilder<C> {
         Self { policy, ..self }
     }
 
-    /// Sets the number of shards, which must be a power of two. Each shard applies the policy to its own entries. A
-    /// single shard gives the exact order of the policy, but all threads share its lock. By default there is one shard
-    /// for every 512 entries, up to eight for each processor, and at least 64.
+    /// Sets the number of shards, which must be a power of two. Each shard applies the policy to its own
+    /// entries. A single shard gives the exact order of the policy, but all threads share its lock. By
+    /// default there is one shard for every 512 entries, up to eight for each processor, and at least 64.
     #[must_use]
     pub fn shards(self, shards: usize) -> Self {
-        Self { shards: Some(shards), ..self }
+        Self {
+            shards: Some(shards),
+            ..self
+        }
     }
 
     /// Sets the clock.
     #[must_use]
     pub fn clock<D: Clock>(self, clock: D) -> MemoryBuilder<D> {
-        let Self { capacity, policy, shards, .. } = self;
-        MemoryBuilder { capacity, policy, shards, clock: ClockOf::Given(clock) }
+        let Self {
+            capacity,
+            policy,
+            shards,
+            ..
+        } = self;
+
+        MemoryBuilder {
+            capacity,
+            policy,
+            shards,
+            clock: ClockOf::Given(clock),
+        }
     }
 
     /// Builds the store. Memory grows with the number of entries, and is not allocated in advance.
     ///
     /// # Errors
     ///
-    /// `Config` if the capacity is zero or above 2^31, or if the number of shards is not a power of two, above 4,096 or
-    /// above the capacity. `Unavailable` if the clock cannot be started.
+    /// `Config` if the capacity is zero or above 2^31, or if the number of shards is not a power of two,
+    /// above 4,096 or above the capacity. `Unavailable` if the clock cannot be started.
     pub fn build<K, V>(self) -> Result<Memory<K, V, C>>
     where
         K: Clone + Eq + Hash,
@@ -102,13 +127,13 @@ impl<C: Clock> MemoryBuilder<C> {
         self.build_with(None)
     }
 
-    /// Like [`build`](Self::build), but also limits the total weight of all values to `most`. `weigh` returns the
-    /// weight of a value, such as its length in bytes. When the limit is exceeded, the policy selects values to evict.
-    /// While a value is being stored, the total may exceed the limit by that value. A value that is heavier than `most`
-    /// is refused with `Invalid`.
+    /// Like [`build`](Self::build), but also limits the total weight of all values to `most`. `weigh` returns
+    /// the weight of a value, such as its length in bytes. When the limit is exceeded, the policy selects
+    /// values to evict. While a value is being stored, the total may exceed the limit by that value. A value
+    /// that is heavier than `most` is refused with `Invalid`.
     ///
-    /// `weigh` is called under the lock of a shard, and more than once for a value. It must always return the same
-    /// weight for the same value.
+    /// `weigh` is called under the lock of a shard, and more than once for a value. It must always return the
+    /// same weight for the same value.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -143,16 +168,26 @@ impl<C: Clock> MemoryBuilder<C> {
         K: Clone + Eq + Hash,
         V: Clone,
     {
-        let Self { capacity, policy, shards, clock } = self;
+        let Self {
+            capacity,
+            policy,
+            shards,
+            clock,
+        } = self;
+
         let config = |message| Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         if capacity == 0 || capacity > MAX_CAPACITY {
             return config(format!("capacity is {capacity}; it must be from 1 to 2^31"));
         }
+
         let count = shards.unwrap_or_else(|| shards_for(capacity));
         if !count.is_power_of_two() || count > MAX_SHARDS.min(capacity) {
             let most = MAX_SHARDS.min(capacity);
-            return config(format!("shards is {count}; it must be a power of two, at most {most}"));
+            return config(format!(
+                "shards is {count}; it must be a power of two, at most {most}"
+            ));
         }
+
         let clock = match clock {
             ClockOf::Given(clock) => clock,
             ClockOf::Shared(start) => start()?,
@@ -186,13 +221,26 @@ impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
         let shards = (0..count).map(shard).collect();
         let closed = AtomicBool::new(false);
         let hasher = HashBuilder::default();
-        Self { shards, hasher, clock, capacity, policy, weight_limit, closed, is_named: false }
+
+        Self {
+            shards,
+            hasher,
+            clock,
+            capacity,
+            policy,
+            weight_limit,
+            closed,
+            is_named: false,
+        }
     }
 }
 
 fn shards_for(capacity: usize) -> usize {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let most = threads.saturating_mul(8).clamp(64, MAX_SHARDS / 2).next_power_of_two();
+    let most = threads
+        .saturating_mul(8)
+        .clamp(64, MAX_SHARDS / 2)
+        .next_power_of_two();
     let worth = (capacity / SHARD).max(1);
     most.min(1 << worth.ilog2())
 }

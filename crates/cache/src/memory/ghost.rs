@@ -2,8 +2,8 @@
 
 use hashbrown::HashTable;
 
-/// A ring of fingerprints, with an index. Two keys have the same fingerprint with a probability of 2^-32. A new key is
-/// then treated as a recently evicted one.
+/// A ring of fingerprints, with an index. Two keys have the same fingerprint with a probability of 2^-32. A
+/// new key is then treated as a recently evicted one.
 pub(super) struct Ghost {
     /// 0 marks an unused place.
     ring: Vec<u32>,
@@ -15,16 +15,23 @@ pub(super) struct Ghost {
 impl Ghost {
     /// Creates a ring for `room` keys.
     pub(super) const fn new(room: usize) -> Self {
-        Self { ring: Vec::new(), places: HashTable::new(), next: 0, room }
+        Self {
+            ring: Vec::new(),
+            places: HashTable::new(),
+            next: 0,
+            room,
+        }
     }
 
     pub(super) fn insert(&mut self, hash: u64) {
         if self.room == 0 {
             return;
         }
+
         let print = print(hash);
         let place = self.next;
         self.next = (place + 1) % self.room;
+
         if place == self.ring.len() {
             self.ring.push(print);
         } else {
@@ -33,17 +40,24 @@ impl Ghost {
                 entry.remove();
             }
         }
+
         let ring = &self.ring;
-        self.places.insert_unique(spread(print), place as u32, |i| spread(ring[*i as usize]));
+        self.places
+            .insert_unique(spread(print), place as u32, |i| spread(ring[*i as usize]));
     }
 
     /// Returns whether the key is in the ring, and removes it.
     pub(super) fn remove(&mut self, hash: u64) -> bool {
         let print = print(hash);
         let ring = &mut self.ring;
-        let Ok(entry) = self.places.find_entry(spread(print), |i| ring[*i as usize] == print) else {
+
+        let Ok(entry) = self
+            .places
+            .find_entry(spread(print), |i| ring[*i as usize] == print)
+        else {
             return false;
         };
+
         let (place, _) = entry.remove();
         ring[place as usize] = 0;
         true

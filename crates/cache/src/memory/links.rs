@@ -1,5 +1,5 @@
-//! Doubly linked queues of indices. They are stored separately from the entries, so that all links of a shard fit in a
-//! cache of the processor. Moving an entry is therefore cheap.
+//! Doubly linked queues of indices. They are stored separately from the entries, so that all links of a shard
+//! fit in a cache of the processor. Moving an entry is therefore cheap.
 
 /// Marks a missing index.
 const NIL: u32 = u32::MAX;
@@ -50,8 +50,18 @@ const MOST_USES: u8 = 3;
 
 impl LinkedQueues {
     pub(super) const fn new() -> Self {
-        let queues = [List { front: NIL, back: NIL, len: 0 }; 3];
-        Self { links: Vec::new(), places: Vec::new(), queues, free: NIL }
+        let queues = [List {
+            front: NIL,
+            back: NIL,
+            len: 0,
+        }; 3];
+
+        Self {
+            links: Vec::new(),
+            places: Vec::new(),
+            queues,
+            free: NIL,
+        }
     }
 
     /// Returns whether the next call to `take` reuses an index.
@@ -62,7 +72,9 @@ impl LinkedQueues {
     /// Adds an unused or new index to the front of `queue`.
     #[inline]
     pub(super) fn take(&mut self, queue: Queue) -> u32 {
-        let (link, place) = (Link { prev: NIL, next: NIL }, QueuePosition { queue, uses: 0 });
+        let link = Link { prev: NIL, next: NIL };
+        let place = QueuePosition { queue, uses: 0 };
+
         let index = self.free;
         let index = if index == NIL {
             self.links.push(link);
@@ -74,6 +86,7 @@ impl LinkedQueues {
             self.places[index as usize] = place;
             index
         };
+
         self.push_front(index, queue);
         index
     }
@@ -145,17 +158,23 @@ impl LinkedQueues {
         if prev == NIL {
             return;
         }
+
         let ends = &mut self.queues[queue as usize];
         let front = ends.front;
         ends.front = index;
+
         if next == NIL {
             ends.back = prev;
         } else {
             self.links[next as usize].prev = prev;
         }
+
         self.links[prev as usize].next = next;
         self.links[front as usize].prev = index;
-        self.links[index as usize] = Link { prev: NIL, next: front };
+        self.links[index as usize] = Link {
+            prev: NIL,
+            next: front,
+        };
     }
 
     #[inline]
@@ -164,26 +183,30 @@ impl LinkedQueues {
         let next = ends.front;
         ends.front = index;
         ends.len += 1;
+
         if next == NIL {
             ends.back = index;
         } else {
             self.links[next as usize].prev = index;
         }
+
         self.links[index as usize] = Link { prev: NIL, next };
         self.places[index as usize].queue = queue;
     }
 
     #[inline]
     fn unlink(&mut self, index: u32) {
-        let (Link { prev, next }, QueuePosition { queue, .. }) =
-            (self.links[index as usize], self.places[index as usize]);
+        let Link { prev, next } = self.links[index as usize];
+        let QueuePosition { queue, .. } = self.places[index as usize];
         let ends = &mut self.queues[queue as usize];
         ends.len -= 1;
+
         if prev == NIL {
             ends.front = next;
         } else {
             self.links[prev as usize].next = next;
         }
+
         if next == NIL {
             self.queues[queue as usize].back = prev;
         } else {

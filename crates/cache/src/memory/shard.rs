@@ -38,7 +38,8 @@ pub(super) struct Node<K, V> {
     slot: Slot<V>,
 }
 
-/// An evicted node. The caller must drop it after unlocking the shard, because dropping a value may take long.
+/// An evicted node. The caller must drop it after unlocking the shard, because dropping a value may take
+/// long.
 pub(super) type Evicted<K, V> = Option<Node<K, V>>;
 
 /// The current time, the hash of a key, and the hasher.
@@ -53,6 +54,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     pub(super) fn new(capacity: usize, policy: Policy, weight_limit: Option<Arc<WeightLimit<K, V>>>) -> Self {
         let main = capacity - small_room(capacity);
         let ghost = Ghost::new(if policy == Policy::S3Fifo { main } else { 0 });
+
         Self {
             table: HashTable::new(),
             nodes: Vec::new(),
@@ -70,11 +72,15 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     }
 
     pub(super) fn counts(&self) -> Counts {
-        Counts { entries: self.len(), bare: self.links.len(Queue::Bare), ..self.counts }
+        Counts {
+            entries: self.len(),
+            bare: self.links.len(Queue::Bare),
+            ..self.counts
+        }
     }
 
-    /// Returns the entry, or the index of the node if it has nothing to serve. Unless `idle_ms` is 0, the entry is
-    /// kept for that long.
+    /// Returns the entry, or the index of the node if it has nothing to serve. Unless `idle_ms` is 0, the
+    /// entry is kept for that long.
     #[inline]
     pub(super) fn get<Q>(&mut self, at: Lookup<'_>, key: &Q, idle_ms: u64) -> Result<Entry<V>, Option<u32>>
     where
@@ -82,11 +88,16 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         Q: Eq + ?Sized,
     {
         let index = self.find(at.hash, key).ok_or(None)?;
-        let content = self.slot(index).and_then(|slot| slot.get(at.now)).ok_or(Some(index))?;
+        let content = self
+            .slot(index)
+            .and_then(|slot| slot.get(at.now))
+            .ok_or(Some(index))?;
         let entry = entry(content, at.now);
+
         if idle_ms > 0 {
             self.slot_mut(index).touch(at.now, idle_ms);
         }
+
         self.counts.hits += 1;
         self.touch(index);
         Ok(entry)
@@ -113,6 +124,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             Leased::Held { for_ms } => Leased::Held { for_ms },
             Leased::Filled(content) => Leased::Filled(entry(content, at.now)),
         };
+
         match leased {
             Leased::Filled(_) => self.touch(index),
             // The entry is the most recent one without content again.
@@ -121,6 +133,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             }
             _ => (),
         }
+
         (leased, dropped)
     }
 
@@ -134,6 +147,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         let Some(index) = self.find(at.hash, key) else {
             return (Slot::default().fill(at.now, token, content), None);
         };
+
         let filled = self.change(index, |slot| slot.fill(at.now, token, content));
         match filled {
             Filled::Stored => {
@@ -171,9 +185,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         if keep_ms == 0 && self.find(at.hash, key).is_none() {
             return None;
         }
+
         let (index, dropped) = self.find_or_insert(at, key);
         self.change(index, |slot| slot.invalidate(at.now, floor, keep_ms));
         self.links.move_to_front(index, Queue::Bare);
+
         // At most one of these is set: a new floor that displaced another entry has not ended.
         self.forget_if_ended(at, index).or(dropped)
     }
@@ -193,12 +209,17 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// Drops all content and revokes all leases. Floors remain.
     pub(super) fn clear(&mut self, at: Lookup<'_>) {
         self.ghost.clear();
+
         for index in 0..self.nodes.len() as u32 {
             if self.nodes[index as usize].is_none() {
                 continue;
             }
+
             self.change(index, |slot| slot.invalidate(at.now, Floor::UNKNOWN, 0));
-            let ended = self.nodes[index as usize].as_ref().filter(|node| node.slot.ends_at() <= at.now);
+            let ended = self.nodes[index as usize]
+                .as_ref()
+                .filter(|node| node.slot.ends_at() <= at.now);
+
             if let Some(hash) = ended.map(|node| at.hasher.hash_one(&node.key)) {
                 drop(self.forget(hash, index));
             } else {
@@ -247,30 +268,50 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// Returns the weight of an entry, or 0 if there is no limit.
     #[inline]
     fn weight(&self, index: u32) -> u64 {
-        let Some(weight_limit) = &self.weight_limit else { return 0 };
-        self.nodes[index as usize].as_ref().map_or(0, |node| weight_limit.of_slot(&node.key, &node.slot))
+        let Some(weight_limit) = &self.weight_limit else {
+            return 0;
+        };
+        self.nodes[index as usize]
+            .as_ref()
+            .map_or(0, |node| weight_limit.of_slot(&node.key, &node.slot))
     }
 
     fn find_or_insert(&mut self, at: Lookup<'_>, key: &K) -> (u32, Evicted<K, V>) {
         if let Some(index) = self.find(at.hash, key) {
             return (index, None);
         }
-        let node = Node { key: key.clone(), slot: Slot::default() };
-        let dropped = if self.len() >= self.capacity { self.evict(at) } else { None };
+
+        let node = Node {
+            key: key.clone(),
+            slot: Slot::default(),
+        };
+
+        let dropped = if self.len() >= self.capacity {
+            self.evict(at)
+        } else {
+            None
+        };
+
         if !self.links.is_any_free() && self.nodes.len() == self.nodes.capacity() {
             // Double the capacity, but never beyond the maximum.
             let additional = self.nodes.len().max(8).min(self.capacity - self.nodes.len());
             self.nodes.reserve_exact(additional);
             self.links.reserve_exact(additional);
         }
+
         let index = self.links.take(Queue::Bare);
         match self.nodes.get_mut(index as usize) {
             Some(place) => *place = Some(node),
             None => self.nodes.push(Some(node)),
         }
+
         let nodes = &self.nodes;
-        let rehash =
-            |index: &u32| nodes[*index as usize].as_ref().map_or(0, |node| at.hasher.hash_one(&node.key));
+        let rehash = |index: &u32| {
+            nodes[*index as usize]
+                .as_ref()
+                .map_or(0, |node| at.hasher.hash_one(&node.key))
+        };
+
         self.table.insert_unique(at.hash, index, rehash);
         (index, dropped)
     }
@@ -289,7 +330,12 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         match (self.policy, self.links.queue(index)) {
             (Policy::Lru, _) => self.links.move_to_front(index, Queue::Main),
             (Policy::S3Fifo, Queue::Bare) => {
-                let queue = if self.ghost.remove(at.hash) { Queue::Main } else { Queue::Small };
+                let queue = if self.ghost.remove(at.hash) {
+                    Queue::Main
+                } else {
+                    Queue::Small
+                };
+
                 self.links.move_to_front(index, queue);
                 self.links.set_uses(index, 0);
             }
@@ -313,9 +359,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         if let Some(weight_limit) = &self.weight_limit {
             weight_limit.changed(self.weight(index), 0);
         }
+
         if let Ok(entry) = self.table.find_entry(hash, |i| *i == index) {
             entry.remove();
         }
+
         self.links.give(index);
         self.nodes[index as usize].take()
     }
@@ -334,12 +382,14 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
                 self.victim_of_s3_fifo(at.now, self.links.len(Queue::Small) + self.links.len(Queue::Main))
             }
         };
+
         self.evict_it(at, index?)
     }
 
     fn evict_it(&mut self, at: Lookup<'_>, index: u32) -> Evicted<K, V> {
         let hash = at.hasher.hash_one(&self.nodes[index as usize].as_ref()?.key);
         let queue = self.links.queue(index);
+
         if self.has_ended(at.now, index) {
             self.counts.expired += u64::from(queue != Queue::Bare);
         } else {
@@ -348,19 +398,22 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
                 self.ghost.insert(hash);
             }
         }
+
         self.forget(hash, index)
     }
 
-    /// Selects the entry to evict. Leases and floors without content go first if they have ended, or if they exceed
-    /// their share. Otherwise, keys that are requested but never filled would displace all content. They are not always
-    /// first, because a running load needs its lease.
+    /// Selects the entry to evict. Leases and floors without content go first if they have ended, or if they
+    /// exceed their share. Otherwise, keys that are requested but never filled would displace all content.
+    /// They are not always first, because a running load needs its lease.
     fn victim(&mut self, now: u64) -> Option<u32> {
         let bare = self.links.back(Queue::Bare);
         let share = (self.capacity / 10).max((self.capacity / 2).min(16));
+
         let is_bare = |index: &u32| self.links.len(Queue::Bare) > share || self.has_ended(now, *index);
         if let Some(index) = bare.filter(is_bare) {
             return Some(index);
         }
+
         match self.policy {
             Policy::Lru => self.links.back(Queue::Main),
             Policy::S3Fifo => self.victim_of_s3_fifo(now, self.capacity),
@@ -370,20 +423,30 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     /// Selects an entry by S3-FIFO, for queues with room for `capacity` entries.
     fn victim_of_s3_fifo(&mut self, now: u64, capacity: usize) -> Option<u32> {
-        let ended = [Queue::Small, Queue::Main].into_iter().filter_map(|queue| self.links.back(queue));
+        let ended = [Queue::Small, Queue::Main]
+            .into_iter()
+            .filter_map(|queue| self.links.back(queue));
+
         if let Some(index) = ended.into_iter().find(|index| self.has_ended(now, *index)) {
             return Some(index);
         }
+
         let room = small_room(capacity);
         loop {
-            let (small, main) = (self.links.back(Queue::Small), self.links.back(Queue::Main));
-            let index = small.filter(|_| self.links.len(Queue::Small) >= room).or(main).or(small)?;
+            let small = self.links.back(Queue::Small);
+            let main = self.links.back(Queue::Main);
+            let index = small
+                .filter(|_| self.links.len(Queue::Small) >= room)
+                .or(main)
+                .or(small)?;
             let uses = self.links.uses(index);
+
             match self.links.queue(index) {
                 Queue::Small if uses > 1 => self.links.set_uses(index, 0),
                 Queue::Main if uses > 0 => self.links.set_uses(index, uses - 1),
                 _ => return Some(index),
             }
+
             self.links.move_to_front(index, Queue::Main);
         }
     }

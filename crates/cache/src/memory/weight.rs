@@ -16,7 +16,12 @@ pub(crate) struct WeightLimit<K, V> {
 
 impl<K, V> WeightLimit<K, V> {
     pub(crate) fn new(most: u64, weigh: Weigh<K, V>) -> Self {
-        Self { weigh, most, held: AtomicU64::new(0), turn: AtomicUsize::new(0) }
+        Self {
+            weigh,
+            most,
+            held: AtomicU64::new(0),
+            turn: AtomicUsize::new(0),
+        }
     }
 
     pub(super) fn of(&self, key: &K, value: Option<&V>) -> u64 {

@@ -26,7 +26,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 const PAGE: u16 = 2_000;
 /// The changes that one statement deletes.
 const TRIM_BATCH: i64 = 5_000;
-/// The invalidations that one task makes. A page has several tasks, since a store on a server takes a round trip for each.
+/// The invalidations that one task makes. A page has several tasks, since a store on a server takes a round
+/// trip for each.
 const CHUNK: usize = 64;
 
 /// The `oid` under which the changes of the table `$1` are noted.
@@ -59,12 +60,13 @@ where
     PostgresSource<K, V>: Source<K, V>,
     T: Store<K, V>,
 {
-    /// Invalidates the entries of rows that other programs write, some 100 ms after their commit, until the cache is closed. This also
-    /// finds the writes of a process that ended before it could invalidate. Run it as a task beside the cache.
+    /// Invalidates the entries of rows that other programs write, some 100 ms after their commit, until the
+    /// cache is closed. This also finds the writes of a process that ended before it could invalidate. Run it
+    /// as a task beside the cache.
     ///
-    /// The table needs the triggers of [`PostgresSource::changes`]. Changes are handled in order, so those after a bulk write wait for it.
-    /// They are kept for an hour. If no process has called this for longer, or the server lost writes in a failover, entries stay until
-    /// they expire.
+    /// The table needs the triggers of [`PostgresSource::changes`]. Changes are handled in order, so those
+    /// after a bulk write wait for it. They are kept for an hour. If no process has called this for longer,
+    /// or the server lost writes in a failover, entries stay until they expire.
     ///
     /// ```no_run
     /// # use cache::{Cache, Memory, PostgresSource};
@@ -82,9 +84,10 @@ where
     ///
     /// # Errors
     ///
-    /// `Config` if the table lacks the trigger, has children by `INHERITS`, or the user may not read the changes; `Corrupt` if a key of the
-    /// table is not a valid key of the cache, unless it is an integer outside the range of `K`. It continues after errors of the
-    /// connection, of the store, and of deleting old changes. The feature `tracing` logs all of them.
+    /// `Config` if the table lacks the trigger, has children by `INHERITS`, or the user may not read the
+    /// changes; `Corrupt` if a key of the table is not a valid key of the cache, unless it is an integer
+    /// outside the range of `K`. It continues after errors of the connection, of the store, and of deleting
+    /// old changes. The feature `tracing` logs all of them.
     ///
     /// # Cancel safety
     ///
@@ -111,6 +114,7 @@ where
                 sleep(POLL_INTERVAL).await;
             }
         }
+
         Ok(())
     }
 
@@ -121,6 +125,7 @@ where
         if progress.pending.is_empty() {
             progress.advance_to(self.source().snapshot().await?);
         }
+
         if progress.pending.is_empty() {
             return Ok(());
         }
@@ -140,13 +145,17 @@ where
                 *entry = change;
             }
         }
+
         let latest: Vec<&Change> = latest.into_values().collect();
 
         let mut tasks = JoinSet::new();
         for chunk in latest.chunks(CHUNK) {
-            let keys = chunk.iter().filter_map(|change| self.key_and_floor(change).transpose());
+            let keys = chunk
+                .iter()
+                .filter_map(|change| self.key_and_floor(change).transpose());
             let keys = keys.collect::<Result<Vec<_>>>()?;
             let cache = self.clone();
+
             tasks.spawn(async move {
                 for (key, floor) in keys {
                     // The cache repeats the invalidations that it has queued.
@@ -157,6 +166,7 @@ where
                         return Err(error);
                     }
                 }
+
                 Ok(())
             });
         }
@@ -166,13 +176,17 @@ where
                 |_| Error::new(ErrorKind::Unavailable, BACKEND, OP, "an invalidation did not end");
             ended.map_err(interrupted)??;
         }
+
         Ok(())
     }
 
     /// Returns `None` for a row that can have no entry, such as the row -1 in a cache of `u64`.
     fn key_and_floor(&self, change: &Change) -> Result<Option<(K, Floor)>> {
         let key_type = self.source().table.key_type;
-        let Some(key) = key_type.literal(&change.key).and_then(|literal| literal.parse().ok()) else {
+        let Some(key) = key_type
+            .literal(&change.key)
+            .and_then(|literal| literal.parse().ok())
+        else {
             // A type that parses no number at all does not suit the column.
             if key_type == KeyType::Integer && "1".parse::<K>().is_ok() {
                 return Ok(None);
@@ -181,6 +195,7 @@ where
             let text = format!("{:?} is not a valid key of the cache", change.key);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));
         };
+
         Ok(Some((key, Floor::below(version(change.version)?))))
     }
 
@@ -188,7 +203,10 @@ where
     async fn maintain(&self, progress: &mut Progress) -> Result<()> {
         let source = self.source();
 
-        if progress.maintained.is_none_or(|(at, _)| at.elapsed() >= MAINTENANCE_INTERVAL) {
+        if progress
+            .maintained
+            .is_none_or(|(at, _)| at.elapsed() >= MAINTENANCE_INTERVAL)
+        {
             let [notes_rows, notes_truncation, has_children] = source.triggers().await?;
             if has_children {
                 let text = format!(
@@ -197,16 +215,20 @@ where
                 );
                 return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
             }
+
             if !notes_rows {
                 return Err(source.missing_trigger("writes"));
             }
+
             if !notes_truncation && progress.maintained.is_none() {
                 self.warn("entries outlive a TRUNCATE", &source.missing_trigger("TRUNCATE"));
             }
 
             // Other followers have had a whole interval to see these.
-            progress.trim_below =
-                progress.maintained.map(|(_, oldest)| oldest).filter(|_| !source.table.is_on_standby);
+            progress.trim_below = progress
+                .maintained
+                .map(|(_, oldest)| oldest)
+                .filter(|_| !source.table.is_on_standby);
             progress.maintained = Some((Instant::now(), progress.oldest_unhandled()));
         }
 
@@ -216,6 +238,7 @@ where
                 Err(error) => self.warn("old changes are not deleted", &error),
             }
         }
+
         Ok(())
     }
 
@@ -233,6 +256,7 @@ impl Progress {
         if now.end < self.seen.end {
             self.seen = Snapshot::default();
         }
+
         self.pending = now.ended_since(&self.seen);
         self.after = None;
         self.seen = now;
@@ -253,7 +277,9 @@ impl Progress {
 
     fn oldest_unhandled(&self) -> i64 {
         let oldest_running = self.seen.oldest_running();
-        self.pending.first().map_or(oldest_running, |range| range.start.min(oldest_running))
+        self.pending
+            .first()
+            .map_or(oldest_running, |range| range.start.min(oldest_running))
     }
 }
 
@@ -266,12 +292,17 @@ impl<K, V> PostgresSource<K, V> {
     }
 
     async fn read_changes(&self, progress: &Progress) -> Result<Vec<Change>> {
-        let (starts, ends): (Vec<i64>, Vec<i64>) =
-            progress.pending.iter().map(|range| (range.start, range.end)).unzip();
+        let (starts, ends): (Vec<i64>, Vec<i64>) = progress
+            .pending
+            .iter()
+            .map(|range| (range.start, range.end))
+            .unzip();
+
         let after = progress.after.unwrap_or(-1);
         let sql = format!(
             "SELECT change, version, key FROM patterns.row_changes_in1({SOURCE}, $2, $3, $4, {PAGE})"
         );
+
         let values: [Value<'_>; 4] = [
             (&self.table.name, Type::TEXT),
             (&starts, Type::INT8_ARRAY),
@@ -287,21 +318,28 @@ impl<K, V> PostgresSource<K, V> {
                 key: column(OP, &row, 2)?,
             });
         }
+
         Ok(changes)
     }
 
-    /// Whether triggers note the keys of written rows, and those of truncated ones; and whether the table has children that are not
-    /// partitions, whose rows its triggers do not see.
+    /// Whether triggers note the keys of written rows, and those of truncated ones; and whether the table has
+    /// children that are not partitions, whose rows its triggers do not see.
     async fn triggers(&self) -> Result<[bool; 3]> {
         let sql = "SELECT coalesce(bool_or(tgfoid = 'patterns.row_changed1'::regproc), false),
                 coalesce(bool_or(tgfoid = 'patterns.rows_truncated1'::regproc), false),
                 EXISTS (SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE inhparent = to_regclass($1) AND NOT c.relispartition)
             FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgenabled IN ('O', 'A')
                 AND tgargs = convert_to($2, getdatabaseencoding()) || decode('00', 'hex')";
+
         let rows = self
             .postgres
-            .query(OP, sql, &[(&self.table.name, Type::TEXT), (&self.table.key, Type::TEXT)])
+            .query(
+                OP,
+                sql,
+                &[(&self.table.name, Type::TEXT), (&self.table.key, Type::TEXT)],
+            )
             .await?;
+
         let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, OP))?;
         Ok([column(OP, row, 0)?, column(OP, row, 1)?, column(OP, row, 2)?])
     }
@@ -324,19 +362,31 @@ impl<K, V> PostgresSource<K, V> {
              )
              SELECT count(*) FROM gone"
         );
+
         let rows = self
             .postgres
-            .query("trim", &sql, &[(&self.table.name, Type::TEXT), (&below, Type::INT8)])
+            .query(
+                "trim",
+                &sql,
+                &[(&self.table.name, Type::TEXT), (&below, Type::INT8)],
+            )
             .await?;
+
         rows.first().map_or(Ok(0), |row| column("trim", row, 0))
     }
 }
 
-/// Whether only a change of the database or of the program can end an error. A refused login is not such an error: passwords are rotated.
+/// Whether only a change of the database or of the program can end an error. A refused login is not such an
+/// error: passwords are rotated.
 fn is_permanent(error: &Error) -> bool {
-    match error.source().and_then(|source| source.downcast_ref::<DriverError>()) {
+    match error
+        .source()
+        .and_then(|source| source.downcast_ref::<DriverError>())
+    {
         // A missing right, table, function or schema.
-        Some(driver) => driver.code().is_some_and(|code| matches!(code.code().get(..2), Some("42" | "3F"))),
+        Some(driver) => driver
+            .code()
+            .is_some_and(|code| matches!(code.code().get(..2), Some("42" | "3F"))),
         None => error.backend() == BACKEND && matches!(error.kind(), ErrorKind::Config | ErrorKind::Corrupt),
     }
 }

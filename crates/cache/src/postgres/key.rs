@@ -1,4 +1,5 @@
-//! Keys as text. The database takes several spellings for the same key, and the cache must have one entry for all of them.
+//! Keys as text. The database takes several spellings for the same key, and the cache must have one entry for
+//! all of them.
 
 use std::borrow::Cow;
 
@@ -45,10 +46,14 @@ impl KeyType {
     pub(super) fn respell(self, key: &str) -> Option<String> {
         match self {
             Self::Text | Self::Other => None,
-            Self::CaseInsensitive => {
-                key.bytes().any(|byte| byte.is_ascii_uppercase()).then(|| key.to_ascii_lowercase())
-            }
-            _ => self.literal(key).filter(|literal| literal != key).map(Cow::into_owned),
+            Self::CaseInsensitive => key
+                .bytes()
+                .any(|byte| byte.is_ascii_uppercase())
+                .then(|| key.to_ascii_lowercase()),
+            _ => self
+                .literal(key)
+                .filter(|literal| literal != key)
+                .map(Cow::into_owned),
         }
     }
 
@@ -62,7 +67,11 @@ impl KeyType {
 fn integer(key: &str) -> Option<Cow<'_, str>> {
     let number: i64 = key.trim_ascii().parse().ok()?;
     let is_plain = !key.starts_with('0') && key.bytes().all(|byte| byte.is_ascii_digit());
-    Some(if is_plain { key.into() } else { number.to_string().into() })
+    Some(if is_plain {
+        key.into()
+    } else {
+        number.to_string().into()
+    })
 }
 
 fn uuid(key: &str) -> Option<Cow<'_, str>> {
@@ -71,13 +80,20 @@ fn uuid(key: &str) -> Option<Cow<'_, str>> {
             8 | 13 | 18 | 23 => byte == b'-',
             _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
         });
+
     if is_plain {
         return Some(key.into());
     }
 
-    let inner = key.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(key);
+    let inner = key
+        .strip_prefix('{')
+        .and_then(|rest| rest.strip_suffix('}'))
+        .unwrap_or(key);
     let mut digits = inner.replace('-', "").to_ascii_lowercase();
-    let has_whole_groups = inner.split('-').all(|group| !group.is_empty() && group.len() % 4 == 0);
+    let has_whole_groups = inner
+        .split('-')
+        .all(|group| !group.is_empty() && group.len() % 4 == 0);
+
     if !has_whole_groups || digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }

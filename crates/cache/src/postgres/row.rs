@@ -1,4 +1,5 @@
-//! Rows as JSON. PostgreSQL writes `bytea` as the string `\x0102`, and serde writes bytes as the array `[1,2]`.
+//! Rows as JSON. PostgreSQL writes `bytea` as the string `\x0102`, and serde writes bytes as the array
+//! `[1,2]`.
 
 use std::{
     collections::{BTreeMap, btree_map},
@@ -27,10 +28,15 @@ pub(super) fn decode<V: DeserializeOwned>(
     }
 
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
-    V::deserialize(Fields { fields: fields.into_iter(), columns, next: None })
+    V::deserialize(Fields {
+        fields: fields.into_iter(),
+        columns,
+        next: None,
+    })
 }
 
-/// The value of a field as `json_to_record` has to get it. Returns `None` if the column would store its JSON text instead.
+/// The value of a field as `json_to_record` has to get it. Returns `None` if the column would store its JSON
+/// text instead.
 pub(super) fn encode(value: Json, content: Content) -> Option<Json> {
     match (content, value) {
         (Content::Bytes, Json::Array(numbers)) => {
@@ -40,9 +46,10 @@ pub(super) fn encode(value: Json, content: Content) -> Option<Json> {
             }
             Some(Json::String(text))
         }
-        (Content::ArrayOfBytes, Json::Array(elements)) => {
-            elements.into_iter().map(|element| encode(element, Content::Bytes)).collect()
-        }
+        (Content::ArrayOfBytes, Json::Array(elements)) => elements
+            .into_iter()
+            .map(|element| encode(element, Content::Bytes))
+            .collect(),
         (Content::Bytes, Json::Bool(_) | Json::Number(_) | Json::Object(_))
         | (Content::Text, Json::Array(_) | Json::Object(_)) => None,
         (_, value) => Some(value),
@@ -61,7 +68,9 @@ impl<'a> MapAccess<'a> for Fields<'a> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some((name, value)) = self.fields.next() else { return Ok(None) };
+        let Some((name, value)) = self.fields.next() else {
+            return Ok(None);
+        };
         self.next = Some((value, self.columns.get(&name).is_some_and(Column::is_binary)));
         seed.deserialize(name.into_deserializer()).map(Some)
     }
@@ -97,17 +106,24 @@ impl<'a> Deserializer<'a> for Fields<'a> {
     }
 }
 
-/// A value of `bytea` or `bytea[]`. A type that asks for bytes or for a sequence gets the bytes, and a string gets `\x0102`.
+/// A value of `bytea` or `bytea[]`. A type that asks for bytes or for a sequence gets the bytes, and a string
+/// gets `\x0102`.
 struct Bytea(Json);
 
 impl Bytea {
     /// Returns `None` for `NULL` and for an array.
     fn bytes(&self) -> Result<Option<Vec<u8>>, Error> {
-        let Json::String(text) = &self.0 else { return Ok(None) };
+        let Json::String(text) = &self.0 else {
+            return Ok(None);
+        };
+
         let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-        let bytes =
-            text.strip_prefix("\\x").and_then(|digits| digits.as_bytes().chunks(2).map(byte).collect());
-        bytes.map(Some).ok_or_else(|| Error::custom("bytes are not hexadecimal: set bytea_output = hex"))
+        let bytes = text
+            .strip_prefix("\\x")
+            .and_then(|digits| digits.as_bytes().chunks(2).map(byte).collect());
+        bytes
+            .map(Some)
+            .ok_or_else(|| Error::custom("bytes are not hexadecimal: set bytea_output = hex"))
     }
 }
 
@@ -146,7 +162,11 @@ impl<'a> Deserializer<'a> for Bytea {
     }
 
     fn deserialize_option<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
-        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.0.is_null() {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_newtype_struct<T: Visitor<'a>>(self, _: &str, visitor: T) -> Result<T::Value, Error> {

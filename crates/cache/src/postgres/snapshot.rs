@@ -11,17 +11,27 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Parses a `pg_snapshot`, `xmin:xmax:running,..`. A standby does not list the running transactions, so there only those below
-    /// `xmin` are known to have ended.
+    /// Parses a `pg_snapshot`, `xmin:xmax:running,..`. A standby does not list the running transactions, so
+    /// there only those below `xmin` are known to have ended.
     pub(super) fn parse(text: &str, is_of_standby: bool) -> Option<Self> {
         let (min, rest) = text.split_once(':')?;
         let (max, running) = rest.split_once(':')?;
+
         if is_of_standby {
-            return Some(Self { end: min.parse().ok()?, running: Vec::new() });
+            return Some(Self {
+                end: min.parse().ok()?,
+                running: Vec::new(),
+            });
         }
 
-        let running = running.split_terminator(',').map(|id| id.parse().ok()).collect::<Option<_>>()?;
-        Some(Self { end: max.parse().ok()?, running })
+        let running = running
+            .split_terminator(',')
+            .map(|id| id.parse().ok())
+            .collect::<Option<_>>()?;
+        Some(Self {
+            end: max.parse().ok()?,
+            running,
+        })
     }
 
     /// All transactions below this one have ended.
@@ -31,7 +41,10 @@ impl Snapshot {
 
     /// The transactions that have ended here but not in `earlier`, in ascending order.
     pub(super) fn ended_since(&self, earlier: &Self) -> Vec<Range<i64>> {
-        let ended = earlier.running.iter().filter(|id| self.running.binary_search(id).is_err());
+        let ended = earlier
+            .running
+            .iter()
+            .filter(|id| self.running.binary_search(id).is_err());
         let mut ranges: Vec<_> = ended.map(|id| *id..id + 1).collect();
 
         let mut start = earlier.end;
@@ -39,6 +52,7 @@ impl Snapshot {
             ranges.push(start..*id);
             start = id + 1;
         }
+
         ranges.push(start..self.end);
 
         ranges.retain(|range| !range.is_empty());
@@ -56,7 +70,10 @@ mod tests {
         let first = snapshot("5:10:5,7");
 
         assert_eq!(first.ended_since(&Snapshot::default()), [0..5, 6..7, 8..10]);
-        assert_eq!(snapshot("5:14:5,10,12").ended_since(&first), [7..8, 11..12, 13..14]);
+        assert_eq!(
+            snapshot("5:14:5,10,12").ended_since(&first),
+            [7..8, 11..12, 13..14]
+        );
         assert_eq!(snapshot("10:10:").ended_since(&first), [5..6, 7..8]);
         assert_eq!(first.ended_since(&first), []);
         assert_eq!(Snapshot::parse("5:10:", true).unwrap().end, 5);

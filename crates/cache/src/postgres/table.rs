@@ -15,8 +15,8 @@ use super::{BACKEND, key::KeyType};
 const OP: &str = "open";
 const VERSION: &str = "row_version";
 
-/// The last value is the first table that lacks the trigger, of this one and those that inherit from it. Only partitions get the triggers
-/// of their parent. `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
+/// The last value is the first table that lacks the trigger, of this one and those that inherit from it. Only
+/// partitions get the triggers of their parent. `tgtype` has the bits for ROW, BEFORE, INSERT and UPDATE.
 const RELATION: &str = "
 WITH RECURSIVE family (oid, depth) AS (
     SELECT to_regclass($1)::oid, 0
@@ -56,7 +56,8 @@ pub(super) struct Table {
     pub(super) columns: BTreeMap<String, Column>,
     pub(super) key: String,
     pub(super) key_type: KeyType,
-    /// The key as a value. A cast to the type of the column itself would cut or round it to the key of another row.
+    /// The key as a value. A cast to the type of the column itself would cut or round it to the key of
+    /// another row.
     parameter: String,
     /// Whether `ON CONFLICT` can be used, which a deferrable constraint rules out.
     has_arbiter: bool,
@@ -96,35 +97,65 @@ pub(super) enum Origin {
 impl Table {
     /// Reads the catalogue, and refuses a table whose rows could not be served correctly.
     pub(super) async fn inspect(postgres: &Postgres, name: &str, key: &str) -> Result<Self> {
-        let relations = postgres.query(OP, RELATION, &[(&name, Type::TEXT)]).await.map_err(Error::of_read)?;
-        let relation = relations.first().ok_or_else(|| refusal(format!("there is no table {name}")))?;
+        let relations = postgres
+            .query(OP, RELATION, &[(&name, Type::TEXT)])
+            .await
+            .map_err(Error::of_read)?;
+        let relation = relations
+            .first()
+            .ok_or_else(|| refusal(format!("there is no table {name}")))?;
         let oid: u32 = column(OP, relation, 0)?;
+
         let our_schema: String = column(OP, relation, 5)?;
         let without_trigger: Option<&str> = column(OP, relation, 6)?;
+
         // A view has neither indexes nor triggers of its own.
         let is_table: bool = column(OP, relation, 3)?;
 
         let mut columns = BTreeMap::new();
-        for row in postgres.query(OP, COLUMNS, &[(&oid, Type::OID)]).await.map_err(Error::of_read)? {
+        for row in postgres
+            .query(OP, COLUMNS, &[(&oid, Type::OID)])
+            .await
+            .map_err(Error::of_read)?
+        {
             columns.insert(column::<String>(OP, &row, 0)?, Column::read(&row)?);
         }
 
-        let Some(key_column) = columns.get(key).filter(|column| column.origin != Origin::Database) else {
+        let Some(key_column) = columns
+            .get(key)
+            .filter(|column| column.origin != Origin::Database)
+        else {
             return Err(refusal(format!("{name} has no column {key} that can be written")));
         };
+
         if is_table && key_column.is_immediate.is_none() {
             let remedy = format!("CREATE UNIQUE INDEX ON {name} ({})", quote(key));
             return Err(refusal(format!(
                 "{key} alone is not unique in {name}; choose another key, or run: {remedy}"
             )));
         }
-        check_versions(name, &our_schema, columns.get(VERSION), without_trigger.filter(|_| is_table))?;
+
+        check_versions(
+            name,
+            &our_schema,
+            columns.get(VERSION),
+            without_trigger.filter(|_| is_table),
+        )?;
 
         // An integer that is too large for its column matches no row.
         let key_type = key_column.key_type;
-        let cast = if key_type == KeyType::Integer { "bigint" } else { &key_column.base_type };
+        let cast = if key_type == KeyType::Integer {
+            "bigint"
+        } else {
+            &key_column.base_type
+        };
+
         Ok(Self {
-            name: format!("{}.{}", quote(column(OP, relation, 1)?), quote(column(OP, relation, 2)?)),
+            name: format!(
+                "{}.{}",
+                quote(column(OP, relation, 1)?),
+                quote(column(OP, relation, 2)?)
+            ),
             our_schema,
             is_on_standby: column(OP, relation, 4)?,
             key: key.to_owned(),
@@ -146,7 +177,11 @@ impl Table {
 
     /// Returns the key as the row has it or would have it, in the form that the trigger notes.
     pub(super) fn select_spelling(&self) -> String {
-        format!("SELECT to_jsonb(coalesce({}, {})) #>> '{{}}'", self.stored_key(), self.parameter)
+        format!(
+            "SELECT to_jsonb(coalesce({}, {})) #>> '{{}}'",
+            self.stored_key(),
+            self.parameter
+        )
     }
 
     /// Returns a version that is above that of the deleted row.
@@ -160,13 +195,15 @@ impl Table {
         )
     }
 
-    /// Writes the columns of these names, which include the key, from the JSON object `$2`. Returns the new version, or no row if the
-    /// key does not fit into its column.
+    /// Writes the columns of these names, which include the key, from the JSON object `$2`. Returns the new
+    /// version, or no row if the key does not fit into its column.
     ///
-    /// The update comes first, since an insert checks `NOT NULL` of the other columns even if it ends as an update.
+    /// The update comes first, since an insert checks `NOT NULL` of the other columns even if it ends as an
+    /// update.
     pub(super) fn upsert(&self, has_column: impl Fn(&str) -> bool) -> String {
         let mut definitions = Vec::new();
         let mut inserted = Vec::new();
+
         // The trigger replaces the version.
         let mut updates = vec![format!("{VERSION} = t.{VERSION}")];
         let mut conflict_updates = updates.clone();
@@ -174,6 +211,7 @@ impl Table {
         for (name, column) in self.columns.iter().filter(|(name, _)| has_column(name)) {
             let quoted = quote(name);
             definitions.push(format!("{quoted} {}", column.declared_type));
+
             if *name != self.key && column.origin != (Origin::Identity { is_fixed: true }) {
                 updates.push(format!("{quoted} = given.{quoted}"));
                 conflict_updates.push(format!("{quoted} = EXCLUDED.{quoted}"));
@@ -186,6 +224,7 @@ impl Table {
         let stored_key = self.stored_key();
         let [definitions, inserted, updates, conflict_updates] =
             [definitions, inserted, updates, conflict_updates].map(|list| list.join(", "));
+
         let on_conflict = match self.has_arbiter {
             true => format!("ON CONFLICT ({key}) DO UPDATE SET {conflict_updates}"),
             false => String::new(),
@@ -203,10 +242,14 @@ impl Table {
         )
     }
 
-    /// The key of the row. It fails if there are several: no index proves that in a view, or across tables that inherit.
+    /// The key of the row. It fails if there are several: no index proves that in a view, or across tables
+    /// that inherit.
     fn stored_key(&self) -> String {
         let key = quote(&self.key);
-        format!("(SELECT s.{key} FROM {} s WHERE s.{key} = {})", self.name, self.parameter)
+        format!(
+            "(SELECT s.{key} FROM {} s WHERE s.{key} = {})",
+            self.name, self.parameter
+        )
     }
 }
 
@@ -223,6 +266,7 @@ impl Column {
 
         let base_type: &str = column(OP, row, 2)?;
         let has_exact_collation: bool = column(OP, row, 7)?;
+
         let key_type = match category {
             _ if !has_exact_collation => KeyType::Other,
             "E" => KeyType::Text,
@@ -235,7 +279,9 @@ impl Column {
         let origin = match column::<&str>(OP, row, 6)? {
             _ if is_generated => Origin::Database,
             "" => Origin::Writer,
-            identity => Origin::Identity { is_fixed: identity == "a" },
+            identity => Origin::Identity {
+                is_fixed: identity == "a",
+            },
         };
 
         Ok(Self {
@@ -273,7 +319,10 @@ fn check_versions(
 ) -> Result<()> {
     let trigger = add_version_trigger(schema, without_trigger.unwrap_or(table));
     let text = match (versions, without_trigger) {
-        (None, _) => format!("{table} has no column {VERSION}; run: {} {trigger}", add_versions(table)),
+        (None, _) => format!(
+            "{table} has no column {VERSION}; run: {} {trigger}",
+            add_versions(table)
+        ),
         (_, Some(table)) => format!(
             "no trigger of the cache sets {VERSION} in {table}; if another program uses this column, rename it, otherwise run: {trigger}"
         ),
@@ -284,6 +333,7 @@ fn check_versions(
         }
         (Some(_), None) => return Ok(()),
     };
+
     Err(refusal(text))
 }
 

@@ -5,15 +5,18 @@ use crate::{Floor, Key, Version};
 /// The version of the format.
 const FORMAT: u8 = 1;
 
-/// Decodes a message of a store's [channel](super::RedisStore::channel). Returns the invalidated key and its floor.
+/// Decodes a message of a store's [channel](super::RedisStore::channel). Returns the invalidated key and its
+/// floor.
 ///
-/// A message consists of the version of the format (one byte, 1), the floor (8 bytes, big-endian), and the key without
-/// the prefix of the cache. Returns `None` for all other messages, such as those of a newer release, and the empty
-/// message that is published when a whole cache is cleared. It is then unknown what was invalidated, so discard all
-/// copies.
+/// A message consists of the version of the format (one byte, 1), the floor (8 bytes, big-endian), and the
+/// key without the prefix of the cache. Returns `None` for all other messages, such as those of a newer
+/// release, and the empty message that is published when a whole cache is cleared. It is then unknown what
+/// was invalidated, so discard all copies.
 #[must_use]
 pub fn decode_announcement<K: Key>(message: &[u8]) -> Option<(K, Floor)> {
-    let (&FORMAT, rest) = message.split_first()? else { return None };
+    let (&FORMAT, rest) = message.split_first()? else {
+        return None;
+    };
     let (floor, key) = rest.split_first_chunk()?;
     let floor = Floor::at(Version::new(u64::from_be_bytes(*floor))?);
     Some((K::decode(key)?, floor))
@@ -27,8 +30,14 @@ mod tests {
     fn a_message_is_a_floor_and_a_key() {
         let message = b"\x01\0\0\0\0\0\0\x01\x02user 7";
         let floor = Floor::at(Version::new(258).unwrap());
-        assert_eq!(decode_announcement::<String>(message), Some(("user 7".to_owned(), floor)));
-        assert_eq!(decode_announcement::<String>(&message[..9]), Some((String::new(), floor)));
+        assert_eq!(
+            decode_announcement::<String>(message),
+            Some(("user 7".to_owned(), floor))
+        );
+        assert_eq!(
+            decode_announcement::<String>(&message[..9]),
+            Some((String::new(), floor))
+        );
         assert_eq!(decode_announcement::<u64>(message), None, "no such key");
     }
 
@@ -38,7 +47,13 @@ mod tests {
         for length in 0..message.len() {
             assert_eq!(decode_announcement::<String>(&message[..length]), None);
         }
+
         assert_eq!(decode_announcement::<String>(b"\x02\0\0\0\0\0\0\x01\x02k"), None);
-        assert_eq!(decode_announcement::<String>(b"\x01\xff\0\0\0\0\0\x01\x02k"), None, "no version");
+
+        assert_eq!(
+            decode_announcement::<String>(b"\x01\xff\0\0\0\0\0\x01\x02k"),
+            None,
+            "no version"
+        );
     }
 }

@@ -20,14 +20,24 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Announce<K> for RedisStore<K
     fn listen(&self) -> Result<Box<dyn Announcements<K>>> {
         if !self.announces {
             let message = "local copies need a store that announces its writes: see RedisBuilder::announce";
-            return Err(Error::new(ErrorKind::Config, self.redis.backend(), "listen", message));
+            return Err(Error::new(
+                ErrorKind::Config,
+                self.redis.backend(),
+                "listen",
+                message,
+            ));
         }
+
         let channel = str::from_utf8(&self.channel).map_err(|error| {
             let message = "announcements need a prefix that is text";
             Error::new(ErrorKind::Config, self.redis.backend(), "listen", message).with_source(error)
         })?;
         let subscription = self.redis.subscribe(&[channel], WAITING)?;
-        Ok(Box::new(AnnouncementStream { subscription, is_whole_again: false }))
+
+        Ok(Box::new(AnnouncementStream {
+            subscription,
+            is_whole_again: false,
+        }))
     }
 }
 
@@ -37,6 +47,7 @@ impl<K: Key> Announcements<K> for AnnouncementStream {
             if std::mem::take(&mut self.is_whole_again) {
                 return Some(Announcement::Linked);
             }
+
             Some(match self.subscription.next().await? {
                 SubscriptionEvent::Linked => Announcement::Linked,
                 SubscriptionEvent::Message { payload, .. } => match decode_announcement(&payload) {

@@ -39,12 +39,17 @@ impl RedisBuilder<Raw> {
 }
 
 impl<C> RedisBuilder<C> {
-    /// Sets the prefix of keys, which are named `prefix:key`, and of the channel `prefix:invalidated`; `cache` by
-    /// default. Caches on the same servers need different prefixes, and none may begin with another one followed by a
-    /// colon. With braces in the prefix, all keys of the cache lie in one slot of a cluster.
+    /// Sets the prefix of keys, which are named `prefix:key`, and of the channel `prefix:invalidated`;
+    /// `cache` by default. Caches on the same servers need different prefixes, and none may begin with
+    /// another one followed by a colon. With braces in the prefix, all keys of the cache lie in one slot of a
+    /// cluster.
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
-        Self { prefix: prefix.as_ref().to_vec(), is_named: true, ..self }
+        Self {
+            prefix: prefix.as_ref().to_vec(),
+            is_named: true,
+            ..self
+        }
     }
 
     /// Sets the codec for values; [`Raw`] by default.
@@ -66,11 +71,15 @@ impl<C> RedisBuilder<C> {
     /// Sets the maximum size of a value in bytes; 8 MiB by default. Larger values are refused with `Invalid`.
     #[must_use]
     pub fn max_value(self, bytes: usize) -> Self {
-        Self { max_value: bytes, ..self }
+        Self {
+            max_value: bytes,
+            ..self
+        }
     }
 
-    /// Sets whether invalidations are published; they are by default. On a cluster, every node receives each message.
-    /// Without publishing, other processes cannot keep copies, and [`Tiered`](crate::Tiered) refuses the store.
+    /// Sets whether invalidations are published; they are by default. On a cluster, every node receives each
+    /// message. Without publishing, other processes cannot keep copies, and [`Tiered`](crate::Tiered) refuses
+    /// the store.
     #[must_use]
     pub fn announce(self, announces: bool) -> Self {
         Self { announces, ..self }
@@ -80,43 +89,56 @@ impl<C> RedisBuilder<C> {
     /// `appendfsync everysec` takes longer, so use 2 s then.
     #[must_use]
     pub fn ack_timeout(self, timeout: Duration) -> Self {
-        Self { ack_timeout: timeout, ..self }
+        Self {
+            ack_timeout: timeout,
+            ..self
+        }
     }
 
     /// Trusts the servers when they report that a write is on disk, without the probe of
-    /// [`build_with_fsync`](Self::build_with_fsync). Use this for servers that the probe cannot judge, or where trust
-    /// is enough.
+    /// [`build_with_fsync`](Self::build_with_fsync). Use this for servers that the probe cannot judge, or
+    /// where trust is enough.
     #[must_use]
     pub fn trust_fsync(self) -> Self {
-        Self { is_fsync_trusted: true, ..self }
+        Self {
+            is_fsync_trusted: true,
+            ..self
+        }
     }
 
     /// Sets the clock of the client, in milliseconds since 1970; the system clock by default. See
     /// [Clocks](super#clocks).
     #[must_use]
     pub fn clock(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self { clock: Some(Box::new(now)), is_clock_of_server: false, ..self }
+        Self {
+            clock: Some(Box::new(now)),
+            is_clock_of_server: false,
+            ..self
+        }
     }
 
     /// Sets the clock of both the client and the server, in milliseconds and never 0, for tests.
     #[doc(hidden)]
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self { is_clock_of_server: true, ..self.clock(now) }
+        Self {
+            is_clock_of_server: true,
+            ..self.clock(now)
+        }
     }
 
-    /// Builds a store on `redis`, after a probe has verified that the server waits for its disk before it confirms a
-    /// write. [`Ack::Fsync`](crate::Ack::Fsync) is available only after this probe, or after
+    /// Builds a store on `redis`, after a probe has verified that the server waits for its disk before it
+    /// confirms a write. [`Ack::Fsync`](crate::Ack::Fsync) is available only after this probe, or after
     /// [`trust_fsync`](Self::trust_fsync).
     ///
-    /// The probe takes about 3 s under `appendfsync everysec`, and a round trip under `always`. On a cluster it covers
-    /// every master, but neither replicas nor servers that are promoted later.
+    /// The probe takes about 3 s under `appendfsync everysec`, and a round trip under `always`. On a cluster
+    /// it covers every master, but neither replicas nor servers that are promoted later.
     ///
     /// # Errors
     ///
     /// `Unsupported` for a server that confirms a write before it is on disk (as Valkey 9 does), that has no
-    /// append-only file or never syncs it, that cannot be judged, or that is older than 7.2. Otherwise the errors of
-    /// the connection.
+    /// append-only file or never syncs it, that cannot be judged, or that is older than 7.2. Otherwise the
+    /// errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -126,13 +148,15 @@ impl<C> RedisBuilder<C> {
         C: Codec<V>,
     {
         if !self.is_fsync_trusted {
-            redis.require_fsync("build_with_fsync", "RedisBuilder::trust_fsync").await?;
+            redis
+                .require_fsync("build_with_fsync", "RedisBuilder::trust_fsync")
+                .await?;
         }
         Ok(self.trust_fsync().build(redis))
     }
 
-    /// Builds a store on `redis`. [`Ack::Fsync`](crate::Ack::Fsync) is `Unsupported` for this store, unless the servers
-    /// are [trusted](Self::trust_fsync); see [`build_with_fsync`](Self::build_with_fsync).
+    /// Builds a store on `redis`. [`Ack::Fsync`](crate::Ack::Fsync) is `Unsupported` for this store, unless
+    /// the servers are [trusted](Self::trust_fsync); see [`build_with_fsync`](Self::build_with_fsync).
     #[must_use]
     pub fn build<K, V>(self, redis: Redis) -> RedisStore<K, V, C>
     where

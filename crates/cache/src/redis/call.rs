@@ -15,11 +15,21 @@ use crate::Acks;
 impl<K, V, C> RedisStore<K, V, C> {
     /// Returns the time for a script; 0 selects the clock of the server.
     fn now(&self) -> u64 {
-        if self.is_clock_of_server { (self.clock)() } else { 0 }
+        if self.is_clock_of_server {
+            (self.clock)()
+        } else {
+            0
+        }
     }
 
     fn by_hash(&self, script: Script, key: &[u8], arguments: impl Fn(&mut Cmd)) -> Cmd {
-        script::command("EVALSHA", &self.hashes[script as usize], key, self.now(), arguments)
+        script::command(
+            "EVALSHA",
+            &self.hashes[script as usize],
+            key,
+            self.now(),
+            arguments,
+        )
     }
 
     fn by_text(&self, script: Script, key: &[u8], arguments: impl Fn(&mut Cmd)) -> Cmd {
@@ -34,10 +44,12 @@ impl<K, V, C> RedisStore<K, V, C> {
     ) -> Result<Value> {
         let mut connection = self.redis.connection()?;
         let by_hash = self.by_hash(script, key, &arguments);
+
         let mut ask = async |command: Cmd| {
             let reply = command.query_async::<Value>(&mut connection).await;
             reply.map_err(|error| redis_error(self.redis.backend(), script.op(), error))
         };
+
         match ask(by_hash).await {
             Err(error) if is_unknown_script(&error) => ask(self.by_text(script, key, &arguments)).await,
             reply => reply,
@@ -51,7 +63,9 @@ impl<K, V, C> RedisStore<K, V, C> {
         keys: Vec<Vec<u8>>,
         arguments: impl Fn(&mut Cmd) + Send + Sync,
     ) -> Result<()> {
-        let (connection, mut pending) = (self.redis.connection()?, keys);
+        let connection = self.redis.connection()?;
+        let mut pending = keys;
+
         // A server that does not have the script receives its text.
         for is_known in [true, false] {
             let mut batch = Batch::with_capacity(pending.len());
@@ -62,18 +76,24 @@ impl<K, V, C> RedisStore<K, V, C> {
                     self.by_text(script, key, &arguments)
                 });
             }
+
             let mut again = Vec::new();
-            for (key, reply) in pending.into_iter().zip(connection.send(script.op(), &batch).await) {
+            for (key, reply) in pending
+                .into_iter()
+                .zip(connection.send(script.op(), &batch).await)
+            {
                 match reply {
                     Err(error) if is_known && is_unknown_script(&error) => again.push(key),
                     reply => drop(reply?),
                 }
             }
+
             if again.is_empty() {
                 break;
             }
             pending = again;
         }
+
         Ok(())
     }
 
@@ -92,6 +112,7 @@ impl<K, V, C> RedisStore<K, V, C> {
             }
             acknowledged => acknowledged?,
         };
+
         Ok(Acks::new(acknowledged.replicas, acknowledged.fsynced))
     }
 
@@ -104,7 +125,13 @@ impl<K, V, C> RedisStore<K, V, C> {
             Value::Array(_) => "an unknown list",
             _ => "something unknown",
         };
-        Error::new(ErrorKind::Corrupt, self.redis.backend(), op, format!("the server replied {what}"))
+
+        Error::new(
+            ErrorKind::Corrupt,
+            self.redis.backend(),
+            op,
+            format!("the server replied {what}"),
+        )
     }
 }
 

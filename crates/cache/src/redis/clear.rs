@@ -7,12 +7,12 @@ use super::{RedisStore, script::Script};
 use crate::Floor;
 
 impl<K, V, C> RedisStore<K, V, C> {
-    /// Drops all content of this cache, and revokes all leases, so that the results of running loads are not stored.
-    /// Use this after an import, or after a backup was restored. Copies in the memory of processes, including this one,
-    /// disappear a moment later. Floors remain. Returns the number of keys.
+    /// Drops all content of this cache, and revokes all leases, so that the results of running loads are not
+    /// stored. Use this after an import, or after a backup was restored. Copies in the memory of processes,
+    /// including this one, disappear a moment later. Floors remain. Returns the number of keys.
     ///
-    /// This reads all keys of the servers in portions, while they continue to serve requests. On a cluster, repeat the
-    /// call if slots have moved in the meantime.
+    /// This reads all keys of the servers in portions, while they continue to serve requests. On a cluster,
+    /// repeat the call if slots have moved in the meantime.
     ///
     /// # Errors
     ///
@@ -22,21 +22,33 @@ impl<K, V, C> RedisStore<K, V, C> {
     ///
     /// A dropped call may have cleared a part of the cache.
     pub async fn clear(&self) -> Result<u64> {
-        let (mut scan, mut cleared) = (self.redis.scan(&self.prefix).await?, 0);
+        let mut scan = self.redis.scan(&self.prefix).await?;
+        let mut cleared = 0;
         while let Some(keys) = scan.next().await? {
             cleared += keys.len() as u64;
+
             self.run_each(Script::Invalidate, keys, |command| {
                 // Keep only existing floors, and publish no message for each key.
-                command.arg(Floor::UNKNOWN.version().get()).arg(0).arg("").arg(self.prefix.len());
+                command
+                    .arg(Floor::UNKNOWN.version().get())
+                    .arg(0)
+                    .arg("")
+                    .arg(self.prefix.len());
             })
             .await?;
         }
+
         if self.announces {
             // The message names no key, so receivers discard all of their copies.
             let mut connection = self.redis.connection()?;
-            let told = cmd("PUBLISH").arg(&*self.channel).arg("").exec_async(&mut connection).await;
+            let told = cmd("PUBLISH")
+                .arg(&*self.channel)
+                .arg("")
+                .exec_async(&mut connection)
+                .await;
             told.map_err(|error| redis_error(self.redis.backend(), "clear", error))?;
         }
+
         Ok(cleared)
     }
 }

@@ -21,8 +21,15 @@ macro_rules! lua {
 }
 
 impl Script {
-    pub(super) const ALL: [Self; 7] =
-        [Self::Lease, Self::Fill, Self::Renew, Self::Release, Self::Invalidate, Self::Put, Self::Touch];
+    pub(super) const ALL: [Self; 7] = [
+        Self::Lease,
+        Self::Fill,
+        Self::Renew,
+        Self::Release,
+        Self::Invalidate,
+        Self::Put,
+        Self::Touch,
+    ];
 
     pub(super) const fn text(self) -> &'static str {
         match self {

@@ -11,11 +11,12 @@ pub enum Consistency {
     /// A majority of all replicas, in any datacentres.
     #[default]
     Quorum,
-    /// A majority of the replicas in the datacentre of the coordinator. If the keyspace has a single datacentre, this
-    /// equals [`Quorum`](Self::Quorum). With several datacentres, two such majorities may have no replica in common.
+    /// A majority of the replicas in the datacentre of the coordinator. If the keyspace has a single
+    /// datacentre, this equals [`Quorum`](Self::Quorum). With several datacentres, two such majorities may
+    /// have no replica in common.
     LocalQuorum,
-    /// For writes only: a majority in every datacentre. Reads by [`LocalQuorum`](Self::LocalQuorum) in any datacentre
-    /// then see them.
+    /// For writes only: a majority in every datacentre. Reads by [`LocalQuorum`](Self::LocalQuorum) in any
+    /// datacentre then see them.
     EachQuorum,
     /// All replicas. The call fails if one of them is down.
     All,
@@ -32,8 +33,8 @@ impl Consistency {
         }
     }
 
-    /// Returns what reads with this consistency see of writes with `writes`, for any number of replicas. They see the
-    /// latest writes if every possible set of replicas for a read overlaps every one for a write.
+    /// Returns what reads with this consistency see of writes with `writes`, for any number of replicas. They
+    /// see the latest writes if every possible set of replicas for a read overlaps every one for a write.
     pub(super) const fn sees(self, writes: Self, one_datacentre: bool) -> Reads {
         match (self.quorum(one_datacentre), writes.quorum(one_datacentre)) {
             (Self::All, _)
@@ -55,11 +56,21 @@ impl Consistency {
 
 /// Returns whether all replicas of `keyspace` are in one datacentre, as far as the driver knows.
 pub(super) fn in_one_datacentre(session: &Session, keyspace: &str) -> bool {
-    match session.get_cluster_state().get_keyspace(keyspace).map(|keyspace| &keyspace.strategy) {
+    match session
+        .get_cluster_state()
+        .get_keyspace(keyspace)
+        .map(|keyspace| &keyspace.strategy)
+    {
         // With these strategies, every quorum is a majority of all replicas.
         Some(Strategy::SimpleStrategy { .. } | Strategy::LocalStrategy) => true,
-        Some(Strategy::NetworkTopologyStrategy { datacenter_repfactors }) => {
-            datacenter_repfactors.values().filter(|replicas| **replicas > 0).count() <= 1
+        Some(Strategy::NetworkTopologyStrategy {
+            datacenter_repfactors,
+        }) => {
+            datacenter_repfactors
+                .values()
+                .filter(|replicas| **replicas > 0)
+                .count()
+                <= 1
         }
         _ => false,
     }
@@ -76,6 +87,7 @@ mod tests {
     fn enough(level: Consistency, replicas: u32, datacentres: &[u32], local: u32) -> bool {
         let majority = |of: u32| (replicas & of).count_ones() > of.count_ones() / 2;
         let every = datacentres.iter().sum();
+
         match level {
             One => replicas != 0,
             Quorum => majority(every),
@@ -89,6 +101,7 @@ mod tests {
     fn meet(reads: Consistency, writes: Consistency, datacentres: &[u32]) -> bool {
         let every: u32 = datacentres.iter().sum();
         let sets = |level, local| (0..=every).filter(move |set| enough(level, *set, datacentres, local));
+
         datacentres.iter().all(|reader| {
             datacentres.iter().all(|writer| {
                 sets(reads, *reader).all(|read| sets(writes, *writer).all(|written| read & written != 0))
@@ -99,14 +112,23 @@ mod tests {
     #[test]
     fn latest_is_claimed_just_where_every_two_sets_of_replicas_meet() {
         let one: &[&[u32]] = &[&[0b1], &[0b11], &[0b111], &[0b1111], &[0b1_1111]];
-        let several: &[&[u32]] =
-            &[&[0b1, 0b10], &[0b11, 0b1100], &[0b111, 0b11_1000], &[0b1, 0b110], &[0b11, 0b1100, 0b11_0000]];
+        let several: &[&[u32]] = &[
+            &[0b1, 0b10],
+            &[0b11, 0b1100],
+            &[0b111, 0b11_1000],
+            &[0b1, 0b110],
+            &[0b11, 0b1100, 0b11_0000],
+        ];
+
         for (one_datacentre, layouts) in [(true, one), (false, several)] {
             for reads in LEVELS {
                 for writes in LEVELS {
                     let always = layouts.iter().all(|layout| meet(reads, writes, layout));
                     let claimed = reads.sees(writes, one_datacentre) == Reads::Latest;
-                    assert_eq!(claimed, always, "{reads:?}, {writes:?}, one datacentre: {one_datacentre}");
+                    assert_eq!(
+                        claimed, always,
+                        "{reads:?}, {writes:?}, one datacentre: {one_datacentre}"
+                    );
                 }
             }
         }

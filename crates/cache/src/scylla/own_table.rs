@@ -15,14 +15,23 @@ impl Names {
     pub async fn new(cql: Cql) -> Result<Self> {
         let select = "SELECT name, WRITETIME(name) FROM users WHERE id = ?";
         let update = "UPDATE users USING TIMESTAMP ? SET name = ? WHERE id = ?";
+
         let prepare = async |statement| {
             let prepared = cql.session()?.prepare(statement).await;
             let mut prepared = prepared.map_err(|error| cql_error("prepare", error))?;
             prepared.set_consistency(Consistency::Quorum);
             Ok::<PreparedStatement, backends::Error>(prepared)
         };
-        let (select, update) = (prepare(select).await?, prepare(update).await?);
-        Ok(Self { cql, select, update, timestamps: Timestamps::new() })
+
+        let select = prepare(select).await?;
+        let update = prepare(update).await?;
+
+        Ok(Self {
+            cql,
+            select,
+            update,
+            timestamps: Timestamps::new(),
+        })
     }
 }
 
@@ -34,21 +43,40 @@ impl Source<i64, String> for Names {
     async fn load(&self, id: &i64) -> Result<Row<String>> {
         let corrupt = || backends::Error::new(backends::ErrorKind::Corrupt, "scylla", "load", "no name");
         let rows = self.cql.session()?.execute_unpaged(&self.select, (id,)).await;
-        let rows =
-            rows.map_err(|error| cql_error("load", error))?.into_rows_result().map_err(|_| corrupt())?;
-        let row = rows.maybe_first_row::<(Option<String>, Option<i64>)>().map_err(|_| corrupt())?;
-        let Some((Some(name), Some(at))) = row else { return Ok(Row::ABSENT) };
-        let version = u64::try_from(at).ok().and_then(Version::new).ok_or_else(corrupt)?;
+        let rows = rows
+            .map_err(|error| cql_error("load", error))?
+            .into_rows_result()
+            .map_err(|_| corrupt())?;
+        let row = rows
+            .maybe_first_row::<(Option<String>, Option<i64>)>()
+            .map_err(|_| corrupt())?;
+
+        let Some((Some(name), Some(at))) = row else {
+            return Ok(Row::ABSENT);
+        };
+
+        let version = u64::try_from(at)
+            .ok()
+            .and_then(Version::new)
+            .ok_or_else(corrupt)?;
         Ok(Row::new(name, version))
     }
 
     /// Without a name, the user remains in the table.
     async fn store(&self, id: &i64, name: Option<&String>) -> Result<Floor, SourceError> {
-        let (session, at) = (self.cql.session()?, self.timestamps.next()?);
+        let session = self.cql.session()?;
+        let at = self.timestamps.next()?;
         let floor = self.timestamps.floor(at);
-        match session.execute_unpaged(&self.update, (at.get() as i64, name, id)).await {
+
+        match session
+            .execute_unpaged(&self.update, (at.get() as i64, name, id))
+            .await
+        {
             Ok(_) => Ok(floor),
-            Err(error) => Err(SourceError { error: cql_error("store", error), floor }),
+            Err(error) => Err(SourceError {
+                error: cql_error("store", error),
+                floor,
+            }),
         }
     }
 }

@@ -8,12 +8,14 @@ use super::{BACKEND, CqlSource};
 use crate::{Key, Source};
 
 impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
-    /// Writes all `rows`, with up to `in_flight` writes at a time, and returns their number. 64 to 128 writes at a time
-    /// keep a server busy. Use this only for tables that no cache serves yet, because it does not invalidate entries.
+    /// Writes all `rows`, with up to `in_flight` writes at a time, and returns their number. 64 to 128 writes
+    /// at a time keep a server busy. Use this only for tables that no cache serves yet, because it does not
+    /// invalidate entries.
     ///
     /// # Errors
     ///
-    /// Returns the error of the first row that could not be written. Other rows may or may not have been written.
+    /// Returns the error of the first row that could not be written. Other rows may or may not have been
+    /// written.
     ///
     /// # Cancel safety
     ///
@@ -26,16 +28,25 @@ impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
         let rows = Arc::new(Mutex::new(rows.into_iter().fuse()));
         let mut writers = JoinSet::new();
         for _ in 0..in_flight.max(1) {
-            let (source, rows) = (Arc::clone(self), Arc::clone(&rows));
+            let source = Arc::clone(self);
+            let rows = Arc::clone(&rows);
+
             writers.spawn(async move {
                 let mut written = 0;
                 loop {
-                    let Some((key, value)) = rows.lock().next() else { return Ok(written) };
-                    source.store(&key, Some(&value)).await.map_err(|failed| failed.error)?;
+                    let Some((key, value)) = rows.lock().next() else {
+                        return Ok(written);
+                    };
+
+                    source
+                        .store(&key, Some(&value))
+                        .await
+                        .map_err(|failed| failed.error)?;
                     written += 1;
                 }
             });
         }
+
         let mut written = 0;
         while let Some(writer) = writers.join_next().await {
             written += writer.map_err(ended)??;
@@ -48,8 +59,12 @@ impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
 fn ended(error: JoinError) -> Error {
     match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
-        Err(error) => {
-            Error::new(ErrorKind::Closed, BACKEND, "store", "the runtime is shutting down").with_source(error)
-        }
+        Err(error) => Error::new(
+            ErrorKind::Closed,
+            BACKEND,
+            "store",
+            "the runtime is shutting down",
+        )
+        .with_source(error),
     }
 }

@@ -12,8 +12,8 @@ const PAGE: i32 = 10_000;
 
 /// Reads the hashes of all keys in a table, page by page, to rebuild a filter. Feature `filters`.
 ///
-/// It uses the same consistency as loads. With quorums, it therefore returns every row whose write returned before the
-/// scan began.
+/// It uses the same consistency as loads. With quorums, it therefore returns every row whose write returned
+/// before the scan began.
 pub struct KeyScan<H> {
     session: Arc<Session>,
     select: PreparedStatement,
@@ -34,13 +34,24 @@ impl<K, V> CqlSource<K, V> {
     pub async fn scan<H: KeyHasher>(&self, hasher: H) -> Result<KeyScan<H>> {
         let session = self.cql.session()?;
         let select = format!("SELECT key FROM \"{}\"", self.table);
-        let mut select = session.prepare(select).await.map_err(|error| cql_error("scan", error))?;
+        let mut select = session
+            .prepare(select)
+            .await
+            .map_err(|error| cql_error("scan", error))?;
+
         select.set_page_size(PAGE);
         select.set_is_idempotent(true);
+
         if let Some(consistency) = self.select.get_consistency() {
             select.set_consistency(consistency);
         }
-        Ok(KeyScan { session, select, hasher, from: Some(PagingState::start()) })
+
+        Ok(KeyScan {
+            session,
+            select,
+            hasher,
+            from: Some(PagingState::start()),
+        })
     }
 }
 
@@ -53,17 +64,21 @@ impl<H: KeyHasher> Scan for KeyScan<H> {
                 let (rows, next) = page.map_err(read_error)?;
                 let rows = rows.into_rows_result().map_err(corrupt)?;
                 let before = hashes.len();
+
                 for row in rows.rows::<(Bytes,)>().map_err(corrupt)? {
                     hashes.push(self.hasher.hash(&row.map_err(corrupt)?.0));
                 }
+
                 self.from = match next.into_paging_control_flow() {
                     ControlFlow::Continue(next) => Some(next),
                     ControlFlow::Break(()) => None,
                 };
+
                 if hashes.len() > before {
                     return Ok(true);
                 }
             }
+
             Ok(false)
         })
     }

@@ -8,34 +8,42 @@ use backends::{Error, ErrorKind, Result};
 use super::BACKEND;
 use crate::{Floor, Version};
 
-/// Creates timestamps for writes, in microseconds since 1970. Each is the current time, or slightly above the previous
-/// timestamp if the clock has not advanced or was set back.
+/// Creates timestamps for writes, in microseconds since 1970. Each is the current time, or slightly above the
+/// previous timestamp if the clock has not advanced or was set back.
 pub struct Timestamps {
     last: AtomicU64,
     time: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// `None` if other writers may use the same timestamps. Otherwise the remainder and the modulus of those reserved
-    /// for this writer.
+    /// `None` if other writers may use the same timestamps. Otherwise the remainder and the modulus of those
+    /// reserved for this writer.
     own: Option<(u64, u64)>,
 }
 
 impl Timestamps {
-    /// Creates timestamps that other writers may also use for the same row. A write leaves the floor [`Floor::at`] its
-    /// timestamp.
+    /// Creates timestamps that other writers may also use for the same row. A write leaves the floor
+    /// [`Floor::at`] its timestamp.
     #[must_use]
     pub fn new() -> Self {
-        Self { last: AtomicU64::new(0), time: Box::new(wall), own: None }
+        Self {
+            last: AtomicU64::new(0),
+            time: Box::new(wall),
+            own: None,
+        }
     }
 
-    /// Creates timestamps that are unique for each row. This requires that all writes of a row use them, and that the
-    /// clock is not set back during a restart of the process. A write leaves the floor [`Floor::below`] its timestamp.
+    /// Creates timestamps that are unique for each row. This requires that all writes of a row use them, and
+    /// that the clock is not set back during a restart of the process. A write leaves the floor
+    /// [`Floor::below`] its timestamp.
     #[must_use]
     pub fn unique() -> Self {
-        Self { own: Some((0, 1)), ..Self::new() }
+        Self {
+            own: Some((0, 1)),
+            ..Self::new()
+        }
     }
 
-    /// Creates unique timestamps for one of several writers. This writer uses only the timestamps that equal `index`
-    /// modulo `of`, which are at most `of` microseconds ahead of the time. Every other writer must use the same `of`
-    /// and a different `index`.
+    /// Creates unique timestamps for one of several writers. This writer uses only the timestamps that equal
+    /// `index` modulo `of`, which are at most `of` microseconds ahead of the time. Every other writer must
+    /// use the same `of` and a different `index`.
     ///
     /// # Errors
     ///
@@ -45,7 +53,11 @@ impl Timestamps {
             let message = "the index of a writer is not below the number of writers";
             return Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
         }
-        Ok(Self { own: Some((index.into(), of.into())), ..Self::new() })
+
+        Ok(Self {
+            own: Some((index.into(), of.into())),
+            ..Self::new()
+        })
     }
 
     /// Sets the clock, in microseconds since 1970, for tests.
@@ -66,9 +78,18 @@ impl Timestamps {
         let mut last = self.last.load(Ordering::Relaxed);
         loop {
             let next = Version::new(self.at_or_after(now.max(last + 1))).ok_or_else(|| {
-                Error::new(ErrorKind::Invalid, BACKEND, "store", "the clock is beyond the highest version")
+                Error::new(
+                    ErrorKind::Invalid,
+                    BACKEND,
+                    "store",
+                    "the clock is beyond the highest version",
+                )
             })?;
-            match self.last.compare_exchange_weak(last, next.get(), Ordering::Relaxed, Ordering::Relaxed) {
+
+            match self
+                .last
+                .compare_exchange_weak(last, next.get(), Ordering::Relaxed, Ordering::Relaxed)
+            {
                 Ok(_) => return Ok(next),
                 Err(other) => last = other,
             }
@@ -85,7 +106,9 @@ impl Timestamps {
     }
 
     fn at_or_after(&self, time: u64) -> u64 {
-        self.own.map_or(time, |(index, of)| time.saturating_add((index + of - time % of) % of))
+        self.own.map_or(time, |(index, of)| {
+            time.saturating_add((index + of - time % of) % of)
+        })
     }
 }
 
@@ -95,7 +118,10 @@ impl Default for Timestamps {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "writers in several processes must use the wall clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "writers in several processes must use the wall clock"
+)]
 fn wall() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
@@ -127,15 +153,25 @@ mod tests {
 
     #[test]
     fn of_several_writers_never_meet() {
-        let of = |index| Timestamps::of_writer(index, 3).unwrap().time(times(&[100, 100, 107]));
+        let of = |index| {
+            Timestamps::of_writer(index, 3)
+                .unwrap()
+                .time(times(&[100, 100, 107]))
+        };
+
         assert_eq!(taken(&of(0), 3), [102, 105, 108]);
         assert_eq!(taken(&of(1), 3), [100, 103, 109]);
         assert_eq!(taken(&of(2), 3), [101, 104, 107]);
+
         let version = |version| Version::new(version).unwrap();
         assert_eq!(of(1).floor(version(103)), Floor::at(version(102)));
         assert_eq!(taken(&Timestamps::unique().time(|| 5), 3), [5, 6, 7]);
+
         for (index, of) in [(0, 0), (3, 3), (4, 3)] {
-            assert_eq!(Timestamps::of_writer(index, of).unwrap_err().kind(), ErrorKind::Config);
+            assert_eq!(
+                Timestamps::of_writer(index, of).unwrap_err().kind(),
+                ErrorKind::Config
+            );
         }
     }
 
@@ -146,6 +182,7 @@ mod tests {
             assert_eq!(timestamps.next().unwrap_err().kind(), ErrorKind::Invalid);
             assert_eq!(timestamps.last.into_inner(), 0);
         }
+
         let timestamps = Timestamps::new().time(|| Version::MAX.get());
         assert_eq!(timestamps.next().unwrap(), Version::MAX);
         assert!(timestamps.next().is_err());
@@ -160,7 +197,11 @@ mod tests {
                 std::thread::spawn(move || taken(&timestamps, 1_000))
             })
             .collect();
-        let mut all: Vec<u64> = threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
+
+        let mut all: Vec<u64> = threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect();
         all.sort_unstable();
         assert_eq!(all, (7..4_007).collect::<Vec<_>>());
     }
@@ -169,6 +210,9 @@ mod tests {
     fn are_microseconds_of_the_wall_clock() {
         let now = Timestamps::new().next().unwrap().get();
         // Between the years 2025 and 2255.
-        assert!((1_735_689_600_000_000..Version::MAX.get()).contains(&now), "{now}");
+        assert!(
+            (1_735_689_600_000_000..Version::MAX.get()).contains(&now),
+            "{now}"
+        );
     }
 }

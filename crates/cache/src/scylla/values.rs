@@ -17,7 +17,11 @@ impl Values<Bytes> {
             out.extend_from_slice(value);
             Ok(())
         };
-        Self { encode: Box::new(encode), decode: Box::new(Some) }
+
+        Self {
+            encode: Box::new(encode),
+            decode: Box::new(Some),
+        }
     }
 }
 

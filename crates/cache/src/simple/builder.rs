@@ -19,12 +19,13 @@ use crate::{
     open::choose_storage,
 };
 
-/// The default time to live on a server. It limits the harm of an invalidation that was lost with its process.
+/// The default time to live on a server. It limits the harm of an invalidation that was lost with its
+/// process.
 #[cfg(feature = "redis")]
 const SERVER_TTL: Duration = Duration::from_secs(3_600);
 
-/// Configures a [`SimpleCache`]. [`build`](Self::build) creates it in memory, and [`open_with`](Self::open_with) or, with
-/// the feature `json`, `open` wherever a [`Backend`] says.
+/// Configures a [`SimpleCache`]. [`build`](Self::build) creates it in memory, and
+/// [`open_with`](Self::open_with) or, with the feature `json`, `open` wherever a [`Backend`] says.
 ///
 /// ```
 /// use std::time::Duration;
@@ -65,74 +66,104 @@ where
         }
     }
 
-    /// Names a cache from [`build`](Self::build) in metrics, as the label `name`. An opened cache has its own name there.
+    /// Names a cache from [`build`](Self::build) in metrics, as the label `name`. An opened cache has its own
+    /// name there.
     pub fn name(self, name: &str) -> Self {
-        Self { name: name.to_owned(), ..self }
+        Self {
+            name: name.to_owned(),
+            ..self
+        }
     }
 
-    /// Sets the maximum number of entries or copies in memory; 100,000 by default, and at most 2^31. With 0, nothing is
-    /// kept in memory. Entries on Redis are limited by the `maxmemory` of the server.
+    /// Sets the maximum number of entries or copies in memory; 100,000 by default, and at most 2^31. With 0,
+    /// nothing is kept in memory. Entries on Redis are limited by the `maxmemory` of the server.
     pub fn max_capacity(self, entries: u64) -> Self {
-        Self { max_capacity: entries.min(1 << 31) as usize, ..self }
+        Self {
+            max_capacity: entries.min(1 << 31) as usize,
+            ..self
+        }
     }
 
-    /// Also limits the total weight of the values of a cache in memory. `weigh` returns the weight of a value, such as
-    /// its length in bytes, and must always return the same for it. A value that is heavier than `max` is not cached.
+    /// Also limits the total weight of the values of a cache in memory. `weigh` returns the weight of a
+    /// value, such as its length in bytes, and must always return the same for it. A value that is heavier
+    /// than `max` is not cached.
     pub fn max_weight(self, max: u64, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
-        Self { weight_limit: Some(WeightLimit::new(max, Box::new(weigh))), ..self }
+        Self {
+            weight_limit: Some(WeightLimit::new(max, Box::new(weigh))),
+            ..self
+        }
     }
 
-    /// Sets how long an entry is kept after it was stored, in whole milliseconds. By default, entries in memory do not
-    /// expire, and entries on Redis expire after an hour.
+    /// Sets how long an entry is kept after it was stored, in whole milliseconds. By default, entries in
+    /// memory do not expire, and entries on Redis expire after an hour.
     pub fn time_to_live(self, duration: Duration) -> Self {
-        Self { time_to_live: Some(duration), ..self }
+        Self {
+            time_to_live: Some(duration),
+            ..self
+        }
     }
 
-    /// Sets how long an entry is kept after it was last stored or read, within its time to live. On Redis, not every
-    /// read is recorded, so an entry may expire up to a fifth of this time earlier.
+    /// Sets how long an entry is kept after it was last stored or read, within its time to live. On Redis,
+    /// not every read is recorded, so an entry may expire up to a fifth of this time earlier.
     pub fn time_to_idle(self, duration: Duration) -> Self {
-        Self { time_to_idle: Some(duration), ..self }
+        Self {
+            time_to_idle: Some(duration),
+            ..self
+        }
     }
 
-    /// Keeps copies of entries on Redis in the memory of this process, each for at most `max_age`. It has no effect on a
-    /// cache in memory.
+    /// Keeps copies of entries on Redis in the memory of this process, each for at most `max_age`. It has no
+    /// effect on a cache in memory.
     ///
-    /// A change in this process drops the copy at once, and a change in another process when its message arrives. While
-    /// the connection for these messages is down, no copy is used.
+    /// A change in this process drops the copy at once, and a change in another process when its message
+    /// arrives. While the connection for these messages is down, no copy is used.
     pub fn local_copies(self, max_age: Duration) -> Self {
-        Self { local_copies: Some(max_age), ..self }
+        Self {
+            local_copies: Some(max_age),
+            ..self
+        }
     }
 
-    /// Sets how long other callers wait for a load, from its start; 30 seconds by default. One of them then runs its
-    /// own load. The overdue load continues for its caller, but its value may no longer be cached.
+    /// Sets how long other callers wait for a load, from its start; 30 seconds by default. One of them then
+    /// runs its own load. The overdue load continues for its caller, but its value may no longer be cached.
     ///
-    /// Callers in other processes wait for half of this time, and for 3 seconds at most. They then run a load whose
-    /// value is not cached.
+    /// Callers in other processes wait for half of this time, and for 3 seconds at most. They then run a load
+    /// whose value is not cached.
     pub fn load_timeout(self, timeout: Duration) -> Self {
-        Self { load_timeout: timeout.min(LONGEST), ..self }
+        Self {
+            load_timeout: timeout.min(LONGEST),
+            ..self
+        }
     }
 
-    /// Sets the clock by which the entries of a cache in memory expire. The default is the clock of Tokio, which tests
-    /// can pause. A [`CoarseClock`](crate::CoarseClock) makes hits faster.
+    /// Sets the clock by which the entries of a cache in memory expire. The default is the clock of Tokio,
+    /// which tests can pause. A [`CoarseClock`](crate::CoarseClock) makes hits faster.
     pub fn clock(self, clock: impl Clock) -> Self {
-        Self { clock: Some(Box::new(clock)), ..self }
+        Self {
+            clock: Some(Box::new(clock)),
+            ..self
+        }
     }
 
     /// Builds a cache in the memory of this process.
     #[must_use]
     pub fn build(mut self) -> SimpleCache<K, V> {
         let expires = self.time_to_live.is_some() || self.time_to_idle.is_some();
-        let shared =
-            self.memory(if expires { ExpiryClock::Tokio(Instant::now()) } else { ExpiryClock::Stopped });
+        let shared = self.memory(if expires {
+            ExpiryClock::Tokio(Instant::now())
+        } else {
+            ExpiryClock::Stopped
+        });
 
         self.in_memory(shared, &self.name)
     }
 
-    /// Opens the cache `name` where `backend` says: in memory, or on Redis with values as JSON. Feature `json`, which
-    /// `redis` includes.
+    /// Opens the cache `name` where `backend` says: in memory, or on Redis with values as JSON. Feature
+    /// `json`, which `redis` includes.
     ///
-    /// Caches of the same name and types have the same entries, so each kind of value needs a name of its own. In
-    /// memory, the limits and the clock are those of the first one. On Redis, keys are named `NAME/cache:KEY`.
+    /// Caches of the same name and types have the same entries, so each kind of value needs a name of its
+    /// own. In memory, the limits and the clock are those of the first one. On Redis, keys are named
+    /// `NAME/cache:KEY`.
     ///
     /// Entries of a type with another path are misses. If a type keeps its path but changes its meaning, use
     /// [`open_with`](Self::open_with) and [`Json::named`](crate::Json::named).
@@ -151,8 +182,9 @@ where
     ///
     /// # Errors
     ///
-    /// Those of [`open`](crate::open()). On Redis, `Config` for [`local_copies`](Self::local_copies) together with
-    /// [`max_weight`](Self::max_weight), and if this process has a cache of this name with another type of keys.
+    /// Those of [`open`](crate::open()). On Redis, `Config` for [`local_copies`](Self::local_copies) together
+    /// with [`max_weight`](Self::max_weight), and if this process has a cache of this name with another type
+    /// of keys.
     ///
     /// # Cancel safety
     ///
@@ -191,8 +223,10 @@ where
                 // Values in memory are not encoded.
                 drop(codec);
                 let make = || Ok(self.memory(ExpiryClock::Tokio(Instant::now())));
-                let shared =
-                    backend.in_memory(valid_name.as_str(), |_| std::future::ready(Ok(())), make).await?;
+                let shared = backend
+                    .in_memory(valid_name.as_str(), |_| std::future::ready(Ok(())), make)
+                    .await?;
+
                 Ok(self.in_memory(shared, name))
             }
             #[cfg(feature = "redis")]
@@ -206,7 +240,10 @@ where
         let clock = self.clock.take().map_or(clock, ExpiryClock::Custom);
         let memory = Memory::clamped(self.max_capacity, clock, self.weight_limit.take());
 
-        Arc::new(Shared { memory, flights: Flights::new() })
+        Arc::new(Shared {
+            memory,
+            flights: Flights::new(),
+        })
     }
 
     fn in_memory(&self, shared: Arc<Shared<K, V>>, name: &str) -> SimpleCache<K, V> {
@@ -215,7 +252,11 @@ where
             0 => Duration::ZERO,
             _ => self.time_to_live.unwrap_or(Duration::MAX),
         };
-        let expiry = Expiry { time_to_live, time_to_idle: self.time_to_idle };
+
+        let expiry = Expiry {
+            time_to_live,
+            time_to_idle: self.time_to_idle,
+        };
 
         self.finish(Place::Memory(MemoryEntries::new(shared, expiry, name)))
     }
@@ -241,9 +282,13 @@ where
 
         let time_to_live = self.time_to_live.unwrap_or(SERVER_TTL);
         let max_age = self.local_copies.filter(|_| self.max_capacity > 0);
+
         let settings = Settings {
             name,
-            expiry: Expiry { time_to_live, time_to_idle: self.time_to_idle },
+            expiry: Expiry {
+                time_to_live,
+                time_to_idle: self.time_to_idle,
+            },
             load_timeout: self.load_timeout,
             copies: max_age.map(|max_age| (self.max_capacity, max_age)),
         };
@@ -252,7 +297,10 @@ where
     }
 
     fn finish(&self, place: Place<K, V>) -> SimpleCache<K, V> {
-        SimpleCache(Arc::new(Inner { place, load_timeout: self.load_timeout }))
+        SimpleCache(Arc::new(Inner {
+            place,
+            load_timeout: self.load_timeout,
+        }))
     }
 }
 

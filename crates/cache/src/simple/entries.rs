@@ -12,8 +12,8 @@ use crate::{
     stats::Counters,
 };
 
-/// All operations except hits in memory. It is object-safe, so that only a cache on a server needs keys and values that
-/// can be encoded.
+/// All operations except hits in memory. It is object-safe, so that only a cache on a server needs keys and
+/// values that can be encoded.
 pub(super) trait Entries<K, V>: Send + Sync {
     fn flights(&self) -> &Flights<K, V>;
 
@@ -55,14 +55,17 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// Returns the entry for `value`. It expires when it has been idle, and reads postpone that for as long as it is fresh.
+    /// Returns the entry for `value`. It expires when it has been idle, and reads postpone that for as long
+    /// as it is fresh.
     pub(super) fn fill<V>(self, value: V) -> Fill<V> {
         Fill {
             value: Some(value),
             // Values have no versions. This one is above every floor, so the lease alone decides.
             version: Version::MAX,
             fresh: self.time_to_live,
-            keep: self.time_to_idle.map_or(self.time_to_live, |idle| idle.min(self.time_to_live)),
+            keep: self
+                .time_to_idle
+                .map_or(self.time_to_live, |idle| idle.min(self.time_to_live)),
             load_time: Duration::ZERO,
         }
     }

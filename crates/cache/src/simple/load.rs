@@ -13,8 +13,8 @@ use crate::{
     stats::Counters,
 };
 
-/// The number of failed or overdue loads that a caller waits for. Without a limit, all callers of a database that is down
-/// would fail one after the other.
+/// The number of failed or overdue loads that a caller waits for. Without a limit, all callers of a database
+/// that is down would fail one after the other.
 const MAX_FAILURES: u32 = 2;
 
 /// Returns the value of a key that is not in the memory of this process.
@@ -30,6 +30,7 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
 
     let load = pin!(counted(entries.counters(), load));
     let mut has_waited = false;
+
     let mut failures = 0;
 
     while failures < MAX_FAILURES {
@@ -48,7 +49,10 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
         };
 
         // In a cycle, the flight waits for this caller.
-        let Ok(_waits) = waits(follower.number()) else { break };
+        let Ok(_waits) = waits(follower.number()) else {
+            break;
+        };
+
         if !std::mem::replace(&mut has_waited, true) {
             entries.counters().coalesced.one();
         }
@@ -101,7 +105,11 @@ async fn load_and_fill<K: Eq + Hash, V: Clone, E>(
 
     let before_load = leader.step();
     let load = deadlock::loading(leader.number(), load);
-    let Some(mut lease) = lease else { return Ok((load.await?, before_load)) };
+
+    let Some(mut lease) = lease else {
+        return Ok((load.await?, before_load));
+    };
+
     let value = renewing(&*lease, deadline, load).await?;
 
     // If the lease is still valid, there was no invalidation since the load began.

@@ -65,7 +65,12 @@ impl Clock for ExpiryClock {
 impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
     pub(super) fn new(shared: Arc<Shared<K, V>>, expiry: Expiry, name: &str) -> Self {
         let idle_ms = expiry.time_to_idle.map_or(0, ms_down);
-        Self { shared, expiry, idle_ms, counters: Box::new(Counters::new(BACKEND, name)) }
+        Self {
+            shared,
+            expiry,
+            idle_ms,
+            counters: Box::new(Counters::new(BACKEND, name)),
+        }
     }
 
     /// Returns the value of `key`, and counts the hit.
@@ -108,10 +113,18 @@ where
             Some(entry) => LeaseAnswer::Filled(entry.value, step),
             None => {
                 let has_waited = AtomicBool::new(false);
-                let lease = MemoryLease { entries: self, leader, token, has_waited, has_ended: false };
+                let lease = MemoryLease {
+                    entries: self,
+                    leader,
+                    token,
+                    has_waited,
+                    has_ended: false,
+                };
+
                 LeaseAnswer::Lease(Box::new(lease) as BoxLease<'a, V>)
             }
         };
+
         Box::pin(ready(answer))
     }
 
@@ -149,13 +162,14 @@ struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
 }
 
 impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
-    /// Takes the lease again if a full store has evicted it. Otherwise, many concurrent loads would evict each other's
-    /// leases, and none of their values would be cached.
+    /// Takes the lease again if a full store has evicted it. Otherwise, many concurrent loads would evict
+    /// each other's leases, and none of their values would be cached.
     ///
     /// Every change detaches the flight before it revokes the lease, which tells it from an eviction.
     fn restore(&self) {
         let memory = &self.entries.shared.memory;
         let key = self.leader.key();
+
         if !self.leader.is_attached() {
             return;
         }
@@ -177,12 +191,20 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
     }
 
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
-        let MemoryEntries { shared, expiry, counters, .. } = self.entries;
+        let MemoryEntries {
+            shared,
+            expiry,
+            counters,
+            ..
+        } = self.entries;
 
         if self.has_waited.load(Relaxed) {
             self.restore();
         }
-        let filled = shared.memory.fill_now(self.leader.key(), self.token, expiry.fill(value));
+
+        let filled = shared
+            .memory
+            .fill_now(self.leader.key(), self.token, expiry.fill(value));
         self.has_ended = true;
 
         if let Filled::Refused(refusal) = filled {
@@ -195,7 +217,10 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
 impl<K: Clone + Eq + Hash, V: Clone> Drop for MemoryLease<'_, K, V> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.entries.shared.memory.release_now(self.leader.key(), self.token);
+            self.entries
+                .shared
+                .memory
+                .release_now(self.leader.key(), self.token);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Entries on Redis, with or without copies in memory. A [`Cache`] without a source provides the leases, and retries
-//! failed invalidations.
+//! Entries on Redis, with or without copies in memory. A [`Cache`] without a source provides the leases, and
+//! retries failed invalidations.
 
 use std::{borrow::Borrow, convert::Infallible, future::pending, hash::Hash, sync::Arc, time::Duration};
 
@@ -44,15 +44,25 @@ impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
 
         let Some((capacity, max_age)) = settings.copies else {
             let server = Server::new(store, |store| store, None, settings)?;
-            return Ok(Self { server: Box::new(server), copies: None });
+            return Ok(Self {
+                server: Box::new(server),
+                copies: None,
+            });
         };
 
         // The server does not notice reads of a copy, so a copy must end long before its entry is idle.
-        let max_age = settings.expiry.time_to_idle.map_or(max_age, |idle| max_age.min(idle / 10));
+        let max_age = settings
+            .expiry
+            .time_to_idle
+            .map_or(max_age, |idle| max_age.min(idle / 10));
         let tiered = Tiered::new(store, capacity, max_age)?;
         let copies = Some(tiered.copies());
         let server = Server::new(tiered, Tiered::shared, copies.clone(), settings)?;
-        Ok(Self { server: Box::new(server), copies })
+
+        Ok(Self {
+            server: Box::new(server),
+            copies,
+        })
     }
 }
 
@@ -97,12 +107,21 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
         copies: Option<Arc<LocalCopies<K, V>>>,
         settings: Settings<'_>,
     ) -> Result<Self> {
-        // A caller waits for another process for the duration of a lease, and then still needs time for its own load.
+        // A caller waits for another process for the duration of a lease, and then still needs time for its
+        // own load.
         let lease = (settings.load_timeout / 2).clamp(TICK, LEASE);
-        let Cache(cache) =
-            Cache::builder(NoSource, store).name(settings.name.as_str()).lease(lease).floor(TICK).build()?;
+        let Cache(cache) = Cache::builder(NoSource, store)
+            .name(settings.name.as_str())
+            .lease(lease)
+            .floor(TICK)
+            .build()?;
 
-        Ok(Self { cache, redis, copies, expiry: settings.expiry })
+        Ok(Self {
+            cache,
+            redis,
+            copies,
+            expiry: settings.expiry,
+        })
     }
 
     async fn read(&self, key: &K) -> Result<Option<V>> {
@@ -110,7 +129,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
         if self.cache.pending.holds(key) {
             return Ok(None);
         }
-        let Some(entry) = self.cache.store.get(key).await? else { return Ok(None) };
+
+        let Some(entry) = self.cache.store.get(key).await? else {
+            return Ok(None);
+        };
 
         if let Some(idle) = self.expiry.time_to_idle
             && needs_touch(&entry, idle)
@@ -128,7 +150,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
         op: &'static str,
         work: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Result<()> {
-        to_its_end(Box::pin(work)).await.unwrap_or_else(|| Err(self.cache.closed(op, ENDED)))
+        to_its_end(Box::pin(work))
+            .await
+            .unwrap_or_else(|| Err(self.cache.closed(op, ENDED)))
     }
 }
 
@@ -176,9 +200,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
     fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseAnswer<BoxLease<'a, V>, V>> {
         Box::pin(async move {
             match self.cache.right_to_fill(leader).await {
-                LeaseAnswer::Lease(lease) => {
-                    LeaseAnswer::Lease(Box::new(ServerLease { lease, expiry: self.expiry }) as BoxLease<'a, V>)
-                }
+                LeaseAnswer::Lease(lease) => LeaseAnswer::Lease(Box::new(ServerLease {
+                    lease,
+                    expiry: self.expiry,
+                }) as BoxLease<'a, V>),
                 LeaseAnswer::Filled(value, step) => LeaseAnswer::Filled(value, step),
                 LeaseAnswer::None => LeaseAnswer::None,
             }
@@ -198,6 +223,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
                 // The old value must not stay. If this fails as well, it is queued.
                 drop(cache.invalidate(&key, Floor::UNKNOWN).await);
             }
+
             stored
         }))
     }
@@ -257,7 +283,12 @@ impl<K: Sync, V: Sync> Source<K, V> for NoSource {
     }
 
     async fn load(&self, _: &K) -> Result<Row<V>> {
-        Err(Error::new(ErrorKind::Unsupported, "source", "load", "this cache has no source"))
+        Err(Error::new(
+            ErrorKind::Unsupported,
+            "source",
+            "load",
+            "this cache has no source",
+        ))
     }
 
     fn table(&self) -> Option<String> {

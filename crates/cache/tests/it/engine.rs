@@ -22,12 +22,18 @@ type Client<T = Arc<Local>> = Cache<u64, String, Rows, T>;
 
 fn local() -> (ManualClock, Arc<Local>) {
     let clock = ManualClock::new();
-    let memory = Memory::builder().capacity(1_000).clock(clock.clone()).build().unwrap();
+    let memory = Memory::builder()
+        .capacity(1_000)
+        .clock(clock.clone())
+        .build()
+        .unwrap();
     (clock, Arc::new(memory))
 }
 
 fn exact(rows: &Rows, store: &Arc<Local>) -> Builder<Rows, Arc<Local>> {
-    Cache::builder(rows.clone(), Arc::clone(store)).jitter(0.0).early_refresh(0.0)
+    Cache::builder(rows.clone(), Arc::clone(store))
+        .jitter(0.0)
+        .early_refresh(0.0)
 }
 
 fn client(rows: &Rows) -> (ManualClock, Client) {
@@ -48,12 +54,20 @@ async fn settle() {
 
 #[tokio::test]
 async fn rows_that_are_only_read_need_a_function() {
-    let squares =
-        ReadOnly::new(Reads::Latest, async |n: u64| Ok(Row::new((n * n).to_string(), Version::MAX)));
+    let squares = ReadOnly::new(Reads::Latest, async |n: u64| {
+        Ok(Row::new((n * n).to_string(), Version::MAX))
+    });
     let cache = Cache::builder(squares, local().1).build().unwrap();
     assert_eq!(cache.get(&7).await.unwrap().as_deref(), Some("49"));
-    let Err(WriteError::Source(error)) = cache.write(&7, "50".to_owned()).await else { panic!("written") };
-    assert_eq!((error.kind(), error.retry()), (ErrorKind::Unsupported, Retry::Never));
+
+    let Err(WriteError::Source(error)) = cache.write(&7, "50".to_owned()).await else {
+        panic!("written")
+    };
+
+    assert_eq!(
+        (error.kind(), error.retry()),
+        (ErrorKind::Unsupported, Retry::Never)
+    );
 }
 
 #[tokio::test]
@@ -61,7 +75,13 @@ async fn a_miss_and_a_write_that_wait_for_nothing_end_at_the_first_poll() {
     let (_clock, cache) = client(&Rows::new().with(1, "one"));
     let mut context = Context::from_waker(Waker::noop());
     assert!(pin!(cache.get(&1)).poll(&mut context).is_ready());
-    assert!(pin!(cache.write(&1, "two".to_owned())).poll(&mut context).is_ready());
+
+    assert!(
+        pin!(cache.write(&1, "two".to_owned()))
+            .poll(&mut context)
+            .is_ready()
+    );
+
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("two"));
     // A caller copies the future of a read even if it is a hit, so the load is not part of it.
     let size = size_of_val(&cache.get(&1));
@@ -73,17 +93,21 @@ async fn a_thousand_waiters_of_a_cold_key_make_one_load() {
     let rows = Rows::new().with(1, "one");
     let (_clock, cache) = client(&rows);
     rows.hold();
+
     let waiters: Vec<_> = (0..1_000)
         .map(|_| {
             let cache = cache.clone();
             tokio::spawn(async move { cache.get(&1).await.unwrap() })
         })
         .collect();
+
     settle().await;
     rows.let_through();
+
     for waiter in waiters {
         assert_eq!(waiter.await.unwrap().as_deref(), Some("one"));
     }
+
     assert_eq!(rows.loads(), 1);
     assert_eq!((cache.stats().misses, cache.stats().coalesced), (1_000, 999));
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
@@ -96,14 +120,17 @@ async fn two_caches_on_one_store_make_one_load() {
     let (_clock, store) = local();
     let caches: Vec<Client> = (0..4).map(|_| exact(&rows, &store).build().unwrap()).collect();
     rows.hold();
+
     let waiters: Vec<_> = (0..1_000)
         .map(|number: usize| {
             let cache = caches[number % caches.len()].clone();
             tokio::spawn(async move { cache.get(&1).await.unwrap() })
         })
         .collect();
+
     settle().await;
     rows.let_through();
+
     for waiter in waiters {
         assert_eq!(waiter.await.unwrap().as_deref(), Some("one"));
     }
@@ -115,12 +142,14 @@ async fn a_load_that_began_before_a_write_does_not_fill_after_it() {
     let rows = Rows::new().with(1, "old");
     let (_clock, cache) = client(&rows);
     rows.hold();
+
     let early = tokio::spawn({
         let cache = cache.clone();
         async move { cache.get(&1).await.unwrap() }
     });
     settle().await;
     cache.write(&1, "new".to_owned()).await.unwrap();
+
     // A read after the write does not join the load that began before it.
     let late = tokio::spawn({
         let cache = cache.clone();
@@ -128,7 +157,13 @@ async fn a_load_that_began_before_a_write_does_not_fill_after_it() {
     });
     settle().await;
     rows.let_through();
-    assert_eq!(early.await.unwrap().as_deref(), Some("old"), "it asked before the write");
+
+    assert_eq!(
+        early.await.unwrap().as_deref(),
+        Some("old"),
+        "it asked before the write"
+    );
+
     assert_eq!(late.await.unwrap().as_deref(), Some("new"));
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("new"));
     assert_eq!(cache.stats().refused_revoked, 1);
@@ -138,22 +173,33 @@ async fn a_load_that_began_before_a_write_does_not_fill_after_it() {
 async fn a_caller_that_waited_for_an_older_load_of_another_process_looks_again() {
     let rows = Rows::new().with(1, "old");
     let (_clock, store) = local();
-    let caches: [Client; 2] = [exact(&rows, &store).build().unwrap(), exact(&rows, &store).build().unwrap()];
+    let caches: [Client; 2] = [
+        exact(&rows, &store).build().unwrap(),
+        exact(&rows, &store).build().unwrap(),
+    ];
     let [reading, writing] = caches;
+
     rows.hold();
     let get = |cache: &Client| {
         let cache = cache.clone();
         tokio::spawn(async move { cache.get(&1).await.unwrap() })
     };
+
     let leader = get(&reading);
     settle().await;
     writing.write(&1, "new".to_owned()).await.unwrap();
+
     // This process does not know of the write, and joins the running load.
     let follower = get(&reading);
     settle().await;
     rows.let_through();
     assert_eq!(leader.await.unwrap().as_deref(), Some("old"));
-    assert_eq!(follower.await.unwrap().as_deref(), Some("new"), "it asked after the write had returned");
+
+    assert_eq!(
+        follower.await.unwrap().as_deref(),
+        Some("new"),
+        "it asked after the write had returned"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,19 +208,23 @@ async fn a_failed_load_reaches_all_waiting_callers_and_is_not_cached() {
     let (_clock, cache) = client(&rows);
     rows.next_load(Mishap::Fails);
     rows.hold();
+
     let waiters: Vec<_> = (0..10)
         .map(|_| {
             let cache = cache.clone();
             tokio::spawn(async move { cache.get(&1).await })
         })
         .collect();
+
     settle().await;
     rows.let_through();
+
     for waiter in waiters {
         let error = waiter.await.unwrap().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
         assert!(error.to_string().contains("no luck"), "{error}");
     }
+
     settle().await;
     assert_eq!(rows.loads(), 1);
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
@@ -187,17 +237,25 @@ async fn a_panicking_loader_releases_waiting_callers_and_the_lease() {
     let (_clock, cache) = client(&rows);
     rows.next_load(Mishap::Panics);
     rows.hold();
+
     let get = || {
         let cache = cache.clone();
         tokio::spawn(async move { cache.get(&1).await })
     };
+
     let leader = get();
     settle().await;
     let follower = get();
     settle().await;
     rows.let_through();
-    assert!(leader.await.unwrap_err().is_panic(), "the panic is the leader's own");
-    assert_eq!(follower.await.unwrap().unwrap_err().kind(), ErrorKind::Unavailable);
+    assert!(
+        leader.await.unwrap_err().is_panic(),
+        "the panic is the leader's own"
+    );
+    assert_eq!(
+        follower.await.unwrap().unwrap_err().kind(),
+        ErrorKind::Unavailable
+    );
     settle().await;
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
@@ -209,10 +267,12 @@ async fn a_load_goes_on_without_its_caller() {
     let rows = Rows::new().with(1, "one");
     let (_clock, cache) = client(&rows);
     rows.hold();
+
     let get = || {
         let cache = cache.clone();
         tokio::spawn(async move { cache.get(&1).await.unwrap() })
     };
+
     let leader = get();
     settle().await;
     let follower = get();
@@ -230,10 +290,17 @@ async fn a_read_that_is_not_driven_on_holds_up_no_other() {
     let rows = Rows::new().with(1, "one");
     let (_clock, cache) = client(&rows);
     rows.hold();
+
     let mut first = std::pin::pin!(cache.get(&1));
     assert!(tokio::time::timeout(ms(1), &mut first).await.is_err());
     rows.let_through();
-    assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"), "while the first is paused");
+
+    assert_eq!(
+        cache.get(&1).await.unwrap().as_deref(),
+        Some("one"),
+        "while the first is paused"
+    );
+
     assert_eq!(first.await.unwrap().as_deref(), Some("one"));
 }
 
@@ -243,15 +310,18 @@ async fn a_load_that_takes_longer_than_the_lease_is_kept() {
     let (clock, store) = local();
     let cache = exact(&rows, &store).lease(ms(3_000)).build().unwrap();
     rows.hold();
+
     let slow = tokio::spawn({
         let cache = cache.clone();
         async move { cache.get(&1).await.unwrap() }
     });
+
     for _ in 0..20 {
         settle().await;
         tokio::time::sleep(ms(1_000)).await;
         clock.advance(ms(1_000));
     }
+
     rows.let_through();
     assert_eq!(slow.await.unwrap().as_deref(), Some("report"));
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("report"));
@@ -262,34 +332,58 @@ async fn a_load_that_takes_longer_than_the_lease_is_kept() {
 async fn a_database_that_is_down_is_not_asked_at_every_stale_read() {
     let rows = Rows::new().with(1, "old");
     let (clock, store) = local();
-    let cache = exact(&rows, &store).ttl(ms(100)).stale_for(ms(3_600_000)).build().unwrap();
+    let cache = exact(&rows, &store)
+        .ttl(ms(100))
+        .stale_for(ms(3_600_000))
+        .build()
+        .unwrap();
+
     cache.get(&1).await.unwrap();
     clock.advance(ms(150));
+
     for _ in 0..100 {
         rows.next_load(Mishap::Fails);
     }
+
     for _ in 0..3_000 {
         assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("old"));
         tokio::time::sleep(ms(1)).await;
     }
-    assert!((2..=4).contains(&(rows.loads() - 1)), "{} attempts in three seconds", rows.loads() - 1);
+
+    assert!(
+        (2..=4).contains(&(rows.loads() - 1)),
+        "{} attempts in three seconds",
+        rows.loads() - 1
+    );
+
     rows.recover();
     tokio::time::sleep(ms(10_000)).await;
     rows.set(1, Some("new"));
     cache.get(&1).await.unwrap();
     settle().await;
-    assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("new"), "it is asked again in time");
+
+    assert_eq!(
+        cache.get(&1).await.unwrap().as_deref(),
+        Some("new"),
+        "it is asked again in time"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_longest_lifetime_is_one() {
     let rows = Rows::new().with(1, "one");
-    let cache =
-        exact(&rows, &local().1).ttl(Duration::MAX).stale_for(Duration::MAX).jitter(0.1).build().unwrap();
+    let cache = exact(&rows, &local().1)
+        .ttl(Duration::MAX)
+        .stale_for(Duration::MAX)
+        .jitter(0.1)
+        .build()
+        .unwrap();
+
     for _ in 0..10 {
         assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
         settle().await;
     }
+
     let stats = cache.stats();
     assert_eq!((rows.loads(), stats.hits, stats.stale_hits), (1, 9, 0));
 }
@@ -311,7 +405,10 @@ async fn an_absent_row_is_remembered_for_a_time_of_its_own_until_it_is_written()
     assert_eq!(cache.get(&1).await.unwrap(), None);
 
     let forgetful = exact(&rows, &local().1).negative_ttl(None).build().unwrap();
-    assert_eq!((forgetful.get(&1).await.unwrap(), forgetful.get(&1).await.unwrap()), (None, None));
+    assert_eq!(
+        (forgetful.get(&1).await.unwrap(), forgetful.get(&1).await.unwrap()),
+        (None, None)
+    );
     assert_eq!(forgetful.stats().misses, 2);
 }
 
@@ -320,8 +417,12 @@ async fn an_absent_row_is_remembered_for_a_time_of_its_own_until_it_is_written()
 async fn an_absent_row_is_remembered_no_longer_than_its_own_time() {
     let rows = Rows::new();
     let (clock, store) = local();
-    let cache = exact(&rows, &store).ttl(ms(5_000)).stale_for(ms(5_000)).negative_ttl(Some(ms(100)));
+    let cache = exact(&rows, &store)
+        .ttl(ms(5_000))
+        .stale_for(ms(5_000))
+        .negative_ttl(Some(ms(100)));
     let cache = cache.build().unwrap();
+
     assert_eq!(cache.get(&1).await.unwrap(), None);
     // Another program writes the row without the cache.
     rows.set(1, Some("one"));
@@ -334,29 +435,53 @@ async fn an_absent_row_is_remembered_no_longer_than_its_own_time() {
 async fn something_stale_is_served_while_one_loads_it_anew() {
     let rows = Rows::new().with(1, "one");
     let (clock, store) = local();
-    let cache = exact(&rows, &store).ttl(ms(100)).stale_for(ms(1_000)).build().unwrap();
+    let cache = exact(&rows, &store)
+        .ttl(ms(100))
+        .stale_for(ms(1_000))
+        .build()
+        .unwrap();
+
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
     rows.set(1, Some("two"));
     clock.advance(ms(150));
     rows.hold();
+
     for _ in 0..10 {
-        assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"), "the call does not wait");
+        assert_eq!(
+            cache.get(&1).await.unwrap().as_deref(),
+            Some("one"),
+            "the call does not wait"
+        );
         settle().await;
     }
-    assert_eq!((rows.loads(), cache.stats().refreshes, cache.stats().stale_hits), (2, 1, 10));
+
+    assert_eq!(
+        (rows.loads(), cache.stats().refreshes, cache.stats().stale_hits),
+        (2, 1, 10)
+    );
     rows.let_through();
     settle().await;
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("two"));
     clock.advance(ms(1_200));
     rows.set(1, Some("three"));
-    assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("three"), "after that it is gone");
+
+    assert_eq!(
+        cache.get(&1).await.unwrap().as_deref(),
+        Some("three"),
+        "after that it is gone"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_a_write_made_stale_is_not_served_while_it_is_loaded() {
     let rows = Rows::new().with(1, "one");
     let (clock, store) = local();
-    let cache = exact(&rows, &store).ttl(ms(100)).stale_for(ms(1_000)).build().unwrap();
+    let cache = exact(&rows, &store)
+        .ttl(ms(100))
+        .stale_for(ms(1_000))
+        .build()
+        .unwrap();
+
     cache.get(&1).await.unwrap();
     clock.advance(ms(150));
     rows.hold();
@@ -365,6 +490,7 @@ async fn what_a_write_made_stale_is_not_served_while_it_is_loaded() {
     cache.write(&1, "two".to_owned()).await.unwrap();
     rows.let_through();
     settle().await;
+
     assert_eq!(
         cache.get(&1).await.unwrap().as_deref(),
         Some("two"),
@@ -376,38 +502,55 @@ async fn what_a_write_made_stale_is_not_served_while_it_is_loaded() {
 async fn entries_are_loaded_anew_before_they_become_stale() {
     let rows = Rows::new().with(1, "one");
     let (clock, store) = local();
-    let eager =
-        Cache::builder(rows.clone(), Arc::clone(&store)).jitter(0.0).early_refresh(1_000.0).ttl(ms(10_000));
+    let eager = Cache::builder(rows.clone(), Arc::clone(&store))
+        .jitter(0.0)
+        .early_refresh(1_000.0)
+        .ttl(ms(10_000));
     let cache = eager.build().unwrap();
+
     cache.get(&1).await.unwrap();
     clock.advance(ms(9_990));
+
     for _ in 0..20 {
         assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
         settle().await;
     }
+
     assert!(cache.stats().refreshes >= 1);
     clock.advance(ms(5_000));
     cache.get(&1).await.unwrap();
-    assert_eq!((cache.stats().misses, cache.stats().stale_hits), (1, 0), "no other call has waited");
+
+    assert_eq!(
+        (cache.stats().misses, cache.stats().stale_hits),
+        (1, 0),
+        "no other call has waited"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_was_filled_together_does_not_expire_together() {
     let rows = (0..500).fold(Rows::new(), |rows, key| rows.with(key, "row"));
     let (clock, store) = local();
-    let builder =
-        Cache::builder(rows.clone(), Arc::clone(&store)).jitter(0.5).early_refresh(0.0).ttl(ms(1_000));
+    let builder = Cache::builder(rows.clone(), Arc::clone(&store))
+        .jitter(0.5)
+        .early_refresh(0.0)
+        .ttl(ms(1_000));
     let cache = builder.seed(1).build().unwrap();
     let keys: Vec<u64> = (0..500).collect();
+
     cache.get_many(&keys).await;
     let mut left = Vec::new();
     for _ in 0..10 {
         left.push(keys.iter().filter(|key| store.get_now(*key).is_some()).count());
         clock.advance(ms(100));
     }
+
     assert_eq!(left[..5], [500; 5], "not before half of the time");
     assert!(left.windows(2).all(|pair| pair[0] - pair[1] < 150), "{left:?}");
-    assert!(keys.iter().all(|key| store.get_now(key).is_none()), "none later than the whole");
+    assert!(
+        keys.iter().all(|key| store.get_now(key).is_none()),
+        "none later than the whole"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -416,6 +559,7 @@ async fn a_batch_asks_the_store_once_and_loads_only_what_is_missing() {
     let (_clock, cache) = client(&rows);
     cache.get(&7).await.unwrap();
     rows.next_load(Mishap::Fails);
+
     let keys: Vec<u64> = (0..201).collect();
     let values = cache.get_many(&keys).await;
     let failed = values.iter().filter(|value| value.is_err()).count();
@@ -423,6 +567,7 @@ async fn a_batch_asks_the_store_once_and_loads_only_what_is_missing() {
         let expected = (**key < 200).then(|| key.to_string());
         value.as_ref().is_ok_and(|value| *value == expected)
     });
+
     assert_eq!((right.count(), failed), (200, 1));
     assert_eq!((rows.loads(), cache.stats().hits), (201, 1));
 }
@@ -433,6 +578,7 @@ async fn a_write_whose_caller_is_dropped_invalidates_nevertheless() {
     let (_clock, cache) = client(&rows);
     cache.get(&1).await.unwrap();
     rows.hold_writes();
+
     let write = tokio::spawn({
         let cache = cache.clone();
         async move { cache.write(&1, "new".to_owned()).await }
@@ -449,17 +595,38 @@ async fn a_write_whose_caller_is_dropped_invalidates_nevertheless() {
 async fn an_invalidation_that_could_not_be_delivered_is_tried_again_and_not_served_here_meanwhile() {
     let rows = Rows::new().with(1, "old").with(2, "old");
     let store = Arc::new(Unreliable::new(local().1));
-    let cache: Client<_> = Cache::builder(rows.clone(), Arc::clone(&store)).max_pending(1).build().unwrap();
+    let cache: Client<_> = Cache::builder(rows.clone(), Arc::clone(&store))
+        .max_pending(1)
+        .build()
+        .unwrap();
+
     cache.get(&1).await.unwrap();
     cache.get(&2).await.unwrap();
     store.fail_invalidations(true);
+
     let failed = cache.write(&1, "new".to_owned()).await.unwrap_err();
-    assert!(matches!(failed, WriteError::NotInvalidated { queued: true, .. }), "{failed}");
+    assert!(
+        matches!(failed, WriteError::NotInvalidated { queued: true, .. }),
+        "{failed}"
+    );
+
     let failed = cache.write(&2, "new".to_owned()).await.unwrap_err();
-    assert!(matches!(failed, WriteError::NotInvalidated { queued: false, .. }), "{failed}");
+    assert!(
+        matches!(failed, WriteError::NotInvalidated { queued: false, .. }),
+        "{failed}"
+    );
     assert_eq!((cache.pending(), cache.stats().invalidations_dropped), (1, 1));
-    assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("new"), "past the entry, which is old");
-    assert_eq!(store.get(&1).await.unwrap().unwrap().value.as_deref(), Some("old"));
+
+    assert_eq!(
+        cache.get(&1).await.unwrap().as_deref(),
+        Some("new"),
+        "past the entry, which is old"
+    );
+
+    assert_eq!(
+        store.get(&1).await.unwrap().unwrap().value.as_deref(),
+        Some("old")
+    );
     store.fail_invalidations(false);
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(cache.pending(), 0);
@@ -473,8 +640,12 @@ async fn while_the_store_fails_reads_are_loads() {
     let cache: Client<_> = Cache::builder(rows.clone(), Arc::clone(&store)).build().unwrap();
     store.fail_everything(true);
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
+
     let values = cache.get_many(&[1]).await;
-    assert_eq!(values.into_iter().map(Result::unwrap).collect::<Vec<_>>(), [Some("one".to_owned())]);
+    assert_eq!(
+        values.into_iter().map(Result::unwrap).collect::<Vec<_>>(),
+        [Some("one".to_owned())]
+    );
     assert_eq!(rows.loads(), 2);
     assert!(cache.stats().store_errors >= 2);
 }
@@ -488,9 +659,13 @@ async fn a_fill_that_fails_gives_its_lease_back() {
     cache.get(&1).await.unwrap();
     settle().await;
     store.fail_fills(false);
+
     let before = tokio::time::Instant::now();
     cache.get(&1).await.unwrap();
-    assert!(before.elapsed() < ms(100), "calls do not wait for an unused lease");
+    assert!(
+        before.elapsed() < ms(100),
+        "calls do not wait for an unused lease"
+    );
     cache.get(&1).await.unwrap();
     assert_eq!((rows.loads(), cache.stats().hits), (2, 1));
 }
@@ -502,9 +677,11 @@ async fn a_floor_of_doubt_keeps_a_row_out_for_its_time() {
     let (clock, store) = local();
     let cache = exact(&rows, &store).floor(ms(500)).build().unwrap();
     cache.invalidate(&1, Floor::at(version)).await.unwrap();
+
     for _ in 0..3 {
         assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
     }
+
     assert_eq!((cache.stats().refused_tie, cache.stats().hits), (3, 0));
     clock.advance(ms(501));
     cache.get(&1).await.unwrap();
@@ -515,19 +692,27 @@ async fn a_floor_of_doubt_keeps_a_row_out_for_its_time() {
 #[tokio::test]
 async fn what_cannot_work_is_refused_when_it_is_built() {
     type Set = Builder<Rows, Arc<Local>>;
+
     let kind = |change: fn(Set) -> Set| {
         let built = change(exact(&Rows::new(), &local().1)).build::<u64, String>();
         built.map(|_| ()).unwrap_err().kind()
     };
+
     assert_eq!(kind(|builder| builder.ttl(Duration::ZERO)), ErrorKind::Config);
-    assert_eq!(kind(|builder| builder.negative_ttl(Some(Duration::ZERO))), ErrorKind::Config);
+    assert_eq!(
+        kind(|builder| builder.negative_ttl(Some(Duration::ZERO))),
+        ErrorKind::Config
+    );
     assert_eq!(kind(|builder| builder.jitter(1.0)), ErrorKind::Config);
     assert_eq!(kind(|builder| builder.jitter(f64::NAN)), ErrorKind::Config);
     assert_eq!(kind(|builder| builder.early_refresh(-1.0)), ErrorKind::Config);
     assert_eq!(kind(|builder| builder.lease(Duration::ZERO)), ErrorKind::Config);
     assert_eq!(kind(|builder| builder.lease(Duration::MAX)), ErrorKind::Config);
     assert_eq!(kind(|builder| builder.max_batch_loads(0)), ErrorKind::Config);
-    assert_eq!(kind(|builder| builder.ack(Ack::Replicas(1))), ErrorKind::Unsupported);
+    assert_eq!(
+        kind(|builder| builder.ack(Ack::Replicas(1))),
+        ErrorKind::Unsupported
+    );
 }
 
 #[tokio::test]
@@ -536,23 +721,34 @@ async fn a_closed_cache_says_so_and_leaves_the_database_alone() {
     let (_clock, cache) = client(&rows);
     cache.get(&1).await.unwrap();
     cache.close().await.unwrap();
-    let (loads, writes) = (rows.loads(), rows.writes());
+
+    let loads = rows.loads();
+    let writes = rows.writes();
     assert_eq!(cache.get(&1).await.unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(cache.get(&2).await.unwrap_err().kind(), ErrorKind::Closed);
-    let many = cache.get_many(&[1, 2]).await.into_iter().map(|value| value.unwrap_err().kind());
+
+    let many = cache
+        .get_many(&[1, 2])
+        .await
+        .into_iter()
+        .map(|value| value.unwrap_err().kind());
+
     assert_eq!(many.collect::<Vec<_>>(), [ErrorKind::Closed; 2]);
     assert_eq!(cache.health().await.unwrap_err().kind(), ErrorKind::Closed);
+
     let refused = [
         cache.write(&1, "new".to_owned()).await,
         cache.delete(&1).await,
         cache.invalidate(&1, Floor::UNKNOWN).await,
     ];
+
     for refused in refused {
         match refused {
             Err(WriteError::Closed(error)) => assert_eq!(error.kind(), ErrorKind::Closed),
             other => panic!("{other:?}"),
         }
     }
+
     assert_eq!((rows.loads(), rows.writes(), cache.pending()), (loads, writes, 0));
     cache.close().await.unwrap();
 }
@@ -564,10 +760,19 @@ async fn a_key_whose_invalidation_waits_is_not_loaded_after_close() {
     let cache: Client<_> = Cache::builder(rows.clone(), Arc::clone(&store)).build().unwrap();
     store.fail_invalidations(true);
     cache.write(&1, "new".to_owned()).await.unwrap_err();
-    assert_eq!(cache.close().await.unwrap_err().kind(), ErrorKind::Conflict, "it was not delivered");
+
+    assert_eq!(
+        cache.close().await.unwrap_err().kind(),
+        ErrorKind::Conflict,
+        "it was not delivered"
+    );
+
     let loads = rows.loads();
     assert_eq!(cache.get(&1).await.unwrap_err().kind(), ErrorKind::Closed);
-    assert_eq!(cache.get_many(&[1]).await.remove(0).unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        cache.get_many(&[1]).await.remove(0).unwrap_err().kind(),
+        ErrorKind::Closed
+    );
     assert_eq!(rows.loads(), loads);
 }
 
@@ -576,6 +781,7 @@ async fn a_write_that_the_end_overtakes_does_not_claim_that_someone_invalidates(
     let rows = Rows::new().with(1, "old");
     let (_clock, cache) = client(&rows);
     rows.hold_writes();
+
     let write = tokio::spawn({
         let cache = cache.clone();
         async move { cache.write(&1, "new".to_owned()).await }
@@ -583,8 +789,12 @@ async fn a_write_that_the_end_overtakes_does_not_claim_that_someone_invalidates(
     settle().await;
     cache.close().await.unwrap();
     rows.let_writes_through();
+
     let failed = write.await.unwrap().unwrap_err();
-    assert!(matches!(failed, WriteError::NotInvalidated { queued: false, .. }), "{failed}");
+    assert!(
+        matches!(failed, WriteError::NotInvalidated { queued: false, .. }),
+        "{failed}"
+    );
     assert_eq!(cache.pending(), 0);
 }
 
@@ -594,8 +804,13 @@ async fn a_store_that_was_closed_past_the_cache_is_noticed_once() {
     let (_clock, store) = local();
     let cache = exact(&rows, &store).build::<u64, String>().unwrap();
     Store::close(&store).await.unwrap();
+
     let failed = cache.write(&1, "new".to_owned()).await.unwrap_err();
-    assert!(matches!(failed, WriteError::NotInvalidated { queued: false, .. }), "{failed}");
+    assert!(
+        matches!(failed, WriteError::NotInvalidated { queued: false, .. }),
+        "{failed}"
+    );
+
     let writes = rows.writes();
     let refused = cache.write(&1, "newer".to_owned()).await.unwrap_err();
     assert!(matches!(refused, WriteError::Closed(_)), "{refused}");
@@ -609,7 +824,11 @@ fn what_happens_is_counted_for_others_to_see() {
 
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap();
+
     metrics::with_local_recorder(&recorder, || {
         runtime.block_on(async {
             let (_clock, cache) = client(&Rows::new().with(1, "one"));
@@ -618,10 +837,13 @@ fn what_happens_is_counted_for_others_to_see() {
             }
         });
     });
+
     let counted = |outcome: &str| {
         let label = |key: &metrics::Key, name, value| {
-            key.labels().any(|label| label.key() == name && label.value() == value)
+            key.labels()
+                .any(|label| label.key() == name && label.value() == value)
         };
+
         let counters = snapshotter.snapshot().into_vec();
         let found = counters.into_iter().find(|(key, ..)| {
             let key = key.key();
@@ -631,5 +853,6 @@ fn what_happens_is_counted_for_others_to_see() {
         });
         found.map(|(.., value)| value)
     };
+
     assert_eq!(counted("hits"), Some(DebugValue::Counter(2)));
 }

@@ -17,27 +17,39 @@ fn hash(key: u64) -> u64 {
 
 fn client(rows: &Rows, filter: &Local) -> Client {
     let store = Memory::builder().capacity(1_000).build().unwrap();
-    Cache::builder(rows.clone(), store).filter(Arc::new(filter.clone()), HASHER).build().unwrap()
+    Cache::builder(rows.clone(), store)
+        .filter(Arc::new(filter.clone()), HASHER)
+        .build()
+        .unwrap()
 }
 
 #[tokio::test]
 async fn a_stored_filter_is_not_asked_with_another_hasher() {
     let folder = testkit::Scratch::new().unwrap();
     let stored = || Local::builder().folder(folder.path());
+
     let cache = |filter: &Local, hasher: Xxh3| {
         let store = Memory::builder().build::<u64, String>().unwrap();
-        let built = Cache::builder(Rows::new(), store).filter(Arc::new(filter.clone()), hasher).build();
+        let built = Cache::builder(Rows::new(), store)
+            .filter(Arc::new(filter.clone()), hasher)
+            .build();
         built.map(|_: Client| ()).map_err(|error| error.kind())
     };
+
     let filter = stored().build().unwrap();
     assert_eq!((cache(&filter, HASHER), cache(&filter, HASHER)), (Ok(()), Ok(())));
     drop(filter);
+
     // This simulates a restart of the service with a new secret.
     let filter = stored().build().unwrap();
     assert_eq!(cache(&filter, Xxh3::seeded(8)), Err(ErrorKind::Config));
     assert_eq!(cache(&filter, HASHER), Ok(()));
     drop(filter);
-    let named = stored().hasher(filters::fingerprint(&Xxh3::seeded(8))).build().unwrap();
+
+    let named = stored()
+        .hasher(filters::fingerprint(&Xxh3::seeded(8)))
+        .build()
+        .unwrap();
     assert_eq!(cache(&named, Xxh3::seeded(8)), Ok(()));
 }
 
@@ -45,18 +57,23 @@ async fn a_stored_filter_is_not_asked_with_another_hasher() {
 async fn filter() -> Local {
     let filter = Local::builder().build().unwrap();
     let keys: Vec<u64> = (0..10).map(hash).collect();
-    filter.rebuild(Plan::for_bits(100, 20.0).unwrap(), &mut keys.into_iter()).await.unwrap();
+    filter
+        .rebuild(Plan::for_bits(100, 20.0).unwrap(), &mut keys.into_iter())
+        .await
+        .unwrap();
     filter
 }
 
 #[tokio::test]
 async fn keys_that_the_filter_denies_reach_no_database() {
-    let (rows, filter) = (Rows::new().with(1, "one").with(50, "past the filter"), filter().await);
+    let rows = Rows::new().with(1, "one").with(50, "past the filter");
+    let filter = filter().await;
     let cache = client(&rows, &filter);
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("one"));
     assert_eq!(cache.get(&2).await.unwrap(), None, "may be there, and is not");
     assert_eq!(rows.loads(), 2);
     assert_eq!(cache.get(&50).await.unwrap(), None);
+
     let values = cache.get_many(&[50, 1, 51, 2]).await;
     let values: Vec<_> = values.into_iter().map(Result::unwrap).collect();
     assert_eq!(values, [None, Some("one".to_owned()), None, None]);
@@ -66,17 +83,21 @@ async fn keys_that_the_filter_denies_reach_no_database() {
 
 #[tokio::test]
 async fn a_row_is_found_as_soon_as_it_is_written() {
-    let (rows, filter) = (Rows::new(), filter().await);
+    let rows = Rows::new();
+    let filter = filter().await;
     let cache = client(&rows, &filter);
     assert_eq!(cache.get(&70).await.unwrap(), None);
     rows.hold_writes();
+
     let write = {
         let cache = cache.clone();
         tokio::spawn(async move { cache.write(&70, "new".to_owned()).await })
     };
+
     while filter.answer(hash(70)) == Answer::Absent {
         tokio::task::yield_now().await;
     }
+
     assert_eq!(filter.state().await.unwrap().unsettled, 1);
     rows.let_writes_through();
     write.await.unwrap().unwrap();
@@ -89,14 +110,17 @@ async fn a_row_is_found_as_soon_as_it_is_written() {
 
 #[tokio::test]
 async fn a_row_that_the_filter_does_not_take_is_not_written() {
-    let (rows, filter) = (Rows::new().with(1, "one"), filter().await);
+    let rows = Rows::new().with(1, "one");
+    let filter = filter().await;
     let cache = client(&rows, &filter);
     let writes = rows.writes();
     filter.close().await.unwrap();
+
     match cache.write(&80, "new".to_owned()).await {
         Err(WriteError::NotAnnounced(error)) => assert_eq!(error.kind(), ErrorKind::Closed),
         other => panic!("{other:?}"),
     }
+
     assert_eq!(rows.writes(), writes);
     // A filter that fails denies nothing.
     let values = cache.get_many(&[1, 80]).await;

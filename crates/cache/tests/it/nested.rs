@@ -30,7 +30,12 @@ impl Source<u64, String> for &'static Staff {
     }
 
     async fn load(&self, id: &u64) -> Result<Row<String>> {
-        let chief = self.chiefs.iter().find(|(who, _)| who == id).map(|(_, chief)| *chief);
+        let chief = self
+            .chiefs
+            .iter()
+            .find(|(who, _)| who == id)
+            .map(|(_, chief)| *chief);
+
         // Boxed, because the future would otherwise contain itself.
         let above: BoxFuture<'_, _> = match (chief, self.cache.get()) {
             (Some(chief), Some(cache)) if self.reads_many => {
@@ -39,7 +44,10 @@ impl Source<u64, String> for &'static Staff {
             (Some(chief), Some(cache)) => Box::pin(async move { cache.get(&chief).await }),
             _ => Box::pin(async { Ok(None) }),
         };
-        let above = above.await?.map_or_else(String::new, |above| format!(" < {above}"));
+
+        let above = above
+            .await?
+            .map_or_else(String::new, |above| format!(" < {above}"));
         Ok(Row::new(format!("{id}{above}"), Version::MAX))
     }
 
@@ -53,8 +61,15 @@ fn staff(chiefs: &'static [(u64, u64)]) -> Chiefs {
 }
 
 fn staff_that_reads(chiefs: &'static [(u64, u64)], reads_many: bool) -> Chiefs {
-    let staff: &'static Staff = Box::leak(Box::new(Staff { chiefs, reads_many, cache: OnceLock::new() }));
-    let cache = Cache::builder(staff, Memory::builder().build().unwrap()).build().unwrap();
+    let staff: &'static Staff = Box::leak(Box::new(Staff {
+        chiefs,
+        reads_many,
+        cache: OnceLock::new(),
+    }));
+
+    let cache = Cache::builder(staff, Memory::builder().build().unwrap())
+        .build()
+        .unwrap();
     staff.cache.set(cache.clone()).unwrap();
     cache
 }
@@ -97,10 +112,13 @@ async fn cycles_are_errors(reads_many: bool) {
     let error = cache.get(&1).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(error.to_string().contains("the load of 1 reads 1"), "{error}");
+
     let error = cache.get(&5).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
+
     let cycle = "the load of 7 reads 5, whose load reads 6, whose load reads 7";
     assert!(error.to_string().contains(cycle), "{error}");
+
     // Two reads enter the cycle at different keys at the same time.
     let (one, other) = tokio::join!(cache.get(&5), cache.get(&7));
     assert_eq!(

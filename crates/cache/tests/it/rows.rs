@@ -56,7 +56,10 @@ impl Rows {
     /// Writes a row without any cache.
     pub(crate) fn set(&self, key: u64, value: Option<&str>) -> Version {
         let version = self.0.writes.fetch_add(1, Relaxed) + 1;
-        self.0.rows.lock().insert(key, (version, value.map(str::to_owned)));
+        self.0
+            .rows
+            .lock()
+            .insert(key, (version, value.map(str::to_owned)));
         Version::new(version).unwrap()
     }
 
@@ -80,7 +83,11 @@ impl Rows {
 
     /// Makes later loads wait between the read and the answer.
     pub(crate) fn hold(&self) {
-        self.0.gate.try_acquire_many(OPEN.try_into().unwrap()).unwrap().forget();
+        self.0
+            .gate
+            .try_acquire_many(OPEN.try_into().unwrap())
+            .unwrap()
+            .forget();
     }
 
     pub(crate) fn let_through(&self) {
@@ -89,7 +96,11 @@ impl Rows {
 
     /// Makes later writes wait before they return.
     pub(crate) fn hold_writes(&self) {
-        self.0.write_gate.try_acquire_many(OPEN.try_into().unwrap()).unwrap().forget();
+        self.0
+            .write_gate
+            .try_acquire_many(OPEN.try_into().unwrap())
+            .unwrap()
+            .forget();
     }
 
     pub(crate) fn let_writes_through(&self) {
@@ -107,11 +118,13 @@ impl Source<u64, String> for Rows {
         let row = self.0.rows.lock().get(key).cloned();
         let mishap = self.0.mishaps.lock().pop();
         drop(self.0.gate.acquire().await);
+
         match mishap {
             Some(Mishap::Fails) => return Err(Error::new(ErrorKind::Unavailable, "rows", "load", "no luck")),
             Some(Mishap::Panics) => panic!("a loader panics"),
             None => {}
         }
+
         Ok(match row {
             Some((version, Some(value))) => Row::new(value, Version::new(version).unwrap()),
             _ => Row::ABSENT,

@@ -1,5 +1,5 @@
-//! Runs readers, writers, evictions, lost invalidations, panics and cancellations in seeded random orders. No stale
-//! entry may remain at the end. `SCHEDULES` sets the number of schedules.
+//! Runs readers, writers, evictions, lost invalidations, panics and cancellations in seeded random orders. No
+//! stale entry may remain at the end. `SCHEDULES` sets the number of schedules.
 
 use std::{env, fmt::Write as _, sync::Arc, time::Duration};
 
@@ -36,28 +36,45 @@ fn schedules() -> u64 {
 
 #[expect(clippy::print_stdout, reason = "the shares are what a long run is for")]
 fn run(rules: Rules) -> Left {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+    };
+
     let mut runtime_of_many: Runtime = runtime().unwrap();
     let mut left = Left::default();
     for seed in 0..schedules() {
         if seed % 1_000 == 999 {
             runtime_of_many = runtime().unwrap();
         }
+
         let (stale, old_read, entries) = runtime_of_many.block_on(schedule(rules, seed));
         left.schedules += 1;
         left.stale += u64::from(stale);
         left.old_reads += u64::from(old_read);
         left.with_entries += u64::from(entries);
+
         if (stale || old_read) && left.seeds.len() < 5 {
             left.seeds.push(seed);
         }
     }
+
     let mut line = String::new();
     let share = |number: u64| 100.0 * number as f64 / left.schedules as f64;
     write!(line, "{rules:?}: {} schedules, ", left.schedules).unwrap();
     write!(line, "{:.3} % left something stale, ", share(left.stale)).unwrap();
     write!(line, "{:.3} % had an old read, ", share(left.old_reads)).unwrap();
-    write!(line, "{:.1} % left an entry; seeds {:?}", share(left.with_entries), left.seeds).unwrap();
+
+    write!(
+        line,
+        "{:.1} % left an entry; seeds {:?}",
+        share(left.with_entries),
+        left.seeds
+    )
+    .unwrap();
+
     println!("{line}");
     left
 }
@@ -66,7 +83,15 @@ fn run(rules: Rules) -> Left {
 async fn schedule(rules: Rules, seed: u64) -> (bool, bool, bool) {
     let chance = Chance::new(seed);
     let clock = ManualClock::new();
-    let memory = Arc::new(Memory::builder().capacity(64).clock(clock.clone()).build().unwrap());
+
+    let memory = Arc::new(
+        Memory::builder()
+            .capacity(64)
+            .clock(clock.clone())
+            .build()
+            .unwrap(),
+    );
+
     let database = Arc::new(Database::new(rules, chance.fork()));
     let client = |number: u64| -> Client {
         let store = Far::new(Arc::clone(&memory), rules, chance.fork());
@@ -79,18 +104,29 @@ async fn schedule(rules: Rules, seed: u64) -> (bool, bool, bool) {
             .build()
             .unwrap()
     };
+
     let clients = [client(0), client(1)];
 
     let mut tasks: Vec<JoinHandle<bool>> = Vec::new();
     for number in 0..3 {
-        let (client, database, chance) = (clients[number % 2].clone(), Arc::clone(&database), chance.fork());
+        let client = clients[number % 2].clone();
+        let database = Arc::clone(&database);
+        let chance = chance.fork();
         tasks.push(tokio::spawn(reader(client, database, chance)));
     }
+
     for number in 0..2 {
-        let (client, chance) = (clients[number % 2].clone(), chance.fork());
+        let client = clients[number % 2].clone();
+        let chance = chance.fork();
         tasks.push(tokio::spawn(writer(client, chance)));
     }
-    tasks.push(tokio::spawn(misfortune(Arc::clone(&memory), clock, rules, chance.fork())));
+
+    tasks.push(tokio::spawn(misfortune(
+        Arc::clone(&memory),
+        clock,
+        rules,
+        chance.fork(),
+    )));
 
     let mut old_read = false;
     for task in tasks {
@@ -101,6 +137,7 @@ async fn schedule(rules: Rules, seed: u64) -> (bool, bool, bool) {
         // Panics of loads and cancellations are part of the schedule.
         old_read |= task.await.unwrap_or(false);
     }
+
     // Let background tasks finish. The paused clock advances only when all tasks wait.
     database.heal();
     clients.iter().for_each(|client| client.store().heal());
@@ -114,6 +151,7 @@ async fn schedule(rules: Rules, seed: u64) -> (bool, bool, bool) {
             stale |= entry.value != database.truth(key);
         }
     }
+
     (stale, old_read, entries)
 }
 
@@ -124,13 +162,18 @@ async fn reader(client: Client, database: Arc<Database>, chance: Chance) -> bool
         chance.pause().await;
         let key = chance.below(KEYS);
         let least = database.confirmed(key);
+
         if chance.one_in(4) {
             let values = client.get_many(&[key]).await;
-            old |= values.into_iter().flatten().any(|value| value.unwrap_or(0) < least);
+            old |= values
+                .into_iter()
+                .flatten()
+                .any(|value| value.unwrap_or(0) < least);
         } else if let Ok(value) = client.get(&key).await {
             old |= value.unwrap_or(0) < least;
         }
     }
+
     old
 }
 
@@ -143,6 +186,7 @@ async fn writer(client: Client, chance: Chance) -> bool {
             client.source().confirm(key, value);
         }
     }
+
     false
 }
 
@@ -158,17 +202,22 @@ async fn misfortune(
         if rules.evictions && chance.one_in(2) {
             memory.remove_now(&chance.below(KEYS));
         }
+
         if rules.time && chance.one_in(4) {
             clock.advance(Duration::from_millis(chance.below(900)));
         }
     }
+
     false
 }
 
 #[test]
 fn leases_and_floors_leave_nothing_stale() {
     for ties in [false, true] {
-        let left = run(Rules { ties, ..Rules::default() });
+        let left = run(Rules {
+            ties,
+            ..Rules::default()
+        });
         assert_eq!((left.stale, left.old_reads), (0, 0), "{left:?}");
         assert!(left.with_entries > left.schedules / 4, "{left:?}");
     }
@@ -177,24 +226,44 @@ fn leases_and_floors_leave_nothing_stale() {
 #[test]
 fn what_others_do_leaves_something_stale_in_the_same_schedules() {
     for protocol in [Protocol::DeleteAfter, Protocol::DeleteFirst] {
-        let left = run(Rules { protocol, ..Rules::default() });
+        let left = run(Rules {
+            protocol,
+            ..Rules::default()
+        });
         assert!(left.stale > left.schedules / 100, "{left:?}");
     }
 }
 
 #[test]
 fn a_lagging_replica_is_closed_by_the_floor_until_that_is_evicted_or_ends_which_is_named() {
-    let lags = Rules { reads: Reads::MayLag, faults: false, ..Rules::default() };
+    let lags = Rules {
+        reads: Reads::MayLag,
+        faults: false,
+        ..Rules::default()
+    };
+
     for ties in [false, true] {
-        let kept = run(Rules { evictions: false, time: false, ties, ..lags });
+        let kept = run(Rules {
+            evictions: false,
+            time: false,
+            ties,
+            ..lags
+        });
         assert_eq!(kept.stale, 0, "{kept:?}");
     }
+
     let evicted = run(lags);
-    assert!(evicted.stale > 0 && evicted.stale < evicted.schedules / 10, "{evicted:?}");
+    assert!(
+        evicted.stale > 0 && evicted.stale < evicted.schedules / 10,
+        "{evicted:?}"
+    );
 
     let database = Database::new(lags, Chance::new(0));
     assert_eq!(database.reads(), Reads::MayLag);
+
     let memory = Memory::builder().capacity(1).build().unwrap();
-    let cache = Cache::builder(Arc::new(database), memory).build::<u64, u64>().unwrap();
+    let cache = Cache::builder(Arc::new(database), memory)
+        .build::<u64, u64>()
+        .unwrap();
     assert_eq!(cache.gaps(), [Gap::ReplicaLag]);
 }

@@ -1,5 +1,5 @@
-//! Uses stores and sources that are chosen at run time as services do: in a spawned task and in the handler of a web
-//! server. The main purpose is that this compiles.
+//! Uses stores and sources that are chosen at run time as services do: in a spawned task and in the handler
+//! of a web server. The main purpose is that this compiles.
 
 use std::sync::Arc;
 

@@ -41,6 +41,7 @@ where
         let load = load(reader);
         readers.spawn(async move { ages.get_with("ann", load).await });
     }
+
     readers.join_all().await
 }
 
@@ -52,15 +53,22 @@ async fn concurrent_misses_share_one_load() {
 
     assert!(answers.iter().all(|age| *age == Ok(0)), "{answers:?}");
     assert_eq!(ages.get_with("ann", slow(1, 99)).await, Ok(0));
+
     let stats = ages.stats();
-    assert_eq!((stats.loads, stats.coalesced, stats.misses, stats.hits), (1, 9, 10, 1));
+    assert_eq!(
+        (stats.loads, stats.coalesced, stats.misses, stats.hits),
+        (1, 9, 10, 1)
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_is_neither_cached_nor_shared() {
     let ages = Ages::new(100);
-    let first_fails =
-        async |reader| slow(1, reader).await.and(if reader == 0 { Err(Down(0)) } else { Ok(37) });
+    let first_fails = async |reader| {
+        slow(1, reader)
+            .await
+            .and(if reader == 0 { Err(Down(0)) } else { Ok(37) })
+    };
 
     let answers = ten_readers(&ages, first_fails).await;
 
@@ -75,13 +83,20 @@ async fn callers_of_a_database_that_is_down_do_not_fail_one_after_the_other() {
 
     let answers = ten_readers(&ages, async |reader| slow(1, reader).await.and(Err(Down(reader)))).await;
 
-    assert!((0..10).all(|reader| answers.contains(&Err(Down(reader)))), "{answers:?}");
+    assert!(
+        (0..10).all(|reader| answers.contains(&Err(Down(reader)))),
+        "{answers:?}"
+    );
     assert_eq!(start.elapsed(), 3 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_late_load_undoes_no_change() {
-    for (change, expected) in [("invalidate", None), ("invalidate_all", None), ("insert", Some(38))] {
+    for (change, expected) in [
+        ("invalidate", None),
+        ("invalidate_all", None),
+        ("insert", Some(38)),
+    ] {
         let ages = Ages::new(100);
         let write = async {
             sleep(SECOND).await;
@@ -103,6 +118,7 @@ async fn a_late_load_undoes_no_change() {
 async fn a_read_after_an_invalidation_does_not_wait_for_an_older_load() {
     let ages = Ages::new(100);
     let start = Instant::now();
+
     let after = async {
         sleep(SECOND).await;
         ages.invalidate("ann").await.unwrap();
@@ -120,9 +136,13 @@ async fn a_hung_load_is_replaced_even_if_no_caller_waits_that_long() {
     let ages = Ages::builder().load_timeout(10 * SECOND).build();
     let impatient = async {
         let mut attempts = 1;
-        while timeout(3 * SECOND, ages.get_with("ann", slow(1, 38))).await.is_err() {
+        while timeout(3 * SECOND, ages.get_with("ann", slow(1, 38)))
+            .await
+            .is_err()
+        {
             attempts += 1;
         }
+
         attempts
     };
 
@@ -141,7 +161,10 @@ async fn a_dropped_caller_leaves_the_load_to_the_next() {
     let (dropped, next) = tokio::join!(dropped, ages.get_with("ann", slow(1, 37)));
 
     assert!(dropped.is_err());
-    assert_eq!((next, start.elapsed(), ages.get("ann").await), (Ok(37), 2 * SECOND, Some(37)));
+    assert_eq!(
+        (next, start.elapsed(), ages.get("ann").await),
+        (Ok(37), 2 * SECOND, Some(37))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -149,6 +172,7 @@ async fn a_load_borrows_and_sees_the_task_locals_of_its_caller() {
     tokio::task_local!(static TENANT: u32);
     let ages = Ages::new(100);
     let calls = AtomicU32::new(0);
+
     let load = async {
         sleep(SECOND).await;
         calls.fetch_add(1, Relaxed);
@@ -163,12 +187,16 @@ async fn a_load_borrows_and_sees_the_task_locals_of_its_caller() {
 async fn loads_that_wait_for_each_other_end() {
     let ages = Ages::new(100);
     let start = Instant::now();
+
     let older_than = async |other: &str| {
         sleep(SECOND).await;
         Ok::<_, Down>(ages.get_with(other, slow(0, 30)).await? + 1)
     };
 
-    let both = tokio::join!(ages.get_with("ann", older_than("bob")), ages.get_with("bob", older_than("ann")));
+    let both = tokio::join!(
+        ages.get_with("ann", older_than("bob")),
+        ages.get_with("bob", older_than("ann"))
+    );
 
     assert!(matches!(both, (Ok(31), Ok(32)) | (Ok(32), Ok(31))), "{both:?}");
     assert!(start.elapsed() < 2 * SECOND);
@@ -176,7 +204,10 @@ async fn loads_that_wait_for_each_other_end() {
 
 #[tokio::test(start_paused = true)]
 async fn reads_keep_an_entry_from_being_idle_but_not_beyond_its_time_to_live() {
-    let ages = Ages::builder().time_to_live(10 * SECOND).time_to_idle(4 * SECOND).build();
+    let ages = Ages::builder()
+        .time_to_live(10 * SECOND)
+        .time_to_idle(4 * SECOND)
+        .build();
     ages.insert("ann".to_owned(), 37).await.unwrap();
     ages.insert("bob".to_owned(), 41).await.unwrap();
 
@@ -184,6 +215,7 @@ async fn reads_keep_an_entry_from_being_idle_but_not_beyond_its_time_to_live() {
         advance(3 * SECOND).await;
         assert_eq!(ages.get("ann").await, Some(37));
     }
+
     assert_eq!(ages.get("bob").await, None);
 
     advance(SECOND).await;
@@ -215,6 +247,7 @@ async fn a_full_cache_keeps_the_values_of_many_concurrent_loads() {
         let ages = ages.clone();
         readers.spawn(async move { ages.get_with(&key, slow(2, 37)).await });
     }
+
     sleep(SECOND).await;
     ages.invalidate(&0).await.unwrap();
     ages.insert(1, 38).await.unwrap();
@@ -222,6 +255,7 @@ async fn a_full_cache_keeps_the_values_of_many_concurrent_loads() {
 
     assert_eq!(ages.get(&0).await, None);
     assert_eq!(ages.get(&1).await, Some(38));
+
     for key in 2..50 {
         assert_eq!(ages.get(&key).await, Some(37), "key {key}");
     }
@@ -270,6 +304,9 @@ fn a_miss_and_a_hit_that_wait_for_nothing_end_at_the_first_poll() {
 
     for age in [37, 0] {
         let read = pin!(ages.get_or_insert_with("ann", async { age }));
-        assert_eq!(read.poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(37));
+        assert_eq!(
+            read.poll(&mut Context::from_waker(Waker::noop())),
+            Poll::Ready(37)
+        );
     }
 }

@@ -86,7 +86,14 @@ async fn tiered(ttl: Duration) -> Tiered<u64, String, Shared> {
     let (tell, told) = mpsc::channel(8);
     tell.try_send(Announcement::Linked).unwrap();
     let store = Memory::builder().capacity(100).build().unwrap();
-    let shared = Shared { store, way: Semaphore::new(1), tell, told: Mutex::new(Some(told)) };
+
+    let shared = Shared {
+        store,
+        way: Semaphore::new(1),
+        tell,
+        told: Mutex::new(Some(told)),
+    };
+
     let tiered = Tiered::new(shared, 100, ttl).unwrap();
     while !tiered.is_linked() {
         tokio::task::yield_now().await;
@@ -96,27 +103,46 @@ async fn tiered(ttl: Duration) -> Tiered<u64, String, Shared> {
 
 fn old(keep: Duration) -> Fill<String> {
     let version = Version::new(5).unwrap();
-    Fill { value: Some("old".to_owned()), version, fresh: keep, keep, load_time: Duration::ZERO }
+    Fill {
+        value: Some("old".to_owned()),
+        version,
+        fresh: keep,
+        keep,
+        load_time: Duration::ZERO,
+    }
 }
 
 async fn read(store: &Tiered<u64, String, Shared>) -> Option<String> {
     store.get(&1).await.unwrap().and_then(|entry| entry.value)
 }
 
-/// This holds for invalidations by this process and by others, and whether or not the written version is known.
+/// This holds for invalidations by this process and by others, and whether or not the written version is
+/// known.
 #[tokio::test]
 async fn an_invalidation_during_a_read_leaves_no_old_copy() {
-    for (is_other, floor) in
-        [(false, Floor::UNKNOWN), (true, Floor::UNKNOWN), (false, Floor::at(old(LONG).version))]
-    {
+    for (is_other, floor) in [
+        (false, Floor::UNKNOWN),
+        (true, Floor::UNKNOWN),
+        (false, Floor::at(old(LONG).version)),
+    ] {
         let store = tiered(LONG).await;
         store.shared().store.put_now(&1, old(LONG));
         let held = store.shared().way.try_acquire().unwrap();
         let mut reading = Box::pin(read(&store));
-        assert!(tokio::time::timeout(Duration::ZERO, &mut reading).await.is_err(), "it is on its way");
+        assert!(
+            tokio::time::timeout(Duration::ZERO, &mut reading).await.is_err(),
+            "it is on its way"
+        );
+
         if is_other {
             store.shared().store.invalidate_now(&1, floor, LONG);
-            store.shared().tell.try_send(Announcement::Invalidated { key: 1, floor }).unwrap();
+
+            store
+                .shared()
+                .tell
+                .try_send(Announcement::Invalidated { key: 1, floor })
+                .unwrap();
+
             // An announcement has been applied once the next one is requested.
             while store.shared().tell.capacity() < store.shared().tell.max_capacity() {
                 tokio::task::yield_now().await;
@@ -124,6 +150,7 @@ async fn an_invalidation_during_a_read_leaves_no_old_copy() {
         } else {
             store.invalidate(&1, floor, LONG, Ack::None).await.unwrap();
         }
+
         drop(held);
         assert_eq!(reading.await.as_deref(), Some("old"), "it was asked for before");
         assert_eq!(read(&store).await, None, "told by another: {is_other}, {floor:?}");

@@ -32,16 +32,25 @@ async fn a_hung_load_fails_its_readers_and_the_next_read_loads_again() {
         if let Some(timeout) = timeout {
             builder = builder.load_timeout(timeout);
         }
+
         let cache = builder.build().unwrap();
         let start = Instant::now();
 
         let (first, second) = tokio::join!(cache.get(&7), cache.get(&7));
 
         for error in [first.unwrap_err(), second.unwrap_err()] {
-            assert_eq!((error.kind(), error.retry()), (ErrorKind::Timeout, Retry::Safe), "{error}");
+            assert_eq!(
+                (error.kind(), error.retry()),
+                (ErrorKind::Timeout, Retry::Safe),
+                "{error}"
+            );
         }
+
         assert_eq!(start.elapsed(), expected);
-        assert_eq!([cache.get(&7).await.unwrap(), cache.get(&7).await.unwrap()], [Some(1); 2]);
+        assert_eq!(
+            [cache.get(&7).await.unwrap(), cache.get(&7).await.unwrap()],
+            [Some(1); 2]
+        );
         assert_eq!(cache.stats().failed_loads, 1);
     }
 }
@@ -50,7 +59,9 @@ async fn a_hung_load_fails_its_readers_and_the_next_read_loads_again() {
 async fn a_hung_refresh_makes_room_for_the_next() {
     let clock = ManualClock::new();
     let store = Memory::builder().clock(clock.clone()).build().unwrap();
-    let builder = Cache::builder(hangs_at(1), store).ttl(SECOND).stale_for(3_600 * SECOND);
+    let builder = Cache::builder(hangs_at(1), store)
+        .ttl(SECOND)
+        .stale_for(3_600 * SECOND);
     let cache = builder.max_refreshes(1).load_timeout(SECOND).build().unwrap();
     cache.get(&7).await.unwrap();
     clock.advance(2 * SECOND);

@@ -40,7 +40,11 @@ impl<T> Unreliable<T> {
     }
 
     fn works(&self) -> Result<()> {
-        if self.everything.load(Relaxed) { Err(down()) } else { Ok(()) }
+        if self.everything.load(Relaxed) {
+            Err(down())
+        } else {
+            Ok(())
+        }
     }
 }
 

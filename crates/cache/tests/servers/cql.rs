@@ -24,6 +24,7 @@ pub(crate) fn trials() -> Trials {
         "a_closed_source_says_so",
         "a_table_of_ones_own_is_a_source",
     ];
+
     Suite::new(cases, |case| case)
         .on(Backend::Scylla, cql())
         .on(Backend::ScyllaCluster, cql())
@@ -85,15 +86,19 @@ mod cases {
         let admin = connect(url).await?;
         let session = admin.session()?;
         let keyspace = unique("rows");
+
         // Use as many replicas as there are nodes.
         let replicas = url.split(',').count();
         let create = format!(
             "CREATE KEYSPACE {keyspace} WITH replication = \
              {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}"
         );
+
         session.query_unpaged(create, ()).await?;
         let outcome = in_keyspace(case, url, &keyspace).await;
-        session.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
+        session
+            .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+            .await?;
         outcome
     }
 
@@ -135,18 +140,30 @@ mod cases {
 
     /// Creates a source whose clock always returns `time`.
     async fn at(url: &str, time: u64) -> Result<Plain, Failed> {
-        Ok(builder(url).await?.timestamps(Timestamps::new().time(move || time)).create("rows").await?)
+        Ok(builder(url)
+            .await?
+            .timestamps(Timestamps::new().time(move || time))
+            .create("rows")
+            .await?)
     }
 
     async fn query(url: &str, statement: &str) -> Outcome {
-        connect(url).await?.session()?.query_unpaged(statement, ()).await?;
+        connect(url)
+            .await?
+            .session()?
+            .query_unpaged(statement, ())
+            .await?;
         Ok(())
     }
 
     /// Returns what the server itself stores for the row of `key`.
     async fn kept(url: &str, key: &str) -> Result<Option<(Vec<u8>, i64)>, Failed> {
         let statement = "SELECT value, WRITETIME(value) FROM rows WHERE key = ?";
-        let rows = connect(url).await?.session()?.query_unpaged(statement, (key.as_bytes(),)).await?;
+        let rows = connect(url)
+            .await?
+            .session()?
+            .query_unpaged(statement, (key.as_bytes(),))
+            .await?;
         Ok(rows.into_rows_result()?.maybe_first_row()?)
     }
 
@@ -158,7 +175,10 @@ mod cases {
         Version::new(version).unwrap()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the timestamps of the server are wall time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the timestamps of the server are wall time"
+    )]
     fn now() -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         u64::try_from(since.as_micros()).unwrap()
@@ -166,17 +186,30 @@ mod cases {
 
     /// Fills a cache entry with `row` after a write has left `floor`.
     fn fill(floor: Floor, row: Row<Bytes>) -> Filled {
-        let (mut slot, token) = (Slot::default(), Token(1.try_into().unwrap()));
+        let mut slot = Slot::default();
+        let token = Token(1.try_into().unwrap());
         slot.invalidate(0, floor, 1_000);
         assert_eq!(slot.lease(1, token, 100, None), Leased::Granted);
+
         let Row { value, version } = row;
-        slot.fill(2, token, Content { value, version, fresh_until: 100, expires_at: 100, load_ms: 0 })
+        slot.fill(
+            2,
+            token,
+            Content {
+                value,
+                version,
+                fresh_until: 100,
+                expires_at: 100,
+                load_ms: 0,
+            },
+        )
     }
 
     async fn come_back(url: &str) -> Outcome {
         let source = create(url).await?;
         let key = "k".to_owned();
         assert_eq!(source.load(&key).await?, Row::ABSENT);
+
         for value in ["one", "two", ""] {
             let before = now();
             source.store(&key, Some(&bytes(value))).await?;
@@ -184,14 +217,20 @@ mod cases {
             let row = source.load(&key).await?;
             assert_eq!(row.value, Some(bytes(value)));
             assert!((before..=after).contains(&row.version.get()), "{row:?}");
+
             let (bytes, writetime) = kept(url, "k").await?.unwrap();
-            assert_eq!((bytes.as_slice(), writetime), (value.as_bytes(), row.version.get() as i64));
+            assert_eq!(
+                (bytes.as_slice(), writetime),
+                (value.as_bytes(), row.version.get() as i64)
+            );
         }
+
         // Another process reads the same row. Keys of another type have their own encoding.
         assert_eq!(create(url).await?.load(&key).await?.value, Some(bytes("")));
         let numbers: CqlSource<u64, Bytes> = CqlSource::create(connect(url).await?, "rows").await?;
         numbers.store(&7, Some(&bytes("seven"))).await?;
         assert_eq!(source.load(&"7".to_owned()).await?.value, Some(bytes("seven")));
+
         // The object-safe version works as well.
         let dynamic: Arc<dyn cache::DynSource<u64, Bytes>> = Arc::new(numbers);
         assert_eq!(Source::load(&dynamic, &7).await?.value, Some(bytes("seven")));
@@ -199,7 +238,8 @@ mod cases {
     }
 
     async fn floors(url: &str) -> Outcome {
-        let (key, value) = ("k".to_owned(), bytes("v"));
+        let key = "k".to_owned();
+        let value = bytes("v");
         let source = create(url).await?;
         let floor = source.store(&key, Some(&value)).await?;
         let row = source.load(&key).await?;
@@ -220,25 +260,32 @@ mod cases {
             assert_eq!(row.version.get() % 3, u64::from(index));
             assert_eq!(floor, Floor::below(row.version));
         }
+
         Ok(())
     }
 
     async fn deletes(url: &str) -> Outcome {
-        let (key, source) = ("k".to_owned(), create(url).await?);
+        let key = "k".to_owned();
+        let source = create(url).await?;
         source.store(&key, Some(&bytes("v"))).await?;
+
         let loaded = source.load(&key).await?;
         let floor = source.store(&key, None).await?;
         assert!(floor > Floor::at(loaded.version));
+
         let absent = source.load(&key).await?;
         assert_eq!(absent, Row::ABSENT);
+
         // This floor allows neither the old row nor its absence to be cached.
         assert_eq!(fill(floor, loaded), Filled::Refused(Refusal::Older));
         assert_eq!(fill(floor, absent), Filled::Refused(Refusal::Tie));
+
         // Deleting an absent row also gets a timestamp.
         assert!(source.store(&"other".to_owned(), None).await? > floor);
         let again = source.store(&key, Some(&bytes("w"))).await?;
         let row = source.load(&key).await?;
         assert_eq!((row.value, Floor::at(row.version)), (Some(bytes("w")), again));
+
         // A row without a value counts as absent.
         query(url, "UPDATE rows SET value = null WHERE key = 0x6b").await?;
         assert_eq!(source.load(&key).await?, Row::ABSENT);
@@ -248,6 +295,7 @@ mod cases {
     async fn many_tasks(url: &str) -> Outcome {
         let time = now();
         let source = Arc::new(at(url, time).await?);
+
         let tasks: Vec<_> = (0..64)
             .map(|task| {
                 let source = Arc::clone(&source);
@@ -257,34 +305,47 @@ mod cases {
                         let value = Bytes::from(task.to_string());
                         floors.push((source.store(&"k".to_owned(), Some(&value)).await.unwrap(), value));
                     }
+
                     assert!(floors.is_sorted_by_key(|(floor, _)| *floor));
                     floors
                 })
             })
             .collect();
+
         let mut floors = Vec::new();
         for task in tasks {
             floors.extend(task.await?);
         }
+
         let distinct: HashSet<Floor> = floors.iter().map(|(floor, _)| *floor).collect();
         assert_eq!(distinct.len(), 256);
+
         // The write with the highest timestamp has won.
         let (floor, value) = floors.into_iter().max().unwrap();
         assert_eq!(floor, Floor::at(version(time + 255)));
-        assert_eq!(source.load(&"k".to_owned()).await?, Row::new(value, floor.version()));
+        assert_eq!(
+            source.load(&"k".to_owned()).await?,
+            Row::new(value, floor.version())
+        );
         Ok(())
     }
 
     async fn set_back(url: &str) -> Outcome {
-        let (key, clock) = ("k".to_owned(), Arc::new(AtomicU64::new(now())));
+        let key = "k".to_owned();
+        let clock = Arc::new(AtomicU64::new(now()));
         let time = Arc::clone(&clock);
         let timestamps = Timestamps::new().time(move || time.load(Ordering::Relaxed));
         let source: Plain = builder(url).await?.timestamps(timestamps).create("rows").await?;
         let first = source.store(&key, Some(&bytes("first"))).await?;
+
         clock.fetch_sub(3_600_000_000, Ordering::Relaxed);
         let second = source.store(&key, Some(&bytes("second"))).await?;
         assert!(second > first);
-        assert_eq!(source.load(&key).await?, Row::new(bytes("second"), second.version()));
+        assert_eq!(
+            source.load(&key).await?,
+            Row::new(bytes("second"), second.version())
+        );
+
         // A delete, and a write after it, also get higher timestamps.
         source.store(&key, None).await?;
         assert_eq!(source.load(&key).await?, Row::ABSENT);
@@ -294,9 +355,12 @@ mod cases {
     }
 
     async fn older(url: &str) -> Outcome {
-        let (key, time) = ("k".to_owned(), now());
-        let (ahead, behind) = (at(url, time).await?, at(url, time - 1_000_000).await?);
+        let key = "k".to_owned();
+        let time = now();
+        let ahead = at(url, time).await?;
+        let behind = at(url, time - 1_000_000).await?;
         ahead.store(&key, Some(&bytes("kept"))).await?;
+
         for lost in [Some(&bytes("lost")), None] {
             let floor = behind.store(&key, lost).await?;
             let row = behind.load(&key).await?;
@@ -305,6 +369,7 @@ mod cases {
             assert!(floor < Floor::at(row.version));
             assert_eq!(fill(floor, row), Filled::Stored);
         }
+
         // A delete by the clock that is ahead hides later writes by the one that is behind.
         ahead.store(&key, None).await?;
         behind.store(&key, Some(&bytes("hidden"))).await?;
@@ -313,16 +378,20 @@ mod cases {
     }
 
     async fn tie(url: &str) -> Outcome {
-        let (key, time) = ("k".to_owned(), now());
-        let (a, b) = (at(url, time).await?, at(url, time).await?);
+        let key = "k".to_owned();
+        let time = now();
+        let a = at(url, time).await?;
+        let b = at(url, time).await?;
         let one = a.store(&key, Some(&bytes("greater"))).await?;
         let stale = a.load(&key).await?;
         let other = b.store(&key, Some(&bytes("equal"))).await?;
+
         assert_eq!(one, other);
         // The greater value has won, which is the earlier one here. It might have been the stale one.
         let row = b.load(&key).await?;
         assert_eq!((&row, row.version), (&stale, version(time)));
         assert_eq!(fill(other, row), Filled::Refused(Refusal::Tie));
+
         // A delete wins over a write in the same microsecond.
         assert_eq!(at(url, time).await?.store(&key, None).await?, one);
         assert_eq!(a.load(&key).await?, Row::ABSENT);
@@ -330,12 +399,15 @@ mod cases {
     }
 
     async fn twice(url: &str) -> Outcome {
-        let (key, time) = ("k".to_owned(), now());
+        let key = "k".to_owned();
+        let time = now();
         let first = at(url, time).await?.store(&key, Some(&bytes("v"))).await?;
         let row = create(url).await?.load(&key).await?;
+
         // This simulates a driver that sends the statement again.
         assert_eq!(at(url, time).await?.store(&key, Some(&bytes("v"))).await?, first);
         assert_eq!(create(url).await?.load(&key).await?, row);
+
         // The result is the same if another write came in between.
         let between = at(url, time + 1).await?;
         between.store(&key, Some(&bytes("w"))).await?;
@@ -346,9 +418,13 @@ mod cases {
 
     async fn lost(url: &str) -> Outcome {
         const ROWS: u64 = 32;
+
         let patient: CqlSource<u64, Bytes> = CqlSource::create(connect(url).await?, "rows").await?;
         let config = Config::parse(url)?.request_timeout(Duration::from_micros(1));
-        let hasty = CqlSource::builder(Cql::connect(&config).await?).create::<u64>("rows").await?;
+        let hasty = CqlSource::builder(Cql::connect(&config).await?)
+            .create::<u64>("rows")
+            .await?;
+
         let mut floors = Vec::new();
         for key in 0..ROWS {
             match hasty.store(&key, Some(&bytes("v"))).await {
@@ -359,13 +435,16 @@ mod cases {
                     floors.push(failed.floor);
                 }
             }
+
             // A read without an answer can be repeated.
             if let Err(error) = hasty.load(&key).await {
                 assert_eq!((error.kind(), error.retry()), (ErrorKind::Timeout, Retry::Safe));
             }
         }
+
         assert!(floors.is_sorted() && floors[0] > Floor::UNKNOWN);
         let start = tokio::time::Instant::now();
+
         loop {
             let mut arrived = 0;
             for key in 0..ROWS {
@@ -375,6 +454,7 @@ mod cases {
                     arrived += 1;
                 }
             }
+
             // Writes that were never sent never arrive.
             if arrived > 0 {
                 return Ok(());
@@ -384,24 +464,38 @@ mod cases {
     }
 
     async fn no_version(url: &str) -> Outcome {
-        let (key, source) = ("k".to_owned(), create(url).await?);
+        let key = "k".to_owned();
+        let source = create(url).await?;
+
         for timestamp in [i64::MIN + 1, -1, 0, 1 << 53, i64::MAX] {
             query(url, "TRUNCATE rows").await?;
+
             query(
                 url,
                 &format!("INSERT INTO rows (key, value) VALUES (0x6b, 0x76) USING TIMESTAMP {timestamp}"),
             )
             .await?;
+
             let error = source.load(&key).await.unwrap_err();
             assert_eq!((error.kind(), error.retry()), (ErrorKind::Corrupt, Retry::Never));
             assert!(error.to_string().contains(&timestamp.to_string()), "{error}");
         }
+
         query(url, "TRUNCATE rows").await?;
-        query(url, "INSERT INTO rows (key, value) VALUES (0x6b, 0x76) USING TIMESTAMP 1").await?;
+
+        query(
+            url,
+            "INSERT INTO rows (key, value) VALUES (0x6b, 0x76) USING TIMESTAMP 1",
+        )
+        .await?;
+
         assert_eq!(source.load(&key).await?, Row::new(bytes("v"), version(1)));
         // The time is too high for a version, so nothing is written and no floor is left.
         let failed = at(url, 1 << 53).await?.store(&key, None).await.unwrap_err();
-        assert_eq!((failed.error.kind(), failed.floor), (ErrorKind::Invalid, Floor::UNKNOWN));
+        assert_eq!(
+            (failed.error.kind(), failed.floor),
+            (ErrorKind::Invalid, Floor::UNKNOWN)
+        );
         assert_eq!(source.load(&key).await?.version, version(1));
         Ok(())
     }
@@ -413,16 +507,27 @@ mod cases {
                 if *number < 10 {
                     return Ok(());
                 }
-                Err(backends::Error::new(ErrorKind::Invalid, "test", "encode", "too great"))
+
+                Err(backends::Error::new(
+                    ErrorKind::Invalid,
+                    "test",
+                    "encode",
+                    "too great",
+                ))
             },
             |bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)),
         );
+
         let source = source.create::<u32>("rows").await?;
         let floor = source.store(&1, Some(&5)).await?;
         assert_eq!(source.load(&1).await?, Row::new(5, floor.version()));
+
         // A value that cannot be encoded is not written.
         let failed = source.store(&1, Some(&10)).await.unwrap_err();
-        assert_eq!((failed.error.kind(), failed.floor), (ErrorKind::Invalid, Floor::UNKNOWN));
+        assert_eq!(
+            (failed.error.kind(), failed.floor),
+            (ErrorKind::Invalid, Floor::UNKNOWN)
+        );
         assert_eq!(source.load(&1).await?.value, Some(5));
         query(url, "INSERT INTO rows (key, value) VALUES (0x31, 0x76)").await?;
         assert_eq!(source.load(&1).await.unwrap_err().kind(), ErrorKind::Corrupt);
@@ -431,15 +536,25 @@ mod cases {
 
     async fn lag(url: &str, keyspace: &str) -> Outcome {
         use Consistency::{All, EachQuorum, LocalQuorum, One, Quorum};
+
         assert_eq!(create(url).await?.reads(), Reads::Latest);
-        let replicas = connect(url).await?.session()?.get_cluster_state().get_nodes_info().len();
+
+        let replicas = connect(url)
+            .await?
+            .session()?
+            .get_cluster_state()
+            .get_nodes_info()
+            .len();
+
         let networked = format!("{keyspace}_dc");
         let create = format!(
             "CREATE KEYSPACE {networked} WITH replication = \
              {{'class': 'NetworkTopologyStrategy', 'datacenter1': {replicas}}}"
         );
+
         query(url, &create).await?;
         let networked_url = url.replace(keyspace, &networked);
+
         let expected = [
             (Quorum, Quorum, Reads::Latest),
             (One, All, Reads::Latest),
@@ -451,6 +566,7 @@ mod cases {
             (One, Quorum, Reads::MayLag),
             (Quorum, One, Reads::MayLag),
         ];
+
         let mut outcome = Ok(());
         for url in [url, &networked_url] {
             for (reads, writes, expected) in expected {
@@ -461,12 +577,14 @@ mod cases {
                 }
             }
         }
+
         query(url, &format!("DROP KEYSPACE {networked}")).await?;
         outcome
     }
 
     async fn every_consistency(url: &str) -> Outcome {
         use Consistency::{All, EachQuorum, LocalQuorum, One, Quorum};
+
         for writes in [One, Quorum, LocalQuorum, EachQuorum, All] {
             for reads in [One, Quorum, LocalQuorum, All] {
                 let source = builder(url).await?.consistency(reads, writes);
@@ -474,33 +592,52 @@ mod cases {
                 let key = format!("{reads:?} {writes:?}");
                 let floor = source.store(&key, Some(&bytes("v"))).await?;
                 let row = source.load(&key).await?;
+
                 // With one replica for both, the read may reach the second replica before the write does.
                 if source.reads() == Reads::Latest || row.value.is_some() {
                     assert_eq!(row, Row::new(bytes("v"), floor.version()), "{key}");
                 }
             }
         }
-        let refused = builder(url).await?.consistency(EachQuorum, Quorum).create::<String>("rows").await;
+
+        let refused = builder(url)
+            .await?
+            .consistency(EachQuorum, Quorum)
+            .create::<String>("rows")
+            .await;
+
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::Config);
         Ok(())
     }
 
     async fn too_few(url: &str, keyspace: &str) -> Outcome {
         use Consistency::{All, LocalQuorum, One, Quorum};
+
         // The keyspace asks for five replicas, of which at most two are up.
         let replication = "{'class': 'SimpleStrategy', 'replication_factor': 5}";
-        query(url, &format!("ALTER KEYSPACE {keyspace} WITH replication = {replication}")).await?;
-        let (key, value) = ("k".to_owned(), bytes("v"));
+        query(
+            url,
+            &format!("ALTER KEYSPACE {keyspace} WITH replication = {replication}"),
+        )
+        .await?;
+
+        let key = "k".to_owned();
+        let value = bytes("v");
+
         let kind_of = |reads, writes| {
-            let (key, value) = (key.clone(), value.clone());
+            let key = key.clone();
+            let value = value.clone();
+
             async move {
                 let source = builder(url).await?.consistency(reads, writes);
                 let source = source.create::<String>("rows").await?;
                 let read = source.load(&key).await.err();
+
                 let write = source.store(&key, Some(&value)).await.err();
                 if let Some(failed) = &write {
                     assert!(failed.floor > Floor::UNKNOWN);
                 }
+
                 let delete = source.store(&key, None).await.err();
                 let of = |error: &backends::Error| (error.kind(), error.retry());
                 let [write, delete] = [write, delete].map(|failed| failed.map(|failed| of(&failed.error)));
@@ -508,9 +645,11 @@ mod cases {
                 Ok::<_, Failed>((read.as_ref().map(of), write))
             }
         };
+
         let refused = Some((ErrorKind::Unavailable, Retry::Safe));
         let in_doubt = Some((ErrorKind::Unavailable, Retry::Ambiguous));
         assert_eq!(kind_of(One, One).await?, (None, None));
+
         for level in [Quorum, LocalQuorum, All] {
             assert_eq!(kind_of(level, One).await?, (refused, None), "{level:?}");
             assert_eq!(kind_of(One, level).await?, (None, in_doubt), "{level:?}");
@@ -523,25 +662,39 @@ mod cases {
             Arc::new(CqlSource::create(connect(url).await?, "rows").await?);
         let row = |key: u64| (key, Bytes::from(key.to_string()));
         assert_eq!(source.store_many((0..500).map(row), 32).await?, 500);
+
         for key in (0..500).step_by(49) {
             assert_eq!(source.load(&key).await?.value, Some(row(key).1));
         }
+
         assert_eq!(source.load(&500).await?, Row::ABSENT);
         assert_eq!(source.store_many([], 0).await?, 0);
+
         #[cfg(feature = "filters")]
         {
             use filters::{KeyHasher, Scan, Xxh3};
-            let (hasher, mut found) = (Xxh3::seeded(1), Vec::new());
+
+            let hasher = Xxh3::seeded(1);
+            let mut found = Vec::new();
             let mut scan = source.scan(hasher).await?;
             while scan.next(&mut found).await? {}
-            let hashes: HashSet<u64> =
-                (0..500u64).map(|key| hasher.hash(key.to_string().as_bytes())).collect();
-            assert_eq!((found.len(), found.into_iter().collect::<HashSet<_>>()), (500, hashes));
+
+            let hashes: HashSet<u64> = (0..500u64)
+                .map(|key| hasher.hash(key.to_string().as_bytes()))
+                .collect();
+            assert_eq!(
+                (found.len(), found.into_iter().collect::<HashSet<_>>()),
+                (500, hashes)
+            );
         }
+
         // A row that cannot be written ends the call.
         let source: Arc<Plain> = Arc::new(create(url).await?);
         let keys = ["a", "", "b"].map(|key| (key.to_owned(), bytes("v")));
-        assert_eq!(source.store_many(keys, 1).await.unwrap_err().kind(), ErrorKind::Invalid);
+        assert_eq!(
+            source.store_many(keys, 1).await.unwrap_err().kind(),
+            ErrorKind::Invalid
+        );
         assert!(source.load(&"a".to_owned()).await?.value.is_some());
         assert_eq!(source.load(&"b".to_owned()).await?, Row::ABSENT);
         Ok(())
@@ -552,12 +705,14 @@ mod cases {
             let refused = builder(url).await?.create::<String>(name).await;
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::Invalid, "{name}");
         }
+
         // Keywords of CQL are valid names.
         for name in ["order", "token", "select"] {
             let source: Plain = builder(url).await?.create(name).await?;
             source.store(&"k".to_owned(), Some(&bytes(name))).await?;
             assert_eq!(source.load(&"k".to_owned()).await?.value, Some(bytes(name)));
             assert_eq!(source.table().as_deref(), Some(name));
+
             #[cfg(feature = "filters")]
             {
                 use filters::{Scan, Xxh3};
@@ -566,8 +721,10 @@ mod cases {
                 assert_eq!(found.len(), 1);
             }
         }
+
         let refused = builder(server).await?.create::<String>("rows").await;
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::Config);
+
         // The table exists with other columns.
         query(url, "CREATE TABLE other (id bigint PRIMARY KEY, name text)").await?;
         let error = builder(url).await?.create::<String>("other").await.unwrap_err();
@@ -577,8 +734,12 @@ mod cases {
         for key in [String::new(), "k".repeat(65_536)] {
             assert_eq!(source.load(&key).await.unwrap_err().kind(), ErrorKind::Invalid);
             let failed = source.store(&key, None).await.unwrap_err();
-            assert_eq!((failed.error.kind(), failed.floor), (ErrorKind::Invalid, Floor::UNKNOWN));
+            assert_eq!(
+                (failed.error.kind(), failed.floor),
+                (ErrorKind::Invalid, Floor::UNKNOWN)
+            );
         }
+
         let longest = "k".repeat(65_535);
         source.store(&longest, Some(&bytes("v"))).await?;
         assert_eq!(source.load(&longest).await?.value, Some(bytes("v")));
@@ -586,37 +747,59 @@ mod cases {
     }
 
     async fn vanished(url: &str) -> Outcome {
-        let (key, time) = ("k".to_owned(), now());
+        let key = "k".to_owned();
+        let time = now();
         let source = at(url, time).await?;
         query(url, "DROP TABLE rows").await?;
+
         let error = source.load(&key).await.unwrap_err();
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Invalid, Retry::Never), "{error:?}");
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Invalid, Retry::Never),
+            "{error:?}"
+        );
+
         let failed = source.store(&key, Some(&bytes("v"))).await.unwrap_err();
-        assert_eq!((failed.error.kind(), failed.error.retry()), (ErrorKind::Invalid, Retry::Never));
+        assert_eq!(
+            (failed.error.kind(), failed.error.retry()),
+            (ErrorKind::Invalid, Retry::Never)
+        );
         assert_eq!(failed.floor, Floor::at(version(time)));
         Ok(())
     }
 
     async fn closed(url: &str) -> Outcome {
-        let (key, source) = ("k".to_owned(), create(url).await?);
+        let key = "k".to_owned();
+        let source = create(url).await?;
         source.health().await?;
         source.close().await;
         source.close().await;
         assert_eq!(source.health().await.unwrap_err().kind(), ErrorKind::Closed);
         assert_eq!(source.load(&key).await.unwrap_err().kind(), ErrorKind::Closed);
+
         let failed = source.store(&key, None).await.unwrap_err();
         // Nothing was sent.
-        assert_eq!((failed.error.kind(), failed.floor), (ErrorKind::Closed, Floor::UNKNOWN));
+        assert_eq!(
+            (failed.error.kind(), failed.floor),
+            (ErrorKind::Closed, Floor::UNKNOWN)
+        );
         Ok(())
     }
 
     async fn own_table(url: &str) -> Outcome {
-        query(url, "CREATE TABLE users (id bigint PRIMARY KEY, name text, mail text)").await?;
+        query(
+            url,
+            "CREATE TABLE users (id bigint PRIMARY KEY, name text, mail text)",
+        )
+        .await?;
+
         query(url, "INSERT INTO users (id, mail) VALUES (1, 'a@example.org')").await?;
         let names = Names::new(connect(url).await?).await?;
         assert_eq!(names.load(&1).await?, Row::ABSENT);
+
         let floor = names.store(&1, Some(&"ada".to_owned())).await?;
         assert_eq!(names.load(&1).await?, Row::new("ada".to_owned(), floor.version()));
+
         // Another column has its own version.
         query(url, "UPDATE users SET mail = 'b@example.org' WHERE id = 1").await?;
         assert_eq!(names.load(&1).await?.version, floor.version());

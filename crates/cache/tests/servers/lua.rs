@@ -1,4 +1,5 @@
-//! Compares the Lua scripts on real servers with the rule in Rust. Both must give the same answer to each step.
+//! Compares the Lua scripts on real servers with the rule in Rust. Both must give the same answer to each
+//! step.
 //!
 //! `LUA_STEPS` sets the number of random steps, 8,000 by default. `LUA_SEED` sets the seed.
 
@@ -16,6 +17,7 @@ pub(crate) fn trials() -> Trials {
         "a_key_ends_when_nothing_is_known_of_it",
         "the_time_is_the_servers",
     ];
+
     Suite::new(cases, |case| case)
         .on(Backend::Redis, setup())
         .on(Backend::Valkey, setup())

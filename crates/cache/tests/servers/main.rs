@@ -18,6 +18,7 @@ fn main() -> ExitCode {
     if let Some(code) = redis::processes::part() {
         return code;
     }
+
     let mut trials = Trials::default();
     trials.add("cql", cql::trials());
     trials.add("redis", redis::trials());

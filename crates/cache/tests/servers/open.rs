@@ -19,20 +19,34 @@ pub(crate) fn trials() -> Trials {
         (Server::Disk, Storage::COMPILED.contains(&"disk")),
         (Server::Redis, cfg!(feature = "redis")),
     ];
-    on_storages("entries_are_where_the_text_says", &storages, async |text: &str| caches(text).await)
-        .and(on_storages("a_name_is_for_one_source", &storages, async |text: &str| one_source(text).await))
-        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
-        .into()
+
+    on_storages(
+        "entries_are_where_the_text_says",
+        &storages,
+        async |text: &str| caches(text).await,
+    )
+    .and(on_storages(
+        "a_name_is_for_one_source",
+        &storages,
+        async |text: &str| one_source(text).await,
+    ))
+    .and(on_storages("names_separate", &storages, async |text: &str| {
+        names(text).await
+    }))
+    .into()
 }
 
 async fn names(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
     let visit = async |name: &str| {
-        let source = ReadOnly::new(Reads::Latest, async |_: u64| Ok(Row::new(String::new(), Version::MAX)));
+        let source = ReadOnly::new(Reads::Latest, async |_: u64| {
+            Ok(Row::new(String::new(), Version::MAX))
+        });
         let cache = Cache::builder(source, cache::open::<u64, String>(&backend, name).await?).build()?;
         cache.get(&7).await?;
         Ok(cache.stats().hits)
     };
+
     names_separate(&backend, &unique("names"), visit).await;
 
     // The key `0:key` of one name must not be the key `key` of that name with `:0`.
@@ -45,6 +59,7 @@ async fn names(text: &str) -> Result<(), Failed> {
         cache.insert("0:key".to_owned(), String::new()).await?;
         Ok(traces)
     };
+
     names_separate(&backend, &unique("names"), visit).await;
     Ok(())
 }
@@ -53,10 +68,12 @@ async fn one_source(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
     let name = unique("open");
     let store = async || cache::open::<u64, String>(&backend, &name).await;
-    let users =
-        ReadOnly::new(Reads::Latest, async |id: u64| Ok(Row::new(format!("user {id}"), Version::MAX)));
-    let orders =
-        ReadOnly::new(Reads::Latest, async |id: u64| Ok(Row::new(format!("order {id}"), Version::MAX)));
+    let users = ReadOnly::new(Reads::Latest, async |id: u64| {
+        Ok(Row::new(format!("user {id}"), Version::MAX))
+    });
+    let orders = ReadOnly::new(Reads::Latest, async |id: u64| {
+        Ok(Row::new(format!("order {id}"), Version::MAX))
+    });
 
     let first = Cache::builder(users, store().await?).table("users").build()?;
     Cache::builder(users, store().await?).build()?;
@@ -73,40 +90,62 @@ async fn one_source(text: &str) -> Result<(), Failed> {
     // On Redis, the key `eu:7` of one would be the key `7` of the other.
     let echo = ReadOnly::new(Reads::Latest, async |key: String| Ok(Row::new(key, Version::MAX)));
     let _outer = Cache::builder(echo, cache::open::<String, String>(&backend, &name).await?).build()?;
-    let inner =
-        Cache::builder(users, cache::open::<u64, String>(&backend, &format!("{name}:eu")).await?).build();
-    assert_eq!(inner.err().map(|error| error.kind()), text.starts_with("redis").then_some(ErrorKind::Config));
+
+    let inner = Cache::builder(
+        users,
+        cache::open::<u64, String>(&backend, &format!("{name}:eu")).await?,
+    )
+    .build();
+
+    assert_eq!(
+        inner.err().map(|error| error.kind()),
+        text.starts_with("redis").then_some(ErrorKind::Config)
+    );
     Ok(())
 }
 
 async fn caches(text: &str) -> Result<(), Failed> {
-    let (backend, name, count) = (Backend::open(text).await?, unique("open"), Arc::<AtomicU64>::default());
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
+    let count = Arc::<AtomicU64>::default();
+
     let read = async |name: &str| {
-        let (backend, name, loads) = (backend.clone(), name.to_owned(), Arc::clone(&count));
+        let backend = backend.clone();
+        let name = name.to_owned();
+        let loads = Arc::clone(&count);
+
         let read = tokio::spawn(async move {
             let load = move |user: u64| {
                 loads.fetch_add(1, Ordering::Relaxed);
                 async move { Ok(Row::new(format!("user {user}"), Version::MAX)) }
             };
+
             let store = cache::open::<u64, String>(&backend, &name).await?;
-            let cache =
-                Cache::builder(ReadOnly::new(Reads::Latest, load), store).early_refresh(0.0).build()?;
+            let cache = Cache::builder(ReadOnly::new(Reads::Latest, load), store)
+                .early_refresh(0.0)
+                .build()?;
             cache.get(&7).await
         });
+
         assert_eq!(read.await??.as_deref(), Some("user 7"));
         Ok::<_, Failed>(count.load(Ordering::Relaxed))
     };
+
     assert_eq!(read(&name).await?, 1);
     assert_eq!(read(&name).await?, 1, "the same name has the same entries");
+
     let other = format!("{name}.other");
     assert_eq!(read(&other).await?, 2, "another name has entries of its own");
+
     #[cfg(feature = "redis")]
     if let Storage::Redis(redis) = &backend.storages()[0] {
         for name in [&name, &other] {
-            let store =
-                cache::RedisStore::<u64, String>::builder().prefix(name).build::<u64, String>(redis.clone());
+            let store = cache::RedisStore::<u64, String>::builder()
+                .prefix(name)
+                .build::<u64, String>(redis.clone());
             store.clear().await?;
         }
     }
+
     Ok(())
 }

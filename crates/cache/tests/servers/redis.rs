@@ -1,4 +1,5 @@
-//! Server faults and cached entries: servers are killed, frozen and cleared, and contain data of other programs.
+//! Server faults and cached entries: servers are killed, frozen and cleared, and contain data of other
+//! programs.
 
 use testkit::{Backend, Setup, Suite, Trials};
 

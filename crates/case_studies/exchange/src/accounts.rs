@@ -29,7 +29,12 @@ impl Accounts {
     pub(super) fn new(traders: u32, symbols: usize, cash: u64, shares: u64) -> Self {
         let each = |free, count| vec![Balance { free, held: 0 }; count];
         let traders = traders as usize;
-        Self { symbols, cash: each(cash, traders), shares: each(shares, traders * symbols) }
+
+        Self {
+            symbols,
+            cash: each(cash, traders),
+            shares: each(shares, traders * symbols),
+        }
     }
 
     /// The cash of a trader; zero for an unknown trader.
@@ -58,10 +63,19 @@ impl Accounts {
     #[inline]
     pub(super) fn settle(&mut self, taker: u32, symbol: u32, side: Side, met: Met) {
         match met {
-            Met::Trade { owner, price, quantity, .. } => {
-                let (value, shares) = (u64::from(price) * u64::from(quantity), u64::from(quantity));
-                let (of_taker, of_owner) = (self.place(taker, symbol), self.place(owner, symbol));
-                let (taker, owner) = (taker as usize, owner as usize);
+            Met::Trade {
+                owner,
+                price,
+                quantity,
+                ..
+            } => {
+                let value = u64::from(price) * u64::from(quantity);
+                let shares = u64::from(quantity);
+                let of_taker = self.place(taker, symbol);
+                let of_owner = self.place(owner, symbol);
+                let taker = taker as usize;
+                let owner = owner as usize;
+
                 match side {
                     Side::Buy => {
                         self.cash[taker].free -= value;
@@ -82,7 +96,10 @@ impl Accounts {
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        self.cash.iter().chain(&self.shares).for_each(|balance| balance.write(out));
+        self.cash
+            .iter()
+            .chain(&self.shares)
+            .for_each(|balance| balance.write(out));
     }
 
     /// Reads the balances of as many traders and symbols as there are.
@@ -96,12 +113,22 @@ impl Accounts {
     /// Adds a trader with these balances.
     pub(super) fn add_trader(&mut self, cash: u64, shares: u64) {
         self.cash.push(Balance { free: cash, held: 0 });
-        self.shares.extend(std::iter::repeat_n(Balance { free: shares, held: 0 }, self.symbols));
+
+        self.shares.extend(std::iter::repeat_n(
+            Balance {
+                free: shares,
+                held: 0,
+            },
+            self.symbols,
+        ));
     }
 
     /// Adds a symbol of which each trader has this many shares.
     pub(super) fn add_symbol(&mut self, shares: u64) {
-        let new = Balance { free: shares, held: 0 };
+        let new = Balance {
+            free: shares,
+            held: 0,
+        };
         let rows = self.shares.chunks(self.symbols);
         self.shares = rows.flat_map(|row| row.iter().copied().chain([new])).collect();
         self.symbols += 1;
@@ -129,13 +156,19 @@ impl Accounts {
 
     pub(super) fn audit(&self, held: &Self, cash: u64, shares: u64) -> Result<(), String> {
         let sum = |balances: &mut dyn Iterator<Item = &Balance>| -> u128 {
-            balances.map(|balance| u128::from(balance.free) + u128::from(balance.held)).sum()
+            balances
+                .map(|balance| u128::from(balance.free) + u128::from(balance.held))
+                .sum()
         };
+
         let traders = self.cash.len() as u128;
-        let (found, expected) = (sum(&mut self.cash.iter()), u128::from(cash) * traders);
+        let found = sum(&mut self.cash.iter());
+
+        let expected = u128::from(cash) * traders;
         if found != expected {
             return Err(format!("the traders have {found} in cash, and had {expected}"));
         }
+
         for symbol in 0..self.symbols {
             let found = sum(&mut self.shares[symbol..].iter().step_by(self.symbols));
             let expected = u128::from(shares) * traders;
@@ -145,6 +178,7 @@ impl Accounts {
                 ));
             }
         }
+
         let ours = self.cash.iter().chain(&self.shares).map(|balance| balance.held);
         let theirs = held.cash.iter().chain(&held.shares).map(|balance| balance.held);
         match ours.zip(theirs).find(|(ours, theirs)| ours != theirs) {
@@ -164,7 +198,10 @@ impl Accounts {
     ) -> (&mut Balance, u64) {
         let place = self.place(trader, symbol);
         match side {
-            Side::Buy => (&mut self.cash[trader as usize], u64::from(price) * u64::from(quantity)),
+            Side::Buy => (
+                &mut self.cash[trader as usize],
+                u64::from(price) * u64::from(quantity),
+            ),
             Side::Sell => (&mut self.shares[place], quantity.into()),
         }
     }

@@ -1,4 +1,5 @@
-//! The orders of one symbol, in price-time priority: the best price first, and the oldest order first at each price.
+//! The orders of one symbol, in price-time priority: the best price first, and the oldest order first at each
+//! price.
 
 use super::{
     order::{Kind, Order, OrderId, Placed, Refusal, Resting, Side},
@@ -9,8 +10,9 @@ mod state;
 
 /// The order book of one symbol.
 ///
-/// It is a pure function of its inputs: no clock, no randomness, integers only. Resting orders lie in one table, and
-/// the orders at a price form a linked list in their order, so placing, matching and cancelling need no search.
+/// It is a pure function of its inputs: no clock, no randomness, integers only. Resting orders lie in one
+/// table, and the orders at a price form a linked list in their order, so placing, matching and cancelling
+/// need no search.
 ///
 /// ```
 /// use exchange::{Book, Kind, Met, Order, Side};
@@ -96,8 +98,8 @@ pub(super) const HIGHEST: u32 = 1 << 24;
 const MOST: usize = 1 << 24;
 
 impl Book {
-    /// An empty book for prices from 1 to `highest`, which is capped at 2^24. It takes 16 bytes for each price that is
-    /// used.
+    /// An empty book for prices from 1 to `highest`, which is capped at 2^24. It takes 16 bytes for each
+    /// price that is used.
     #[must_use]
     pub fn new(highest: u32) -> Self {
         let highest = highest.clamp(1, HIGHEST);
@@ -123,26 +125,47 @@ impl Book {
         order: Order,
         mut on_match: impl FnMut(Met),
     ) -> Result<Placed, Refusal> {
-        let Order { side, kind, price, quantity } = order;
+        let Order {
+            side,
+            kind,
+            price,
+            quantity,
+        } = order;
+
         if quantity == 0 {
             return Err(Refusal::Quantity);
         }
-        let limit = if kind == Kind::Market { self.worst(side) } else { price };
+
+        let limit = if kind == Kind::Market {
+            self.worst(side)
+        } else {
+            price
+        };
+
         if limit == 0 || limit > self.highest() {
             return Err(Refusal::Price);
         }
+
         let rests = matches!(kind, Kind::Limit | Kind::PostOnly);
         if rests && self.free == NONE && self.slots.len() > MOST {
             return Err(Refusal::Full);
         }
+
         if kind == Kind::PostOnly && self.crosses(side, limit) {
             return Err(Refusal::WouldTrade);
         }
+
         if kind == Kind::FillOrKill && self.reach(owner, side, limit, quantity).0 < quantity {
             return Err(Refusal::NotWhole);
         }
+
         let (filled, value) = self.take(owner, side, limit, quantity, &mut on_match);
-        let mut placed = Placed { filled, value, resting: None };
+        let mut placed = Placed {
+            filled,
+            value,
+            resting: None,
+        };
+
         if rests && filled < quantity {
             let slot = Slot {
                 owner,
@@ -153,15 +176,18 @@ impl Book {
                 is_post_only: kind == Kind::PostOnly,
                 ..Slot::default()
             };
+
             let at = self.enter(slot);
             placed.resting = Some(self.name(at));
         }
+
         Ok(placed)
     }
 
-    /// Changes the price and the quantity of an order. The quantity includes what has already traded; an order that has
-    /// traded that much leaves the book. The order keeps its id. It keeps its priority too if only its quantity
-    /// decreases; otherwise it enters the book again, behind all others at its price, and may trade.
+    /// Changes the price and the quantity of an order. The quantity includes what has already traded; an
+    /// order that has traded that much leaves the book. The order keeps its id. It keeps its priority too if
+    /// only its quantity decreases; otherwise it enters the book again, behind all others at its price, and
+    /// may trade.
     ///
     /// # Errors
     ///
@@ -176,12 +202,15 @@ impl Book {
     ) -> Result<Placed, Refusal> {
         let at = self.locate(owner, order).ok_or(Refusal::Unknown)?;
         let slot = self.slots[at as usize];
+
         if quantity == 0 {
             return Err(Refusal::Quantity);
         }
+
         if price == 0 || price > self.highest() {
             return Err(Refusal::Price);
         }
+
         let side = slot.side();
         let left = quantity.saturating_sub(slot.whole - slot.left);
         if left == 0 {
@@ -189,23 +218,51 @@ impl Book {
             self.release(at);
             return Ok(Placed::default());
         }
+
         if price == slot.price && left <= slot.left {
             self.levels[price as usize].quantity -= u64::from(slot.left - left);
-            self.slots[at as usize] = Slot { left, whole: quantity, ..slot };
-            return Ok(Placed { resting: Some(order), ..Placed::default() });
+
+            self.slots[at as usize] = Slot {
+                left,
+                whole: quantity,
+                ..slot
+            };
+
+            return Ok(Placed {
+                resting: Some(order),
+                ..Placed::default()
+            });
         }
+
         if slot.is_post_only && self.crosses(side, price) {
             return Err(Refusal::WouldTrade);
         }
+
         self.unlink(at);
         let (filled, value) = self.take(owner, side, price, left, &mut on_match);
         if filled == left {
             self.release(at);
-            return Ok(Placed { filled, value, resting: None });
+            return Ok(Placed {
+                filled,
+                value,
+                resting: None,
+            });
         }
-        self.slots[at as usize] = Slot { price, left: left - filled, whole: quantity, ..slot };
+
+        self.slots[at as usize] = Slot {
+            price,
+            left: left - filled,
+            whole: quantity,
+            ..slot
+        };
+
         self.link(at);
-        Ok(Placed { filled, value, resting: Some(order) })
+
+        Ok(Placed {
+            filled,
+            value,
+            resting: Some(order),
+        })
     }
 
     /// Removes an order from the book; `None` if `owner` has no such order there.
@@ -249,30 +306,36 @@ impl Book {
             let next = move |at: &u32| Some(self.slots[*at as usize].next).filter(|next| *next != NONE);
             std::iter::successors(Some(self.levels[price as usize].first), next)
         };
+
         self.depth(side).flat_map(at_price).map(move |at| {
             let slot = &self.slots[at as usize];
             (self.name(at), slot.owner, slot.resting())
         })
     }
 
-    /// How many shares an order of `owner` would trade at once at this price or better ones, and what they cost.
+    /// How many shares an order of `owner` would trade at once at this price or better ones, and what they
+    /// cost.
     #[must_use]
     pub fn reach(&self, owner: u32, side: Side, limit: u32, quantity: u32) -> (u32, u64) {
-        let (mut left, mut value) = (quantity, 0);
+        let mut left = quantity;
+        let mut value = 0;
         for (_, other, resting) in self.orders(side.opposite()) {
             let is_worse = match side {
                 Side::Buy => resting.price > limit,
                 Side::Sell => resting.price < limit,
             };
+
             if left == 0 || is_worse {
                 break;
             }
+
             if other != owner {
                 let traded = left.min(resting.left);
                 left -= traded;
                 value += u64::from(traded) * u64::from(resting.price);
             }
         }
+
         (quantity - left, value)
     }
 
@@ -310,6 +373,7 @@ impl Book {
         if !self.crosses(side, limit) {
             return (0, 0);
         }
+
         match side {
             Side::Buy => self.sweep::<true>(owner, limit, quantity, on_match),
             Side::Sell => self.sweep::<false>(owner, limit, quantity, on_match),
@@ -323,7 +387,8 @@ impl Book {
         quantity: u32,
         on_match: &mut impl FnMut(Met),
     ) -> (u32, u64) {
-        let (mut left, mut value) = (quantity, 0);
+        let mut left = quantity;
+        let mut value = 0;
         while left > 0 {
             let price = if BUY { self.ask } else { self.bid };
             // Without an order, the best price lies beyond every limit.
@@ -331,31 +396,49 @@ impl Book {
             if is_beyond {
                 break;
             }
+
             let level = &mut self.levels[price as usize];
             let mut at = level.first;
             while at != NONE && left > 0 {
                 let maker = &mut self.slots[at as usize];
                 let order = OrderId(u64::from(maker.turn) << 32 | u64::from(at));
+
                 let quantity = if maker.owner == owner {
-                    on_match(Met::Own { order, price, quantity: maker.left });
+                    on_match(Met::Own {
+                        order,
+                        price,
+                        quantity: maker.left,
+                    });
                     maker.left
                 } else {
                     let quantity = left.min(maker.left);
                     left -= quantity;
                     value += u64::from(price) * u64::from(quantity);
-                    on_match(Met::Trade { order, owner: maker.owner, price, quantity });
+
+                    on_match(Met::Trade {
+                        order,
+                        owner: maker.owner,
+                        price,
+                        quantity,
+                    });
+
                     quantity
                 };
+
                 level.quantity -= u64::from(quantity);
                 maker.left -= quantity;
+
                 if maker.left > 0 {
                     break;
                 }
+
                 let next = maker.next;
                 free(maker, at, &mut self.free);
                 at = next;
             }
+
             level.first = at;
+
             if at == NONE {
                 level.last = NONE;
                 self.abandon(price);
@@ -363,13 +446,15 @@ impl Book {
                 self.slots[at as usize].previous = NONE;
             }
         }
+
         (quantity - left, value)
     }
 
     /// The slot of an order of `owner`.
     #[inline]
     fn locate(&self, owner: u32, order: OrderId) -> Option<u32> {
-        let (turn, at) = ((order.0 >> 32) as u32, order.0 as u32);
+        let turn = (order.0 >> 32) as u32;
+        let at = order.0 as u32;
         let slot = self.slots.get(at as usize)?;
         (slot.turn == turn && slot.left > 0 && slot.owner == owner).then_some(at)
     }
@@ -385,7 +470,13 @@ impl Book {
         let at = match self.slots.get_mut(at as usize).filter(|_| at != NONE) {
             Some(place) => {
                 self.free = place.next;
-                *place = Slot { turn: place.turn, next: NONE, ..slot };
+
+                *place = Slot {
+                    turn: place.turn,
+                    next: NONE,
+                    ..slot
+                };
+
                 at
             }
             None => {
@@ -393,6 +484,7 @@ impl Book {
                 self.slots.len() as u32 - 1
             }
         };
+
         self.link(at);
         at
     }
@@ -405,11 +497,16 @@ impl Book {
         level.quantity += u64::from(slot.left);
         slot.next = NONE;
         slot.previous = level.last;
-        let (price, is_buy, last) = (slot.price, slot.is_buy, level.last);
+
+        let price = slot.price;
+        let is_buy = slot.is_buy;
+        let last = level.last;
         level.last = at;
+
         if last == NONE {
             level.first = at;
             self.prices.insert(price);
+
             if is_buy {
                 self.bid = self.bid.max(price);
             } else {
@@ -422,17 +519,27 @@ impl Book {
 
     #[inline]
     fn unlink(&mut self, at: u32) {
-        let Slot { price, left, next, previous, .. } = self.slots[at as usize];
+        let Slot {
+            price,
+            left,
+            next,
+            previous,
+            ..
+        } = self.slots[at as usize];
+
         let level = &mut self.levels[price as usize];
         level.quantity -= u64::from(left);
+
         match previous {
             NONE => level.first = next,
             _ => self.slots[previous as usize].next = next,
         }
+
         match next {
             NONE => level.last = previous,
             _ => self.slots[next as usize].previous = previous,
         }
+
         if level.first == NONE {
             self.abandon(price);
         }
@@ -472,6 +579,11 @@ impl Slot {
     }
 
     const fn resting(&self) -> Resting {
-        Resting { side: self.side(), price: self.price, left: self.left, whole: self.whole }
+        Resting {
+            side: self.side(),
+            price: self.price,
+            left: self.left,
+            whole: self.whole,
+        }
     }
 }

@@ -14,7 +14,8 @@ use super::{
 pub struct Setup {
     /// The number of traders; they are numbered from 0.
     pub traders: u32,
-    /// The names of the symbols, of letters, digits, `-` and `_`. Commands refer to a symbol by its index in this list.
+    /// The names of the symbols, of letters, digits, `-` and `_`. Commands refer to a symbol by its index in
+    /// this list.
     pub symbols: Vec<String>,
     /// The highest price, in ticks, up to 2^24.
     pub highest: u32,
@@ -53,8 +54,8 @@ pub enum Action {
     },
     /// Cancels a resting order.
     Cancel(OrderId),
-    /// Asks for the last answer again, when the client does not know the number of its last command. It has no number
-    /// of its own.
+    /// Asks for the last answer again, when the client does not know the number of its last command. It has
+    /// no number of its own.
     Resume,
 }
 
@@ -69,7 +70,8 @@ pub struct Answer {
     pub outcome: Outcome,
     /// The cash of the trader after the command.
     pub cash: Balance,
-    /// The trader's shares of the symbol after the command, including trades with orders of others in the meantime.
+    /// The trader's shares of the symbol after the command, including trades with orders of others in the
+    /// meantime.
     pub shares: Balance,
 }
 
@@ -112,8 +114,8 @@ pub enum Reply {
 
 /// The matching engine: a pure function of its setup and the sequence of commands.
 ///
-/// Traders cannot spend more than they have, since resting orders hold back what they need. The total cash therefore
-/// never changes, and neither does the total number of shares of each symbol.
+/// Traders cannot spend more than they have, since resting orders hold back what they need. The total cash
+/// therefore never changes, and neither does the total number of shares of each symbol.
 #[derive(Clone, Debug)]
 pub struct Exchange {
     setup: Setup,
@@ -129,24 +131,39 @@ const MOST: u64 = 1 << 26;
 impl Setup {
     fn check(&self) -> Result<()> {
         let error = |text: &str| Err(Error::new(ErrorKind::Invalid, "memory", "setup", text));
-        let Setup { traders, symbols, highest, cash, shares } = self;
+        let Setup {
+            traders,
+            symbols,
+            highest,
+            cash,
+            shares,
+        } = self;
+
         let is_name = |name: &String| {
             let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
             (1..=32).contains(&name.len()) && name.bytes().all(is_letter)
         };
+
         let balances = u64::from(*traders) * symbols.len() as u64;
         if balances == 0 || balances > MOST {
             return error("traders x symbols must be from 1 to 2^26");
         }
+
         if !symbols.iter().all(is_name) || (1..symbols.len()).any(|at| symbols[..at].contains(&symbols[at])) {
             return error("each symbol needs a unique name of 1 to 32 letters, digits, - and _");
         }
+
         if !(1..=book::HIGHEST).contains(highest) {
             return error("the highest price must be from 1 to 2^24");
         }
-        if [cash, shares].iter().any(|each| each.checked_mul(u64::from(*traders)).is_none()) {
+
+        if [cash, shares]
+            .iter()
+            .any(|each| each.checked_mul(u64::from(*traders)).is_none())
+        {
             return error("the total cash or shares of all traders are too large");
         }
+
         Ok(())
     }
 }
@@ -159,50 +176,116 @@ impl Exchange {
     /// `Invalid`, with the reason, if the setup is not valid.
     pub fn new(setup: Setup) -> Result<Self> {
         setup.check()?;
-        let Setup { traders, symbols, highest, cash, shares } = &setup;
+
+        let Setup {
+            traders,
+            symbols,
+            highest,
+            cash,
+            shares,
+        } = &setup;
+
         let accounts = Accounts::new(*traders, symbols.len(), *cash, *shares);
-        let last = (0..*traders).map(|trader| first_answer(&accounts, trader)).collect();
+        let last = (0..*traders)
+            .map(|trader| first_answer(&accounts, trader))
+            .collect();
         let books = symbols.iter().map(|_| Book::new(*highest)).collect();
-        Ok(Self { setup, books, accounts, last })
+
+        Ok(Self {
+            setup,
+            books,
+            accounts,
+            last,
+        })
     }
 
     /// Executes a command, unless it is a repetition. Calls `on_trade` for each trade before it returns.
     pub fn apply(&mut self, command: &Command, mut on_trade: impl FnMut(Trade)) -> Reply {
         let symbol = command.symbol;
         self.execute(command, |side, met| {
-            if let Met::Trade { order, price, quantity, .. } = met {
-                on_trade(Trade { symbol, side, order, price, quantity });
+            if let Met::Trade {
+                order,
+                price,
+                quantity,
+                ..
+            } = met
+            {
+                on_trade(Trade {
+                    symbol,
+                    side,
+                    order,
+                    price,
+                    quantity,
+                });
             }
         })
     }
 
-    /// The same, but calls `on_match` for each resting order that the command has met, with the side of the incoming order.
+    /// The same, but calls `on_match` for each resting order that the command has met, with the side of the
+    /// incoming order.
     pub fn execute(&mut self, command: &Command, on_match: impl FnMut(Side, Met)) -> Reply {
-        let Command { trader, number, symbol, action } = *command;
+        let Command {
+            trader,
+            number,
+            symbol,
+            action,
+        } = *command;
+
         let Some(last) = self.last.get(trader as usize) else {
-            let (outcome, none) = (Outcome::Refused(Refusal::Trader), Balance::default());
-            return Reply::Known(Answer { trader, number, outcome, cash: none, shares: none });
+            let outcome = Outcome::Refused(Refusal::Trader);
+            let none = Balance::default();
+
+            return Reply::Known(Answer {
+                trader,
+                number,
+                outcome,
+                cash: none,
+                shares: none,
+            });
         };
+
         if action == Action::Resume || number == last.number {
             return Reply::Known(*last);
         }
+
         if number < last.number {
             return Reply::Stale;
         }
+
         if number > last.number + 1 {
-            return Reply::Known(Answer { number, outcome: Outcome::Refused(Refusal::Number), ..*last });
+            return Reply::Known(Answer {
+                number,
+                outcome: Outcome::Refused(Refusal::Number),
+                ..*last
+            });
         }
+
         let outcome = match (self.books.get(symbol as usize), action) {
             (None, _) => Outcome::Refused(Refusal::Symbol),
             (_, Action::Place(order)) => self.place(trader, symbol, order, on_match),
-            (_, Action::Replace { order, price, quantity }) => {
-                self.replace(trader, symbol, order, price, quantity, on_match)
-            }
+            (
+                _,
+                Action::Replace {
+                    order,
+                    price,
+                    quantity,
+                },
+            ) => self.replace(trader, symbol, order, price, quantity, on_match),
             (_, Action::Cancel(order)) => self.cancel(trader, symbol, order),
             (_, Action::Resume) => Outcome::Refused(Refusal::Unknown),
         };
-        let (cash, shares) = (self.accounts.cash(trader), self.accounts.shares(trader, symbol));
-        let answer = Answer { trader, number, outcome, cash, shares };
+
+        let cash = self.accounts.cash(trader);
+        let shares = self.accounts.shares(trader, symbol);
+
+        let answer = Answer {
+            trader,
+            number,
+            outcome,
+            cash,
+            shares,
+        };
+
         self.last[trader as usize] = answer;
         Reply::New(answer)
     }
@@ -214,9 +297,16 @@ impl Exchange {
         order: Order,
         mut on_match: impl FnMut(Side, Met),
     ) -> Outcome {
-        let Order { side, kind, price, quantity } = order;
+        let Order {
+            side,
+            kind,
+            price,
+            quantity,
+        } = order;
+
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
+
         let (price, needs) = match (side, kind) {
             (Side::Buy, Kind::Market) => {
                 let highest = book.worst(side);
@@ -225,13 +315,16 @@ impl Exchange {
             (Side::Buy, _) => (price, u64::from(price) * u64::from(quantity)),
             (Side::Sell, _) => (price, quantity.into()),
         };
+
         if needs > accounts.free(trader, symbol, side) {
             return Outcome::Refused(Refusal::Funds);
         }
+
         let placed = book.place(trader, order, |met| {
             accounts.settle(trader, symbol, side, met);
             on_match(side, met);
         });
+
         match placed {
             Ok(placed) => {
                 if placed.resting.is_some() {
@@ -254,14 +347,19 @@ impl Exchange {
     ) -> Outcome {
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
-        let Some(before) = book.order(trader, order) else { return Outcome::Refused(Refusal::Unknown) };
+        let Some(before) = book.order(trader, order) else {
+            return Outcome::Refused(Refusal::Unknown);
+        };
+
         let side = before.side;
         let left = quantity.saturating_sub(before.whole - before.left);
         accounts.release(trader, symbol, side, before.price, before.left);
+
         let needs = match side {
             Side::Buy => u64::from(price) * u64::from(left),
             Side::Sell => left.into(),
         };
+
         let replaced = if needs > accounts.free(trader, symbol, side) {
             Err(Refusal::Funds)
         } else {
@@ -271,6 +369,7 @@ impl Exchange {
             };
             book.replace(trader, order, price, quantity, settle)
         };
+
         match replaced {
             Ok(placed) => {
                 if placed.resting.is_some() {
@@ -288,7 +387,8 @@ impl Exchange {
     fn cancel(&mut self, trader: u32, symbol: u32, order: OrderId) -> Outcome {
         match self.books[symbol as usize].cancel(trader, order) {
             Some(resting) => {
-                self.accounts.release(trader, symbol, resting.side, resting.price, resting.left);
+                self.accounts
+                    .release(trader, symbol, resting.side, resting.price, resting.left);
                 Outcome::Cancelled(resting.left)
             }
             None => Outcome::Refused(Refusal::Unknown),
@@ -302,7 +402,11 @@ impl Exchange {
     /// `Invalid` if the exchange supports no more traders.
     pub fn add_trader(&mut self) -> Result<u32> {
         let trader = self.setup.traders;
-        let setup = Setup { traders: trader + 1, ..self.setup.clone() };
+        let setup = Setup {
+            traders: trader + 1,
+            ..self.setup.clone()
+        };
+
         setup.check()?;
         self.setup = setup;
         self.accounts.add_trader(self.setup.cash, self.setup.shares);
@@ -340,10 +444,12 @@ impl Exchange {
                 return Err(Unreadable::Wrong);
             }
         }
+
         self.accounts.read(from)?;
         for book in &mut self.books {
             *book = Book::read(self.setup.highest, self.setup.traders, from)?;
         }
+
         // Later commands rely on what is checked here.
         self.audit().map_err(|_| Unreadable::Wrong)
     }
@@ -372,24 +478,36 @@ impl Exchange {
         self.last.get(trader as usize)
     }
 
-    /// Checks that the total cash and shares are those of the setup, that no book is crossed, and that the balances
-    /// hold back exactly what the resting orders need.
+    /// Checks that the total cash and shares are those of the setup, that no book is crossed, and that the
+    /// balances hold back exactly what the resting orders need.
     ///
     /// # Errors
     ///
     /// Describes the first violation.
     pub fn audit(&self) -> Result<(), String> {
-        let Setup { traders, symbols, cash, shares, .. } = &self.setup;
+        let Setup {
+            traders,
+            symbols,
+            cash,
+            shares,
+            ..
+        } = &self.setup;
+
         let mut held = Accounts::new(*traders, symbols.len(), 0, 0);
         for (symbol, book) in (0..).zip(&self.books) {
             let orders = book.orders(Side::Buy).chain(book.orders(Side::Sell));
             orders.for_each(|(_, owner, order)| held.need(owner, symbol, order));
+
             if let (Some(bid), Some(ask)) = (book.best(Side::Buy), book.best(Side::Sell))
                 && bid >= ask
             {
-                return Err(format!("{} is crossed: {bid} is bid and {ask} asked", symbols[symbol as usize]));
+                return Err(format!(
+                    "{} is crossed: {bid} is bid and {ask} asked",
+                    symbols[symbol as usize]
+                ));
             }
         }
+
         self.accounts.audit(&held, *cash, *shares)
     }
 }

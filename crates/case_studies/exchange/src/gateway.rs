@@ -18,9 +18,9 @@ use super::{
 
 /// Connects many traders to an exchange.
 ///
-/// It publishes the commands of its traders in batches, and repeats each command until it is answered. The exchange
-/// executes a repeated command once, so each command gets exactly one answer, even over a bus that loses messages.
-/// Dropping the gateway disconnects its traders, which then get `Closed`.
+/// It publishes the commands of its traders in batches, and repeats each command until it is answered. The
+/// exchange executes a repeated command once, so each command gets exactly one answer, even over a bus that
+/// loses messages. Dropping the gateway disconnects its traders, which then get `Closed`.
 pub struct Gateway {
     pending: Arc<PendingCommands>,
     tasks: [AbortHandle; 2],
@@ -28,7 +28,8 @@ pub struct Gateway {
 
 /// A trader's handle, which sends one command at a time.
 ///
-/// A trader may have only one handle at a time across all processes: the exchange cannot tell two handles apart.
+/// A trader may have only one handle at a time across all processes: the exchange cannot tell two handles
+/// apart.
 #[derive(Debug)]
 pub struct Trader {
     pending: Arc<PendingCommands>,
@@ -69,9 +70,9 @@ struct PendingCommand {
 const TOGETHER: usize = 2_048;
 
 impl Gateway {
-    /// Connects to the exchange named `exchange`. `gateway` is a name that no other gateway of the exchange has. A
-    /// command without an answer is sent again after one to two times `patience`. Needs a Tokio runtime with time
-    /// enabled.
+    /// Connects to the exchange named `exchange`. `gateway` is a name that no other gateway of the exchange
+    /// has. A command without an answer is sent again after one to two times `patience`. Needs a Tokio
+    /// runtime with time enabled.
     ///
     /// # Errors
     ///
@@ -83,12 +84,17 @@ impl Gateway {
         patience: Duration,
     ) -> Result<Self> {
         let of = |kind| Topic::parse(&format!("{}.{gateway}", topic(exchange, kind)?));
-        let (orders, answers) = (of(ORDERS)?, of(ANSWERS)?);
+        let orders = of(ORDERS)?;
+        let answers = of(ANSWERS)?;
         let answers = bus.subscribe(&answers.into(), lossless(&bus)).await?;
         let pending = Arc::new(PendingCommands::default());
         let sending = tokio::spawn(send(Arc::clone(&pending), bus, orders, patience));
         let hearing = tokio::spawn(dispatch_answers(Arc::clone(&pending), answers));
-        Ok(Self { pending, tasks: [sending.abort_handle(), hearing.abort_handle()] })
+
+        Ok(Self {
+            pending,
+            tasks: [sending.abort_handle(), hearing.abort_handle()],
+        })
     }
 
     /// Creates the handle of a trader.
@@ -102,8 +108,15 @@ impl Gateway {
             let text = format!("trader {trader} has a handle already");
             return Err(Error::new(ErrorKind::Conflict, "exchange", "trader", text));
         }
+
         state.by_trader.insert(trader, None);
-        Ok(Trader { pending: Arc::clone(&self.pending), trader, last: None, waiting: None })
+
+        Ok(Trader {
+            pending: Arc::clone(&self.pending),
+            trader,
+            last: None,
+            waiting: None,
+        })
     }
 }
 
@@ -112,8 +125,8 @@ impl Trader {
     ///
     /// # Errors
     ///
-    /// `Closed` if the gateway was dropped or its bus closed: the command may have been executed. An order that the
-    /// exchange refuses is not an error, but an [`Outcome`].
+    /// `Closed` if the gateway was dropped or its bus closed: the command may have been executed. An order
+    /// that the exchange refuses is not an error, but an [`Outcome`].
     ///
     /// # Cancel safety
     ///
@@ -121,15 +134,28 @@ impl Trader {
     pub async fn say(&mut self, symbol: u32, action: Action) -> Result<Answer> {
         // A dropped call may have left an answer to wait for.
         self.receive_answer().await?;
+
         let last = match self.last {
             Some(last) => last,
             None => {
-                self.ask(Command { trader: self.trader, number: 0, symbol, action: Action::Resume })
-                    .await?
-                    .number
+                self.ask(Command {
+                    trader: self.trader,
+                    number: 0,
+                    symbol,
+                    action: Action::Resume,
+                })
+                .await?
+                .number
             }
         };
-        self.ask(Command { trader: self.trader, number: last + 1, symbol, action }).await
+
+        self.ask(Command {
+            trader: self.trader,
+            number: last + 1,
+            symbol,
+            action,
+        })
+        .await
     }
 
     async fn ask(&mut self, command: Command) -> Result<Answer> {
@@ -139,26 +165,39 @@ impl Trader {
             if state.is_closed {
                 return Err(closed());
             }
-            state
-                .by_trader
-                .insert(self.trader, Some(PendingCommand { command, sender, is_next: true, ticks: 0 }));
+
+            state.by_trader.insert(
+                self.trader,
+                Some(PendingCommand {
+                    command,
+                    sender,
+                    is_next: true,
+                    ticks: 0,
+                }),
+            );
+
             state.next.push(self.trader);
             if state.next.len() == 1 {
                 self.pending.wake.notify_one();
             }
         }
+
         self.waiting = Some(waiting);
         self.receive_answer().await?.ok_or_else(closed)
     }
 
     /// Waits for the pending answer, if there is one.
     async fn receive_answer(&mut self) -> Result<Option<Answer>> {
-        let Some(waiting) = &mut self.waiting else { return Ok(None) };
+        let Some(waiting) = &mut self.waiting else {
+            return Ok(None);
+        };
+
         let answer = waiting.await;
         self.waiting = None;
         let answer = answer.map_err(|_| closed())?;
-        // After a failover, the exchange may know fewer commands than this handle: then ask it for the last number
-        // again.
+
+        // After a failover, the exchange may know fewer commands than this handle: then ask it for the last
+        // number again.
         let is_known = answer.outcome != Outcome::Refused(Refusal::Number);
         self.last = is_known.then_some(answer.number);
         Ok(Some(answer))
@@ -176,6 +215,7 @@ impl PendingCommands {
     fn collect(&self) -> Option<Vec<u8>> {
         let mut state = self.state.lock();
         let State { by_trader, next, .. } = &mut *state;
+
         let mut out = vec![VERSION];
         while out.len() == 1 && !next.is_empty() {
             for trader in next.drain(..next.len().min(TOGETHER)) {
@@ -185,6 +225,7 @@ impl PendingCommands {
                 }
             }
         }
+
         (out.len() > 1).then_some(out)
     }
 
@@ -212,10 +253,15 @@ impl PendingCommands {
                 let is_for = |pending: &mut PendingCommand| {
                     pending.command.action == Action::Resume || pending.command.number == answer.number
                 };
-                let pending = state.by_trader.get_mut(&answer.trader).and_then(|slot| slot.take_if(is_for));
+
+                let pending = state
+                    .by_trader
+                    .get_mut(&answer.trader)
+                    .and_then(|slot| slot.take_if(is_for));
                 replies.extend(pending.map(|pending| (pending.sender, answer)));
             }
         }
+
         // Send after the lock is released: a trader that wakes up takes the lock for its next command.
         for (sender, answer) in replies {
             let _ = sender.send(answer);
@@ -233,11 +279,13 @@ impl PendingCommands {
 async fn send(pending: Arc<PendingCommands>, bus: impl Bus, orders: Topic, patience: Duration) {
     let mut late = interval(patience.max(Duration::from_millis(1)));
     late.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             () = pending.wake.notified() => {}
             _ = late.tick() => pending.repeat(1),
         }
+
         while let Some(commands) = pending.collect() {
             // If the bus does not take the message, its commands are repeated later.
             let _ = bus.publish(Message::new(&orders, commands)).await;
@@ -249,7 +297,10 @@ async fn dispatch_answers(pending: Arc<PendingCommands>, mut answers: Subscripti
     while let Some(event) = answers.next().await {
         match event {
             Event::Message(message) => {
-                let answers = message.payload().strip_prefix(&[VERSION]).and_then(Answer::read_all);
+                let answers = message
+                    .payload()
+                    .strip_prefix(&[VERSION])
+                    .and_then(Answer::read_all);
                 pending.answer(answers.unwrap_or_default());
             }
             Event::Lagged(_) | Event::Gap(_) => {
@@ -259,11 +310,17 @@ async fn dispatch_answers(pending: Arc<PendingCommands>, mut answers: Subscripti
             Event::Closed => break,
         }
     }
+
     pending.close();
 }
 
 fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "exchange", "say", "the connection to the exchange was closed")
+    Error::new(
+        ErrorKind::Closed,
+        "exchange",
+        "say",
+        "the connection to the exchange was closed",
+    )
 }
 
 impl Drop for Gateway {
@@ -273,4 +330,6 @@ impl Drop for Gateway {
     }
 }
 
-backends::impl_debug!(Gateway { traders: pending.state.lock().by_trader.len() });
+backends::impl_debug!(Gateway {
+    traders: pending.state.lock().by_trader.len()
+});

@@ -11,8 +11,8 @@
 //! | `/state` | the length of the journal and a digest of the state, for operators |
 //! | `/openapi.json` | the description of the API |
 //!
-//! A sequencer executes the orders of all clients one after the other in a thread of its own. It answers them once their records are on
-//! disk, which those that arrive meanwhile share.
+//! A sequencer executes the orders of all clients one after the other in a thread of its own. It answers them
+//! once their records are on disk, which those that arrive meanwhile share.
 //!
 //! ```
 //! # async fn f() -> backends::Result<()> {
@@ -70,27 +70,44 @@ struct Inner {
 const ANYONE: &str = "anyone";
 
 impl Service {
-    /// Starts to execute orders. Without a journal, the market is gone with the process. The owners of the tokens of `access` are the
-    /// traders; without tokens, a request may name its trader: `?trader=ann`. Needs a Tokio runtime with time enabled.
+    /// Starts to execute orders. Without a journal, the market is gone with the process. The owners of the
+    /// tokens of `access` are the traders; without tokens, a request may name its trader: `?trader=ann`.
+    /// Needs a Tokio runtime with time enabled.
     ///
     /// # Errors
     ///
     /// `Unavailable` if no thread can be started.
     pub fn start(market: Market, journal: Option<JournalFile>, access: Access) -> Result<Self> {
         let setup = market.exchange().setup();
-        let (symbols, highest) = (setup.symbols.clone().into(), setup.highest);
+        let symbols = setup.symbols.clone().into();
+        let highest = setup.highest;
         let page = Page::new();
         let sequencer = Sequencer::start(market, journal, page.clone())?;
         let closing = watch::Sender::new(false);
-        Ok(Self(Arc::new(Inner { access, page, sequencer, symbols, highest, closing })))
+
+        Ok(Self(Arc::new(Inner {
+            access,
+            page,
+            sequencer,
+            symbols,
+            highest,
+            closing,
+        })))
     }
 
-    /// The router. It needs the addresses of clients: serve it with `into_make_service_with_connect_info::<SocketAddr>()`.
+    /// The router. It needs the addresses of clients: serve it with
+    /// `into_make_service_with_connect_info::<SocketAddr>()`.
     pub fn router(&self) -> Router {
         let access = &self.0.access;
         let routes = self.0.page.router_with_orders(access).merge(api::routes(&self.0));
-        let not_allowed =
-            async || Problem::new(StatusCode::METHOD_NOT_ALLOWED, "this method is not allowed for this path");
+
+        let not_allowed = async || {
+            Problem::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "this method is not allowed for this path",
+            )
+        };
+
         let not_found = async || Problem::not_found("there is nothing at this path");
         access
             .guard(routes, Role::Read, Role::Write)
@@ -111,8 +128,8 @@ impl Service {
         self.0.sequencer.read(|_| ()).await
     }
 
-    /// Waits until the journal cannot be written, and returns the reason. The service accepts no orders from then on: start the process
-    /// again, so that it continues from the journal.
+    /// Waits until the journal cannot be written, and returns the reason. The service accepts no orders from
+    /// then on: start the process again, so that it continues from the journal.
     ///
     /// Cancel safe.
     pub async fn failed(&self) -> Error {
@@ -133,12 +150,16 @@ impl Service {
 
 impl Inner {
     fn symbol(&self, name: &str) -> Option<u32> {
-        (0..).zip(&*self.symbols).find(|(_, symbol)| *symbol == name).map(|(at, _)| at)
+        (0..)
+            .zip(&*self.symbols)
+            .find(|(_, symbol)| *symbol == name)
+            .map(|(at, _)| at)
     }
 
     /// The same for a symbol in the URL of a request: 404 if there is none.
     fn known_symbol(&self, name: &str) -> Result<u32, Problem> {
-        self.symbol(name).ok_or_else(|| Problem::not_found(format!("there is no symbol {name:?}")))
+        self.symbol(name)
+            .ok_or_else(|| Problem::not_found(format!("there is no symbol {name:?}")))
     }
 
     /// The name of a symbol.
@@ -159,13 +180,22 @@ impl FromRequestParts<Arc<Inner>> for Trader {
             let name = named.as_deref().unwrap_or(ANYONE);
             let is_name = (1..=64).contains(&name.len()) && !name.contains(char::is_control);
             let problem = || Problem::bad_request("the name of a trader has 1 to 64 bytes");
-            return if is_name { Ok(Self(name.into())) } else { Err(problem()) };
+
+            return if is_name {
+                Ok(Self(name.into()))
+            } else {
+                Err(problem())
+            };
         }
+
         match parts.extensions.get::<Permit>() {
             Some(Permit { owner, .. }) if named.is_none_or(|name| *name == **owner) => {
                 Ok(Self(Arc::clone(owner)))
             }
-            _ => Err(Problem::new(StatusCode::FORBIDDEN, "the token belongs to another trader")),
+            _ => Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                "the token belongs to another trader",
+            )),
         }
     }
 }

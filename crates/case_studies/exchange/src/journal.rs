@@ -1,7 +1,7 @@
 //! The journal: every executed command, from which an exchange can be rebuilt.
 //!
-//! [`begin`] and [`note`] write the commands to wherever the caller keeps them. `JournalFile`, behind the feature `journal`, keeps them in a
-//! file, and continues it after a restart.
+//! [`begin`] and [`note`] write the commands to wherever the caller keeps them. `JournalFile`, behind the
+//! feature `journal`, keeps them in a file, and continues it after a restart.
 
 use backends::{Error, ErrorKind, Result};
 
@@ -84,6 +84,7 @@ pub fn begin(setup: &Setup) -> Vec<u8> {
     setup.cash.write(&mut out);
     setup.shares.write(&mut out);
     (setup.symbols.len() as u64).write(&mut out);
+
     for symbol in &setup.symbols {
         write_text(symbol, &mut out);
     }
@@ -107,12 +108,14 @@ impl Event {
 }
 
 impl Replay {
-    /// Executes the next commands, and returns the bytes after the last complete record. Calls `tell` for the same events
-    /// as the original execution. A journal may begin with a snapshot; it has no record of earlier events.
+    /// Executes the next commands, and returns the bytes after the last complete record. Calls `tell` for the
+    /// same events as the original execution. A journal may begin with a snapshot; it has no record of
+    /// earlier events.
     ///
     /// # Errors
     ///
-    /// `Corrupt` if the journal cannot be read, or if the exchange refuses to execute a command of the journal.
+    /// `Corrupt` if the journal cannot be read, or if the exchange refuses to execute a command of the
+    /// journal.
     pub fn read<'a>(&mut self, journal: &'a [u8], mut tell: impl FnMut(Event)) -> Result<&'a [u8]> {
         let mut rest = journal;
         let market = match &mut self.market {
@@ -123,15 +126,20 @@ impl Replay {
                 Err(Unreadable::Wrong) => return Err(corrupt("this is not a journal of an exchange")),
             },
         };
+
         while matches!(self.part, Part::Commands) {
             if let Some(frames) = rest.strip_prefix(FRAMES) {
-                (rest, self.part) = (frames, Part::Frames);
+                rest = frames;
+                self.part = Part::Frames;
                 break;
             }
+
             if let Some(snapshot) = rest.strip_prefix(SNAPSHOT) {
-                (rest, self.part) = (snapshot, Part::Snapshot(Vec::new()));
+                rest = snapshot;
+                self.part = Part::Snapshot(Vec::new());
                 break;
             }
+
             let mut next = rest;
             match Command::read(&mut next) {
                 Ok(command) => market.replay(Entry::Command(command), &mut tell)?,
@@ -141,9 +149,16 @@ impl Replay {
                 }
                 Err(Unreadable::Wrong) => return Err(corrupt("the journal is damaged")),
             }
+
             rest = next;
         }
-        while let Some(Frame { content, bytes, rest: next }) = read_frame(rest)? {
+
+        while let Some(Frame {
+            content,
+            bytes,
+            rest: next,
+        }) = read_frame(rest)?
+        {
             match (&mut self.part, content) {
                 (Part::Snapshot(state), Content::Snapshot) => state.extend_from_slice(bytes),
                 (Part::Snapshot(state), Content::EndOfSnapshot) => {
@@ -154,8 +169,10 @@ impl Replay {
                 (Part::Snapshot(_), _) => return Err(corrupt("the journal is damaged")),
                 _ => read_entries(content, bytes, |entry| market.replay(entry, &mut tell))?,
             }
+
             rest = next;
         }
+
         Ok(rest)
     }
 
@@ -183,20 +200,22 @@ impl Replay {
 }
 
 impl Exchange {
-    /// The whole state in its portable binary encoding: the balances and the last answer of each trader, and every
-    /// order in the order in which they trade. The same commands give the same bytes.
+    /// The whole state in its portable binary encoding: the balances and the last answer of each trader, and
+    /// every order in the order in which they trade. The same commands give the same bytes.
     #[must_use]
     pub fn state(&self) -> Vec<u8> {
         let mut out = begin(self.setup());
         for trader in 0..self.setup().traders {
             self.last(trader).iter().for_each(|answer| answer.write(&mut out));
             let symbols = 0..self.setup().symbols.len() as u32;
+
             let shares = symbols.map(|symbol| self.accounts().shares(trader, symbol));
             for balance in shares.chain([self.accounts().cash(trader)]) {
                 balance.free.write(&mut out);
                 balance.held.write(&mut out);
             }
         }
+
         let books = (0..self.setup().symbols.len() as u32).filter_map(|symbol| self.book(symbol));
         for (name, owner, order) in
             books.flat_map(|book| book.orders(Side::Buy).chain(book.orders(Side::Sell)))
@@ -206,6 +225,7 @@ impl Exchange {
                 number.write(&mut out);
             }
         }
+
         out
     }
 }
@@ -215,11 +235,21 @@ fn setup(from: &mut &[u8]) -> Result<Setup, Unreadable> {
     if from[..common] != HEAD[..common] {
         return Err(Unreadable::Wrong);
     }
+
     *from = from.get(HEAD.len()..).ok_or(Unreadable::Short)?;
-    let (traders, highest) = (u32::read(from)?, u32::read(from)?);
-    let (cash, shares) = (u64::read(from)?, u64::read(from)?);
+    let traders = u32::read(from)?;
+    let highest = u32::read(from)?;
+    let cash = u64::read(from)?;
+    let shares = u64::read(from)?;
     let symbols = (0..u64::read(from)?).map(|_| read_text(from).map(str::to_owned));
-    Ok(Setup { symbols: symbols.collect::<Result<_, _>>()?, traders, highest, cash, shares })
+
+    Ok(Setup {
+        symbols: symbols.collect::<Result<_, _>>()?,
+        traders,
+        highest,
+        cash,
+        shares,
+    })
 }
 
 pub(super) fn corrupt(text: &str) -> Error {

@@ -12,14 +12,15 @@
 //! | `http` | a service with accounts, a WebSocket and the page; feature `http` |
 //! | `page` | books, trades and prices in a browser; feature `http` |
 //!
-//! A [`Trader`] hands a command to its [`Gateway`], which publishes the commands of all its traders in batches, and
-//! repeats those that get no answer. The [`Venue`] passes each command to [`Exchange::apply`], which checks its number
-//! and the balances of the trader, and matches the order against the [`Book`] of the symbol. The owner of the venue
-//! writes the executed commands to the journal, and only then lets the venue publish the answers.
+//! A [`Trader`] hands a command to its [`Gateway`], which publishes the commands of all its traders in
+//! batches, and repeats those that get no answer. The [`Venue`] passes each command to [`Exchange::apply`],
+//! which checks its number and the balances of the trader, and matches the order against the [`Book`] of the
+//! symbol. The owner of the venue writes the executed commands to the journal, and only then lets the venue
+//! publish the answers.
 //!
-//! An order is a limit, post-only, immediate-or-cancel, fill-or-kill or market order; a resting order can be replaced
-//! and cancelled. A trader never trades with themselves: their resting order leaves the book instead. All numbers are
-//! integers: prices in ticks, quantities in shares.
+//! An order is a limit, post-only, immediate-or-cancel, fill-or-kill or market order; a resting order can be
+//! replaced and cancelled. A trader never trades with themselves: their resting order leaves the book
+//! instead. All numbers are integers: prices in ticks, quantities in shares.
 //!
 //! ```
 //! use exchange::{Action, Answer, Command, Exchange, Kind, Order, Outcome, Placed, Reply, Setup, Side};
@@ -44,7 +45,10 @@ mod gateway;
 #[cfg(feature = "http")]
 pub mod http;
 pub mod journal;
-#[cfg_attr(not(feature = "http"), expect(dead_code, unused_imports, reason = "the service uses all of it"))]
+#[cfg_attr(
+    not(feature = "http"),
+    expect(dead_code, unused_imports, reason = "the service uses all of it")
+)]
 mod market;
 mod order;
 #[cfg(feature = "http")]

@@ -81,8 +81,18 @@ impl Market {
     pub fn new(setup: Setup) -> Result<Self> {
         let symbols = vec![Symbol::default(); setup.symbols.len()];
         let exchange = Exchange::new(setup)?;
-        let (names, numbers, orders) = (Vec::new(), HashMap::new(), ClientOrders::default());
-        Ok(Self { exchange, names, numbers, symbols, time: 0, orders })
+        let names = Vec::new();
+        let numbers = HashMap::new();
+        let orders = ClientOrders::default();
+
+        Ok(Self {
+            exchange,
+            names,
+            numbers,
+            symbols,
+            time: 0,
+            orders,
+        })
     }
 
     /// The matching engine.
@@ -112,7 +122,10 @@ impl Market {
     /// The index of the symbol with this name.
     #[must_use]
     pub fn symbol(&self, name: &str) -> Option<u32> {
-        (0..).zip(&self.exchange.setup().symbols).find(|(_, symbol)| *symbol == name).map(|(at, _)| at)
+        (0..)
+            .zip(&self.exchange.setup().symbols)
+            .find(|(_, symbol)| *symbol == name)
+            .map(|(at, _)| at)
     }
 
     /// An order of a trader, unless it was finished before the last 10,000 ones.
@@ -129,7 +142,10 @@ impl Market {
     /// The last 1,000 trades of a symbol, the oldest first.
     pub fn trades(&self, symbol: u32) -> impl DoubleEndedIterator<Item = &PastTrade> + ExactSizeIterator {
         static NONE: VecDeque<PastTrade> = VecDeque::new();
-        self.symbols.get(symbol as usize).map_or(&NONE, |symbol| &symbol.trades).iter()
+        self.symbols
+            .get(symbol as usize)
+            .map_or(&NONE, |symbol| &symbol.trades)
+            .iter()
     }
 
     /// The newest prices of a symbol.
@@ -138,7 +154,14 @@ impl Market {
         let book = self.exchange.book(symbol)?;
         let Symbol { trades, volume, .. } = &self.symbols[symbol as usize];
         let last = trades.back().map_or(0, |trade| trade.price);
-        let mut quote = Quote { symbol, last, volume: *volume, ..Quote::default() };
+
+        let mut quote = Quote {
+            symbol,
+            last,
+            volume: *volume,
+            ..Quote::default()
+        };
+
         quote.look(book);
         Some(quote)
     }
@@ -161,6 +184,7 @@ impl Market {
         if let Some(trader) = self.trader(name) {
             return Ok(trader);
         }
+
         if name.len() > usize::from(u8::MAX) {
             return Err(Error::new(
                 ErrorKind::Invalid,
@@ -169,11 +193,13 @@ impl Market {
                 "the name of a trader has at most 255 bytes",
             ));
         }
+
         let trader = self.names.len() as u32;
         // The journal of a load run has traders without names.
         if trader == self.exchange.setup().traders {
             self.exchange.add_trader()?;
         }
+
         let name: Arc<str> = name.into();
         Entry::Trader(&name).write(journal);
         self.numbers.insert(Arc::clone(&name), trader);
@@ -194,8 +220,8 @@ impl Market {
         Ok(())
     }
 
-    /// Places an order. Returns it, and whether it is new: an order with the same id and content counts once. An order without an id
-    /// gets one.
+    /// Places an order. Returns it, and whether it is new: an order with the same id and content counts once.
+    /// An order without an id gets one.
     ///
     /// # Errors
     ///
@@ -210,6 +236,7 @@ impl Market {
     ) -> Result<(&ClientOrder, bool), Rejection> {
         let number = self.next_number(trader);
         let own;
+
         let id = match id {
             Some(id) => id,
             None => {
@@ -217,16 +244,24 @@ impl Market {
                 &own
             }
         };
+
         let is_new = match self.order(trader, id) {
             Some(known) if (known.symbol, known.first) != (symbol, order) => return Err(Rejection::Taken),
             Some(_) => false,
             None => {
-                let command = Command { trader, number, symbol, action: Action::Place(order) };
+                let command = Command {
+                    trader,
+                    number,
+                    symbol,
+                    action: Action::Place(order),
+                };
+
                 self.execute(Some(id), &command, &mut |_| {});
                 Entry::Order(id, command).write(journal);
                 true
             }
         };
+
         // It was there, or has just been added.
         let order = self.order(trader, id).ok_or(Rejection::Unknown)?;
         match order.status {
@@ -250,7 +285,17 @@ impl Market {
     ) -> Result<&ClientOrder, Rejection> {
         let known = self.order(trader, id).ok_or(Rejection::Unknown)?;
         let resting = known.resting.ok_or(Rejection::Finished)?;
-        self.change(trader, id, Action::Replace { order: resting, price, quantity }, journal)
+
+        self.change(
+            trader,
+            id,
+            Action::Replace {
+                order: resting,
+                price,
+                quantity,
+            },
+            journal,
+        )
     }
 
     /// Cancels an order. One that has left the book remains as it is.
@@ -292,12 +337,19 @@ impl Market {
             Entry::Order(id, command) => (Some(id), command),
             Entry::Command(command) => (None, command),
         };
+
         if id.is_some() && command.trader as usize >= self.names.len() {
             return Err(missing());
         }
+
         let reply = self.execute(id, &command, on_event);
         self.orders.changes.clear();
-        if matches!(reply, Reply::New(_)) { Ok(()) } else { Err(missing()) }
+
+        if matches!(reply, Reply::New(_)) {
+            Ok(())
+        } else {
+            Err(missing())
+        }
     }
 
     fn next_number(&self, trader: u32) -> u64 {
@@ -312,7 +364,13 @@ impl Market {
         journal: &mut Vec<u8>,
     ) -> Result<&ClientOrder, Rejection> {
         let symbol = self.order(trader, id).ok_or(Rejection::Unknown)?.symbol;
-        let command = Command { trader, number: self.next_number(trader), symbol, action };
+        let command = Command {
+            trader,
+            number: self.next_number(trader),
+            symbol,
+            action,
+        };
+
         let reply = self.execute(None, &command, &mut |_| {});
         Entry::Command(command).write(journal);
 
@@ -321,35 +379,89 @@ impl Market {
         {
             return Err(Rejection::Refused(refusal));
         }
+
         self.order(trader, id).ok_or(Rejection::Unknown)
     }
 
     /// Executes a command, and updates the orders that it has met.
     fn execute(&mut self, id: Option<&str>, command: &Command, on_event: &mut impl FnMut(Event)) -> Reply {
-        let Self { exchange, symbols, time, orders, .. } = self;
-        let Command { trader, number, symbol, action } = *command;
+        let Self {
+            exchange,
+            symbols,
+            time,
+            orders,
+            ..
+        } = self;
+
+        let Command {
+            trader,
+            number,
+            symbol,
+            action,
+        } = *command;
+
         let time = *time;
         let reply = exchange.execute(command, |side, met| {
-            if let (Met::Trade { order, price, quantity, .. }, Some(symbols)) =
-                (met, symbols.get_mut(symbol as usize))
+            if let (
+                Met::Trade {
+                    order,
+                    price,
+                    quantity,
+                    ..
+                },
+                Some(symbols),
+            ) = (met, symbols.get_mut(symbol as usize))
             {
-                symbols.add(PastTrade { number: symbols.count + 1, time, side, price, quantity });
-                on_event(Event::Trade(Trade { symbol, side, order, price, quantity }));
+                symbols.add(PastTrade {
+                    number: symbols.count + 1,
+                    time,
+                    side,
+                    price,
+                    quantity,
+                });
+
+                on_event(Event::Trade(Trade {
+                    symbol,
+                    side,
+                    order,
+                    price,
+                    quantity,
+                }));
             }
+
             orders.met(symbol, met);
         });
+
         let Reply::New(answer) = reply else { return reply };
         on_event(Event::Answer(answer));
+
         match (id, action) {
             (Some(id), Action::Place(order)) => {
-                let (id, status, first) = (id.into(), Status::Open, order);
-                let (filled, value, resting) = (0, 0, None);
-                let order =
-                    ClientOrder { id, number, symbol, order, filled, value, status, time, first, resting };
+                let id = id.into();
+                let status = Status::Open;
+                let first = order;
+                let filled = 0;
+                let value = 0;
+                let resting = None;
+
+                let order = ClientOrder {
+                    id,
+                    number,
+                    symbol,
+                    order,
+                    filled,
+                    value,
+                    status,
+                    time,
+                    first,
+                    resting,
+                };
+
                 orders.placed(trader, order, answer.outcome);
             }
             _ => orders.answered(symbol, action, answer.outcome),
         }
+
         reply
     }
 }
@@ -369,8 +481,20 @@ impl PastTrade {
     /// The trade as the page shows it. The resting order is not known any more.
     #[cfg(feature = "http")]
     pub(super) const fn of(&self, symbol: u32) -> Trade {
-        let Self { side, price, quantity, .. } = *self;
-        Trade { symbol, side, order: OrderId(0), price, quantity }
+        let Self {
+            side,
+            price,
+            quantity,
+            ..
+        } = *self;
+
+        Trade {
+            symbol,
+            side,
+            order: OrderId(0),
+            price,
+            quantity,
+        }
     }
 }
 

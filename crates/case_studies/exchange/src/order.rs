@@ -106,8 +106,13 @@ impl Side {
 
 impl Kind {
     /// All types.
-    pub const ALL: &'static [Self] =
-        &[Self::Limit, Self::PostOnly, Self::ImmediateOrCancel, Self::FillOrKill, Self::Market];
+    pub const ALL: &'static [Self] = &[
+        Self::Limit,
+        Self::PostOnly,
+        Self::ImmediateOrCancel,
+        Self::FillOrKill,
+        Self::Market,
+    ];
 }
 
 impl Refusal {

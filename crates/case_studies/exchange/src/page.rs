@@ -41,8 +41,8 @@ struct History {
 /// A figure above the books: its label, and its value with the unit.
 pub type Figure = (&'static str, String);
 
-/// A symbol as the browser gets it: prices in ticks, and trades as price, quantity and whether the incoming order was
-/// buying.
+/// A symbol as the browser gets it: prices in ticks, and trades as price, quantity and whether the incoming
+/// order was buying.
 #[derive(Serialize)]
 struct Symbol<'a> {
     name: &'a str,
@@ -68,10 +68,14 @@ impl Page {
     /// A page without content.
     #[must_use]
     pub fn new() -> Self {
-        Self(Arc::new(Inner { live: Live::new(), symbols: Mutex::default() }))
+        Self(Arc::new(Inner {
+            live: Live::new(),
+            symbols: Mutex::default(),
+        }))
     }
 
-    /// Shows the current state of the exchange, and the trades since the last call. Call it about ten times a second.
+    /// Shows the current state of the exchange, and the trades since the last call. Call it about ten times a
+    /// second.
     ///
     /// # Errors
     ///
@@ -86,21 +90,33 @@ impl Page {
         let names = &exchange.setup().symbols;
         let mut history = self.0.symbols.lock();
         history.resize_with(names.len(), History::default);
-        let (mut all, mut new) = (Vec::new(), Vec::new());
+
+        let mut all = Vec::new();
+        let mut new = Vec::new();
         for quote in quotes {
-            let (Some(history), Some(book)) =
-                (history.get_mut(quote.symbol as usize), exchange.book(quote.symbol))
-            else {
+            let (Some(history), Some(book)) = (
+                history.get_mut(quote.symbol as usize),
+                exchange.book(quote.symbol),
+            ) else {
                 continue;
             };
-            let own = trades.iter().rev().filter(|trade| trade.symbol == quote.symbol).take(TRADES);
-            let mut own: Vec<_> =
-                own.map(|trade| (trade.price, trade.quantity, trade.side == Side::Buy)).collect();
+
+            let own = trades
+                .iter()
+                .rev()
+                .filter(|trade| trade.symbol == quote.symbol)
+                .take(TRADES);
+
+            let mut own: Vec<_> = own
+                .map(|trade| (trade.price, trade.quantity, trade.side == Side::Buy))
+                .collect();
             own.reverse();
+
             // A chart begins with the first trade.
             let price = Some(quote.last).filter(|last| *last > 0);
             keep(&mut history.prices, price, LINE);
             keep(&mut history.trades, own.iter().copied(), TRADES);
+
             let symbol = |prices, trades| Symbol {
                 name: &names[quote.symbol as usize],
                 volume: quote.volume,
@@ -109,13 +125,24 @@ impl Page {
                 prices,
                 trades,
             };
+
             all.push(symbol(
                 history.prices.iter().copied().collect(),
                 history.trades.iter().copied().collect(),
             ));
             new.push(symbol(price.into_iter().collect(), own));
         }
-        self.0.live.advance(&Snapshot { symbols: all, figures }, &Snapshot { symbols: new, figures })
+
+        self.0.live.advance(
+            &Snapshot {
+                symbols: all,
+                figures,
+            },
+            &Snapshot {
+                symbols: new,
+                figures,
+            },
+        )
     }
 
     /// The router that serves the paths of the page.
@@ -128,10 +155,15 @@ impl Page {
     pub(super) fn router_with_orders(&self, access: &Access) -> Router {
         let orders = ORDERS.replace("{{trader}}", if access.is_open() { NAME } else { LOGOUT });
         let body = format!("{BODY}{orders}<script>\n{FOLLOW}{SCRIPT}{ORDERS_SCRIPT}</script>");
+
         // No other site may show it in a frame, where a click on that site could send an order.
         const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
                               img-src data:; form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
-        let headers = [(header::CONTENT_SECURITY_POLICY, POLICY), (header::REFERRER_POLICY, "same-origin")];
+
+        let headers = [
+            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::REFERRER_POLICY, "same-origin"),
+        ];
         self.serve((headers, Html(document_at(access.public_url(), TITLE, &body))))
     }
 

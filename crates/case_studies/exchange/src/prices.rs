@@ -19,6 +19,7 @@ impl Prices {
             let word = &mut layer[(at / BITS) as usize];
             let was_empty = *word == 0;
             *word |= 1 << (at % BITS);
+
             if !was_empty {
                 break;
             }
@@ -49,6 +50,7 @@ impl Prices {
             }
             at /= BITS;
         }
+
         let mut words = (at + 1..).zip(self.0[2].get(at as usize + 1..)?);
         let (word, bits) = words.find(|(_, bits)| **bits != 0)?;
         Some(self.lowest(2, word * BITS + bits.trailing_zeros()))
@@ -65,6 +67,7 @@ impl Prices {
             }
             at /= BITS;
         }
+
         let (word, bits) = (0..at).zip(&self.0[2]).rfind(|(_, bits)| **bits != 0)?;
         Some(self.highest(2, word * BITS + bits.ilog2()))
     }
@@ -92,7 +95,11 @@ mod tests {
     #[test]
     fn neighbours_are_those_of_an_ordinary_set() {
         const HIGHEST: u32 = 1 << 20;
-        let (mut prices, mut set, mut random) = (Prices::new(HIGHEST), BTreeSet::new(), SplitMix64(7));
+
+        let mut prices = Prices::new(HIGHEST);
+        let mut set = BTreeSet::new();
+
+        let mut random = SplitMix64(7);
         for round in 0..20_000 {
             // Far apart first, then close together.
             let spread = if round < 10_000 { HIGHEST } else { 5_000 };
@@ -100,15 +107,26 @@ mod tests {
             if set.insert(price) {
                 prices.insert(price);
             }
+
             if random.below(2) == 0 || set.len() > 20 {
                 let gone = *set.iter().nth(random.below(set.len() as u64) as usize).unwrap();
                 set.remove(&gone);
                 prices.remove(gone);
             }
+
             let at = random.below(u64::from(HIGHEST) + 1) as u32;
             for at in [at, price, 0, HIGHEST] {
-                assert_eq!(prices.above(at), set.range(at + 1..).next().copied(), "above {at}");
-                assert_eq!(prices.below(at), set.range(..at).next_back().copied(), "below {at}");
+                assert_eq!(
+                    prices.above(at),
+                    set.range(at + 1..).next().copied(),
+                    "above {at}"
+                );
+
+                assert_eq!(
+                    prices.below(at),
+                    set.range(..at).next_back().copied(),
+                    "below {at}"
+                );
             }
         }
     }

@@ -46,14 +46,26 @@ impl Quote {
 
 impl Wire for Quote {
     fn write(&self, out: &mut Vec<u8>) {
-        [self.symbol, self.bid, self.ask, self.last].iter().for_each(|number| number.write(out));
+        [self.symbol, self.bid, self.ask, self.last]
+            .iter()
+            .for_each(|number| number.write(out));
         self.volume.write(out);
     }
 
     fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
         let mut number = || u32::read(from);
-        let (symbol, bid, ask, last) = (number()?, number()?, number()?, number()?);
-        Ok(Self { symbol, bid, ask, last, volume: u64::read(from)? })
+        let symbol = number()?;
+        let bid = number()?;
+        let ask = number()?;
+        let last = number()?;
+
+        Ok(Self {
+            symbol,
+            bid,
+            ask,
+            last,
+            volume: u64::read(from)?,
+        })
     }
 }
 
@@ -65,7 +77,9 @@ impl Prices {
     /// The errors of [`Bus::subscribe`], and `Invalid` for a name that no exchange can have.
     pub async fn follow(bus: &impl Bus, exchange: &str) -> Result<Self, Error> {
         let pattern = Pattern::parse(&format!("{}.*", topic(exchange, PRICES)?))?;
-        let quotes = bus.subscribe(&pattern, Options::new().overflow(Overflow::Conflate)).await?;
+        let quotes = bus
+            .subscribe(&pattern, Options::new().overflow(Overflow::Conflate))
+            .await?;
         Ok(Self { quotes, skipped: 0 })
     }
 
@@ -74,7 +88,11 @@ impl Prices {
         loop {
             match self.quotes.next().await? {
                 Event::Message(message) => {
-                    let quote = message.payload().strip_prefix(&[VERSION]).and_then(Quote::read_all);
+                    let quote = message
+                        .payload()
+                        .strip_prefix(&[VERSION])
+                        .and_then(Quote::read_all);
+
                     if let Some([quote]) = quote.as_deref() {
                         return Some(*quote);
                     }

@@ -21,8 +21,9 @@ use super::{
 /// | `NAME-trades.SYMBOL` | every trade |
 /// | `NAME-prices.SYMBOL` | the newest prices |
 ///
-/// Messages may be lost: gateways repeat unanswered commands, and the venue answers a repeated command again without
-/// executing it twice. A trader that misses a trade sees its effect in the balances of the next answer.
+/// Messages may be lost: gateways repeat unanswered commands, and the venue answers a repeated command again
+/// without executing it twice. A trader that misses a trade sees its effect in the balances of the next
+/// answer.
 #[derive(Debug)]
 pub struct Venue<B> {
     bus: B,
@@ -81,7 +82,11 @@ pub(super) fn topic(exchange: &str, kind: &str) -> Result<Topic> {
 /// On a bus with back pressure, publishers wait, so no command has to be repeated.
 pub(super) fn lossless(bus: &impl Bus) -> Options {
     let can_wait = bus.capability().back_pressure;
-    Options::new().overflow(if can_wait { Overflow::Block } else { Overflow::DropOldest })
+    Options::new().overflow(if can_wait {
+        Overflow::Block
+    } else {
+        Overflow::DropOldest
+    })
 }
 
 impl<B: Bus> Venue<B> {
@@ -94,12 +99,32 @@ impl<B: Bus> Venue<B> {
         let orders = Pattern::parse(&format!("{}.*", topic(name, ORDERS)?))?;
         let feed = |(place, symbol): (u32, &String)| {
             let of = |kind| Topic::parse(&format!("{}.{symbol}", topic(name, kind)?));
-            let quote = Quote { symbol: place, ..Quote::default() };
-            Ok(MarketData { trades: of(TRADES)?, prices: of(PRICES)?, quote, published: None })
+            let quote = Quote {
+                symbol: place,
+                ..Quote::default()
+            };
+
+            Ok(MarketData {
+                trades: of(TRADES)?,
+                prices: of(PRICES)?,
+                quote,
+                published: None,
+            })
         };
-        let feeds = (0..).zip(&exchange.setup().symbols).map(feed).collect::<Result<_>>()?;
+
+        let feeds = (0..)
+            .zip(&exchange.setup().symbols)
+            .map(feed)
+            .collect::<Result<_>>()?;
         let orders = bus.subscribe(&orders, lossless(&bus)).await?;
-        Ok(Self { bus, name: name.to_owned(), exchange, orders, feeds })
+
+        Ok(Self {
+            bus,
+            name: name.to_owned(),
+            exchange,
+            orders,
+            feeds,
+        })
     }
 
     /// Waits for commands and executes them; `None` when the bus was closed.
@@ -115,11 +140,13 @@ impl<B: Bus> Venue<B> {
                 Event::Lagged(_) | Event::Gap(_) => {}
                 Event::Closed => return None,
             }
+
             match self.orders.try_next().filter(|_| left > 0) {
                 Some(next) => event = next,
                 None => break,
             }
         }
+
         Some(batch)
     }
 
@@ -127,8 +154,8 @@ impl<B: Bus> Venue<B> {
     ///
     /// # Errors
     ///
-    /// The error of the first message that the bus did not take. The caller need not publish it again: gateways repeat
-    /// unanswered commands.
+    /// The error of the first message that the bus did not take. The caller need not publish it again:
+    /// gateways repeat unanswered commands.
     pub async fn tell(&mut self, batch: Batch) -> Result<()> {
         let mut trades = vec![Vec::new(); self.feeds.len()];
         for event in &batch.events {
@@ -140,15 +167,25 @@ impl<B: Bus> Venue<B> {
                 trade.write(trades);
             }
         }
-        let answers = batch.answers.into_iter().map(|(topic, answers)| Message::new(&topic, answers));
-        let trades = self.feeds.iter().zip(trades).filter(|(_, trades)| !trades.is_empty());
+
+        let answers = batch
+            .answers
+            .into_iter()
+            .map(|(topic, answers)| Message::new(&topic, answers));
+
+        let trades = self
+            .feeds
+            .iter()
+            .zip(trades)
+            .filter(|(_, trades)| !trades.is_empty());
+
         let trades = trades.map(|(feed, trades)| Message::new(&feed.trades, trades));
         let messages = answers.chain(trades).collect();
         self.bus.publish_batch(messages).await.into_iter().collect()
     }
 
-    /// Publishes the prices that changed since the last call, or all prices if `all` is set. Publish all regularly, so
-    /// that a reader that missed a price does not keep an old one for long.
+    /// Publishes the prices that changed since the last call, or all prices if `all` is set. Publish all
+    /// regularly, so that a reader that missed a price does not keep an old one for long.
     ///
     /// # Errors
     ///
@@ -156,12 +193,17 @@ impl<B: Bus> Venue<B> {
     pub async fn quote(&mut self, all: bool) -> Result<()> {
         let mut messages = Vec::new();
         for feed in &mut self.feeds {
-            self.exchange.book(feed.quote.symbol).iter().for_each(|book| feed.quote.look(book));
+            self.exchange
+                .book(feed.quote.symbol)
+                .iter()
+                .for_each(|book| feed.quote.look(book));
+
             if all || feed.published != Some(feed.quote) {
                 feed.published = Some(feed.quote);
                 messages.push(Message::new(&feed.prices, feed.quote.encode()));
             }
         }
+
         if messages.is_empty() {
             return Ok(());
         }
@@ -186,21 +228,37 @@ impl<B: Bus> Venue<B> {
     }
 
     fn take(&mut self, message: &Message, batch: &mut Batch) {
-        let commands = message.payload().strip_prefix(&[VERSION]).and_then(Command::read_all);
+        let commands = message
+            .payload()
+            .strip_prefix(&[VERSION])
+            .and_then(Command::read_all);
         let gateway = message.topic().tokens().next_back().unwrap_or_default();
         let answers =
             topic(&self.name, ANSWERS).and_then(|topic| Topic::parse(&format!("{topic}.{gateway}")));
+
         // Messages in another format get no answer.
-        let (Some(commands), Ok(answers)) = (commands, answers) else { return };
+        let (Some(commands), Ok(answers)) = (commands, answers) else {
+            return;
+        };
+
         let answers = batch.answers.entry(answers).or_insert_with(|| vec![VERSION]);
         for command in commands {
-            let (events, feeds) = (&mut batch.events, &mut self.feeds);
+            let events = &mut batch.events;
+            let feeds = &mut self.feeds;
+
             let reply = self.exchange.apply(&command, |trade| {
-                let Trade { symbol, price, quantity, .. } = trade;
+                let Trade {
+                    symbol,
+                    price,
+                    quantity,
+                    ..
+                } = trade;
+
                 let quote = &mut feeds[symbol as usize].quote;
                 (quote.last, quote.volume) = (price, quote.volume + u64::from(quantity));
                 events.push(Happened::Trade(trade));
             });
+
             match reply {
                 Reply::New(answer) => {
                     journal::note(&command, &mut batch.journal);

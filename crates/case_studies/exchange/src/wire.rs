@@ -1,5 +1,5 @@
-//! The binary encoding of commands, answers, trades and quotes: numbers in groups of seven bits, the lowest first
-//! (LEB128).
+//! The binary encoding of commands, answers, trades and quotes: numbers in groups of seven bits, the lowest
+//! first (LEB128).
 
 use super::{
     accounts::Balance,
@@ -48,15 +48,18 @@ impl Wire for u64 {
         for shift in (0..Self::BITS).step_by(7) {
             let (byte, rest) = from.split_first().ok_or(Unreadable::Short)?;
             *from = rest;
+
             let bits = Self::from(byte & 0x7f);
             if bits << shift >> shift != bits {
                 return Err(Unreadable::Wrong);
             }
+
             number |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(number);
             }
         }
+
         Err(Unreadable::Wrong)
     }
 }
@@ -88,7 +91,10 @@ impl Wire for Balance {
     }
 
     fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
-        Ok(Self { free: u64::read(from)?, held: u64::read(from)? })
+        Ok(Self {
+            free: u64::read(from)?,
+            held: u64::read(from)?,
+        })
     }
 }
 
@@ -119,9 +125,14 @@ impl Wire for Command {
         self.trader.write(out);
         self.number.write(out);
         self.symbol.write(out);
+
         match self.action {
             Action::Place(order) => order.write(out),
-            Action::Replace { order, price, quantity } => {
+            Action::Replace {
+                order,
+                price,
+                quantity,
+            } => {
                 out.push(REPLACE);
                 order.write(out);
                 price.write(out);
@@ -136,7 +147,10 @@ impl Wire for Command {
     }
 
     fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
-        let (trader, number, symbol) = (u32::read(from)?, u64::read(from)?, u32::read(from)?);
+        let trader = u32::read(from)?;
+        let number = u64::read(from)?;
+        let symbol = u32::read(from)?;
+
         let action = match u8::read(from)? {
             REPLACE => Action::Replace {
                 order: OrderId::read(from)?,
@@ -147,7 +161,13 @@ impl Wire for Command {
             RESUME => Action::Resume,
             tag => Action::Place(read_order(tag, from)?),
         };
-        Ok(Self { trader, number, symbol, action })
+
+        Ok(Self {
+            trader,
+            number,
+            symbol,
+            action,
+        })
     }
 }
 
@@ -171,16 +191,28 @@ impl Wire for Order {
 
 /// Reads what follows the tag of an order.
 fn read_order(tag: u8, from: &mut &[u8]) -> Result<Order, Unreadable> {
-    let (side, kind) = (one_of(&SIDES, tag / 5)?, one_of(Kind::ALL, tag % 5)?);
-    Ok(Order { side, kind, price: u32::read(from)?, quantity: u32::read(from)? })
+    let side = one_of(&SIDES, tag / 5)?;
+    let kind = one_of(Kind::ALL, tag % 5)?;
+
+    Ok(Order {
+        side,
+        kind,
+        price: u32::read(from)?,
+        quantity: u32::read(from)?,
+    })
 }
 
 impl Wire for Answer {
     fn write(&self, out: &mut Vec<u8>) {
         self.trader.write(out);
         self.number.write(out);
+
         match self.outcome {
-            Outcome::Placed(Placed { filled, value, resting }) => {
+            Outcome::Placed(Placed {
+                filled,
+                value,
+                resting,
+            }) => {
                 out.push(if resting.is_some() { RESTING } else { PLACED });
                 filled.write(out);
                 value.write(out);
@@ -192,21 +224,44 @@ impl Wire for Answer {
             }
             Outcome::Refused(refusal) => out.push(REFUSED + refusal as u8),
         }
-        [self.cash, self.shares].iter().for_each(|balance| balance.write(out));
+
+        [self.cash, self.shares]
+            .iter()
+            .for_each(|balance| balance.write(out));
     }
 
     fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
-        let (trader, number) = (u32::read(from)?, u64::read(from)?);
+        let trader = u32::read(from)?;
+        let number = u64::read(from)?;
+
         let outcome = match u8::read(from)? {
             CANCELLED => Outcome::Cancelled(u32::read(from)?),
             tag @ (PLACED | RESTING) => {
-                let (filled, value) = (u32::read(from)?, u64::read(from)?);
-                let resting = if tag == RESTING { Some(OrderId::read(from)?) } else { None };
-                Outcome::Placed(Placed { filled, value, resting })
+                let filled = u32::read(from)?;
+                let value = u64::read(from)?;
+
+                let resting = if tag == RESTING {
+                    Some(OrderId::read(from)?)
+                } else {
+                    None
+                };
+
+                Outcome::Placed(Placed {
+                    filled,
+                    value,
+                    resting,
+                })
             }
             refusal => Outcome::Refused(one_of(Refusal::ALL, refusal - REFUSED)?),
         };
-        Ok(Self { trader, number, outcome, cash: Balance::read(from)?, shares: Balance::read(from)? })
+
+        Ok(Self {
+            trader,
+            number,
+            outcome,
+            cash: Balance::read(from)?,
+            shares: Balance::read(from)?,
+        })
     }
 }
 
@@ -237,9 +292,11 @@ mod tests {
     fn survives<T: Wire + PartialEq + std::fmt::Debug>(value: T) {
         let mut bytes = Vec::new();
         value.write(&mut bytes);
+
         for len in 0..bytes.len() {
             assert_eq!(T::read(&mut &bytes[..len]), Err(Unreadable::Short), "{value:?}");
         }
+
         let mut rest = &bytes[..];
         assert_eq!(T::read(&mut rest), Ok(value));
         assert!(rest.is_empty());
@@ -250,32 +307,84 @@ mod tests {
         for number in [0, 1, 127, 128, 1 << 35, u64::MAX] {
             survives(number);
         }
+
         let order = OrderId(5 << 32 | 9);
         let actions = SIDES.iter().flat_map(|side| {
-            let order = move |kind: &Kind| Order { side: *side, kind: *kind, price: 300, quantity: u32::MAX };
+            let order = move |kind: &Kind| Order {
+                side: *side,
+                kind: *kind,
+                price: 300,
+                quantity: u32::MAX,
+            };
+
             Kind::ALL.iter().map(move |kind| Action::Place(order(kind)))
         });
-        let more = [Action::Replace { order, price: 1, quantity: 2 }, Action::Cancel(order), Action::Resume];
+
+        let more = [
+            Action::Replace {
+                order,
+                price: 1,
+                quantity: 2,
+            },
+            Action::Cancel(order),
+            Action::Resume,
+        ];
+
         for action in actions.chain(more) {
-            survives(Command { trader: 1_999, number: 1 << 40, symbol: 3, action });
+            survives(Command {
+                trader: 1_999,
+                number: 1 << 40,
+                symbol: 3,
+                action,
+            });
         }
-        let placed = [None, Some(order)]
-            .map(|resting| Outcome::Placed(Placed { filled: 7, value: u64::MAX, resting }));
+
+        let placed = [None, Some(order)].map(|resting| {
+            Outcome::Placed(Placed {
+                filled: 7,
+                value: u64::MAX,
+                resting,
+            })
+        });
+
         let refused = Refusal::ALL.iter().copied().map(Outcome::Refused);
         for outcome in placed.into_iter().chain([Outcome::Cancelled(9)]).chain(refused) {
-            let balance = Balance { free: 1, held: 1 << 50 };
-            survives(Answer { trader: 7, number: 8, outcome, cash: balance, shares: Balance::default() });
+            let balance = Balance {
+                free: 1,
+                held: 1 << 50,
+            };
+
+            survives(Answer {
+                trader: 7,
+                number: 8,
+                outcome,
+                cash: balance,
+                shares: Balance::default(),
+            });
         }
+
         for side in SIDES {
-            survives(Trade { symbol: 1, side, order, price: 77, quantity: 78 });
+            survives(Trade {
+                symbol: 1,
+                side,
+                order,
+                price: 77,
+                quantity: 78,
+            });
         }
     }
 
     #[test]
     fn what_is_none_of_ours_is_refused() {
         assert_eq!(u64::read(&mut &[0xff; 10][..]), Err(Unreadable::Wrong));
-        assert_eq!(u32::read(&mut &[0xff, 0xff, 0xff, 0xff, 0x7f][..]), Err(Unreadable::Wrong));
-        assert_eq!(Command::read(&mut &[1, 1, 1, 13, 1, 1][..]), Err(Unreadable::Wrong));
+        assert_eq!(
+            u32::read(&mut &[0xff, 0xff, 0xff, 0xff, 0x7f][..]),
+            Err(Unreadable::Wrong)
+        );
+        assert_eq!(
+            Command::read(&mut &[1, 1, 1, 13, 1, 1][..]),
+            Err(Unreadable::Wrong)
+        );
         assert_eq!(Answer::read(&mut &[1, 1, 200][..]), Err(Unreadable::Wrong));
     }
 }

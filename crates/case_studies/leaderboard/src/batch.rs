@@ -1,6 +1,7 @@
 use backends::{Error, Result};
 
-/// The highest total of a participant, and the lowest with a minus sign: 2^53 - 1, which is exact in JSON and on Redis.
+/// The highest total of a participant, and the lowest with a minus sign: 2^53 - 1, which is exact in JSON and
+/// on Redis.
 pub const HIGHEST_TOTAL: i64 = (1 << 53) - 1;
 
 /// Points for a participant.
@@ -14,7 +15,8 @@ pub struct Entry<'a> {
     pub name: Option<&'a str>,
 }
 
-/// Points for up to 10,000 participants, which a board counts in one step. A participant may occur several times.
+/// Points for up to 10,000 participants, which a board counts in one step. A participant may occur several
+/// times.
 ///
 /// ```
 /// use leaderboard::{Batch, Entry};
@@ -45,8 +47,8 @@ impl Batch {
     ///
     /// # Errors
     ///
-    /// `Invalid` for an empty or long id, a long name, control characters in them, too many points, and an entry beyond
-    /// [`MOST`](Self::MOST).
+    /// `Invalid` for an empty or long id, a long name, control characters in them, too many points, and an
+    /// entry beyond [`MOST`](Self::MOST).
     #[inline]
     pub fn push(&mut self, entry: Entry<'_>) -> Result<()> {
         if self.len == Self::MOST {
@@ -101,6 +103,7 @@ pub(super) fn entries(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (id, rest) = rest.split_at_checked((*id).into())?;
         let (name, rest) = rest.split_at_checked((*name).into())?;
         bytes = rest;
+
         let name = str::from_utf8(name).ok()?;
         Some(Entry {
             id: str::from_utf8(id).ok()?,
@@ -116,6 +119,7 @@ pub(super) fn check_id(id: &str) -> Result<()> {
     if (1..=ID).contains(&id.len()) && !has_control(id) && id != "." && id != ".." {
         return Ok(());
     }
+
     Err(Error::never(format!(
         "{id:?} is not a valid id of a participant: 1 to {ID} bytes without control characters"
     )))
@@ -123,15 +127,21 @@ pub(super) fn check_id(id: &str) -> Result<()> {
 
 fn check(entry: &Entry<'_>) -> Result<()> {
     check_id(entry.id)?;
+
     if let Some(name) = entry.name.filter(|name| name.len() > NAME || has_control(name)) {
         let text = format!(
             "{name:?} is not a valid name of a participant: up to {NAME} bytes without control characters"
         );
         return Err(Error::never(text));
     }
+
     if !(-HIGHEST_TOTAL..=HIGHEST_TOTAL).contains(&entry.points) {
-        return Err(Error::never(format!("{} points are too many: up to {HIGHEST_TOTAL}", entry.points)));
+        return Err(Error::never(format!(
+            "{} points are too many: up to {HIGHEST_TOTAL}",
+            entry.points
+        )));
     }
+
     Ok(())
 }
 

@@ -15,7 +15,10 @@ pub(super) enum Command<'a> {
     /// Removes a board.
     Remove,
     /// Reports points, as [`entries`](super::batch::entries) reads them.
-    Report { request: Option<RequestId>, points: &'a [u8] },
+    Report {
+        request: Option<RequestId>,
+        points: &'a [u8],
+    },
     /// Removes a participant from the present season.
     RemoveParticipant(&'a str),
 }
@@ -29,7 +32,10 @@ pub(super) struct RequestId {
 
 impl RequestId {
     pub(super) fn new(id: &str, points: &Batch) -> Self {
-        Self { id: xxh3_128(id.as_bytes()), content: xxh3_64(points.as_bytes()) }
+        Self {
+            id: xxh3_128(id.as_bytes()),
+            content: xxh3_64(points.as_bytes()),
+        }
     }
 }
 
@@ -38,16 +44,26 @@ const VERSION: u8 = 1;
 impl<'a> Command<'a> {
     /// The stored form. `board` and ids have at most 255 bytes.
     pub(super) fn write(&self, board: &str, now: Time) -> Vec<u8> {
-        let points = if let Self::Report { points, .. } = self { points.len() } else { 0 };
-        let mut writer = Writer { bytes: Vec::with_capacity(points + 256) };
+        let points = if let Self::Report { points, .. } = self {
+            points.len()
+        } else {
+            0
+        };
+
+        let mut writer = Writer {
+            bytes: Vec::with_capacity(points + 256),
+        };
+
         let kind = match self {
             Self::Save(_) => 0,
             Self::Remove => 1,
             Self::Report { .. } => 2,
             Self::RemoveParticipant(_) => 3,
         };
+
         writer.bytes.extend([VERSION, kind]);
         writer.text(board).number(now.as_nanos());
+
         match self {
             Self::Save(settings) => writer.settings(settings),
             Self::Remove => {}
@@ -62,6 +78,7 @@ impl<'a> Command<'a> {
                 writer.text(id);
             }
         }
+
         writer.bytes
     }
 
@@ -71,18 +88,30 @@ impl<'a> Command<'a> {
         if reader.byte()? != VERSION {
             return None;
         }
+
         let kind = reader.byte()?;
-        let (board, now) = (reader.text()?, Time::from_nanos(reader.number()?));
+        let board = reader.text()?;
+        let now = Time::from_nanos(reader.number()?);
+
         let command = match kind {
             0 => Self::Save(reader.settings()?),
             1 => Self::Remove,
             2 => {
-                let request = if reader.byte()? == 0 { None } else { Some(reader.request()?) };
-                Self::Report { request, points: reader.0 }
+                let request = if reader.byte()? == 0 {
+                    None
+                } else {
+                    Some(reader.request()?)
+                };
+
+                Self::Report {
+                    request,
+                    points: reader.0,
+                }
             }
             3 => Self::RemoveParticipant(reader.text()?),
             _ => return None,
         };
+
         Some((command, board, now))
     }
 }
@@ -107,7 +136,13 @@ impl Writer {
     }
 
     pub(super) fn settings(&mut self, settings: &Settings) {
-        let Settings { title, scoring, season_ends, season_length } = settings;
+        let Settings {
+            title,
+            scoring,
+            season_ends,
+            season_length,
+        } = settings;
+
         self.text(title).bytes.push(u8::from(*scoring == Scoring::Sum));
         let length = season_length.map_or(0, |length| u64::try_from(length.as_nanos()).unwrap_or(u64::MAX));
         self.number(season_ends.map_or(0, Time::as_nanos)).number(length);
@@ -146,8 +181,15 @@ impl<'a> Reader<'a> {
 
     pub(super) fn settings(&mut self) -> Option<Settings> {
         let title = self.text()?.into();
-        let scoring = if self.byte()? == 0 { Scoring::Highest } else { Scoring::Sum };
-        let (ends, length) = (self.number()?, self.number()?);
+        let scoring = if self.byte()? == 0 {
+            Scoring::Highest
+        } else {
+            Scoring::Sum
+        };
+
+        let ends = self.number()?;
+        let length = self.number()?;
+
         Some(Settings {
             title,
             scoring,
@@ -157,6 +199,9 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn request(&mut self) -> Option<RequestId> {
-        Some(RequestId { id: u128::from_le_bytes(self.take()?), content: self.number()? })
+        Some(RequestId {
+            id: u128::from_le_bytes(self.take()?),
+            content: self.number()?,
+        })
     }
 }

@@ -1,35 +1,40 @@
-//! Counts the participants with more than a given number of points: a counter for each number of points, and sums over
-//! blocks of these counters.
+//! Counts the participants with more than a given number of points: a counter for each number of points, and
+//! sums over blocks of these counters.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Each block sums 256 counters of the level below.
 const BITS: u32 = 8;
 
-/// A count takes at most a few hundred additions. A change of points updates two counters, or up to six if it crosses
-/// blocks.
+/// A count takes at most a few hundred additions. A change of points updates two counters, or up to six if it
+/// crosses blocks.
 #[derive(Debug)]
 pub(super) struct Counts {
-    /// Counters by points, by 256 points, and by 65,536 points. During a change, a counter may be one below zero, which
-    /// wraps.
+    /// Counters by points, by 256 points, and by 65,536 points. During a change, a counter may be one below
+    /// zero, which wraps.
     levels: [Box<[AtomicU32]>; 3],
 }
 
 impl Counts {
-    /// Counters for up to `highest` points; `None` if there is not enough memory. The system allocates the memory as it
-    /// is used.
+    /// Counters for up to `highest` points; `None` if there is not enough memory. The system allocates the
+    /// memory as it is used.
     pub(super) fn new(highest: u32) -> Option<Self> {
         let level = |number: u32| {
             let len = (highest >> (BITS * number)) as usize + 1;
             bytemuck::allocation::try_zeroed_slice_box(len).ok()
         };
-        Some(Self { levels: [level(0)?, level(1)?, level(2)?] })
+
+        Some(Self {
+            levels: [level(0)?, level(1)?, level(2)?],
+        })
     }
 
     /// Moves a participant from `from` points to `to` points; zero means none.
     pub(super) fn change(&self, from: u32, to: u32) {
         for (number, level) in (0..).zip(&self.levels) {
-            let (from_block, to_block) = (from >> (BITS * number), to >> (BITS * number));
+            let from_block = from >> (BITS * number);
+            let to_block = to >> (BITS * number);
+
             if from > 0 {
                 if from_block == to_block {
                     // The sums above are equal too.
@@ -37,6 +42,7 @@ impl Counts {
                 }
                 level[from_block as usize].fetch_sub(1, Ordering::Relaxed);
             }
+
             level[to_block as usize].fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -47,12 +53,19 @@ impl Counts {
         let mut from = points as usize + 1;
         for (number, level) in self.levels.iter().enumerate() {
             // Sums to the end of the block; the level above covers the rest.
-            let end =
-                if number + 1 < self.levels.len() { from.next_multiple_of(1 << BITS) } else { level.len() };
+            let end = if number + 1 < self.levels.len() {
+                from.next_multiple_of(1 << BITS)
+            } else {
+                level.len()
+            };
+
             let counted = level.get(from..end.min(level.len())).unwrap_or_default();
-            sum = counted.iter().fold(sum, |sum, count| sum.wrapping_add(count.load(Ordering::Relaxed)));
+            sum = counted
+                .iter()
+                .fold(sum, |sum, count| sum.wrapping_add(count.load(Ordering::Relaxed)));
             from = end >> BITS;
         }
+
         // A concurrent change can make the sum negative.
         u64::try_from(sum.cast_signed()).unwrap_or(0)
     }

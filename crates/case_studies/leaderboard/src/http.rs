@@ -63,13 +63,21 @@ impl Service {
     /// Serves these boards.
     #[must_use]
     pub fn new(boards: Arc<dyn DynStore>, access: Access) -> Self {
-        Self { boards, access, clock: Arc::new(WallClock), live: Mutex::default() }
+        Self {
+            boards,
+            access,
+            clock: Arc::new(WallClock),
+            live: Mutex::default(),
+        }
     }
 
     /// Sets the clock that ends seasons. The default is the wall clock.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
-        Self { clock: Arc::new(clock), ..self }
+        Self {
+            clock: Arc::new(clock),
+            ..self
+        }
     }
 
     /// The router. It needs the addresses of clients: serve it with
@@ -79,9 +87,16 @@ impl Service {
         let operated = Router::new()
             .route("/", get(pages::home).post(pages::create))
             .route("/boards", get(api::list))
-            .route("/boards/{board}", get(api::board).put(api::save).delete(api::remove))
-            .route("/boards/{board}/participants/{id}", get(api::participant).delete(api::remove_participant))
+            .route(
+                "/boards/{board}",
+                get(api::board).put(api::save).delete(api::remove),
+            )
+            .route(
+                "/boards/{board}/participants/{id}",
+                get(api::participant).delete(api::remove_participant),
+            )
             .route("/boards/{board}/events", get(pages::events));
+
         let written = Router::new().route("/boards/{board}/points", post(api::report));
         access
             .guard(operated, Role::Read, Role::Operate)
@@ -91,7 +106,10 @@ impl Service {
             .merge(access.login("Leaderboards"))
             .fallback(async || Problem::not_found("there is no such page"))
             .method_not_allowed_fallback(async || {
-                Problem::new(StatusCode::METHOD_NOT_ALLOWED, "see /openapi.json for the methods of this path")
+                Problem::new(
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    "see /openapi.json for the methods of this path",
+                )
             })
             .with_state(Arc::new(self))
     }
@@ -111,8 +129,10 @@ impl Service {
         if let Some(live) = open.get(&board.name) {
             return live.events();
         }
+
         let live = Live::new();
         open.insert(board.name.clone(), live.clone());
+
         // The first browser follows before the task looks for browsers.
         let events = live.events();
         tokio::spawn(keep_live(Arc::downgrade(self), board.name.clone(), live));
@@ -143,6 +163,7 @@ async fn keep_live(service: Weak<Service>, board: Box<str>, live: Live) {
             // The pages resume once the storage answers.
             Err(_) => {}
         }
+
         {
             let mut open = service.live.lock();
             if live.viewers() == 0 {
@@ -150,6 +171,7 @@ async fn keep_live(service: Weak<Service>, board: Box<str>, live: Live) {
                 return;
             }
         }
+
         drop(service);
         tokio::time::sleep(LIVE).await;
     }
@@ -158,9 +180,13 @@ async fn keep_live(service: Weak<Service>, board: Box<str>, live: Live) {
 /// Reads the body of a request.
 async fn body(request: Request) -> Result<axum::body::Bytes, Problem> {
     const MOST: usize = 8 << 20;
+
     let body = axum::body::to_bytes(request.into_body(), MOST).await;
     body.map_err(|_| {
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "a request has at most 8 MiB, and must arrive completely")
+        Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "a request has at most 8 MiB, and must arrive completely",
+        )
     })
 }
 
@@ -183,16 +209,19 @@ fn reason(error: &Error) -> String {
     text.strip_suffix(" (invalid)").map(str::to_owned).unwrap_or(text)
 }
 
-/// Says that a response depends on the header `Accept`: the same URL is a page for browsers, and JSON for programs.
+/// Says that a response depends on the header `Accept`: the same URL is a page for browsers, and JSON for
+/// programs.
 fn negotiated(response: Response) -> Response {
     with_header(response, header::VARY, "accept")
 }
 
 /// A page for a browser, and `application/problem+json` for a program.
 fn finish(is_page: bool, service: &Service, answer: Answer) -> Response {
-    answer.unwrap_or_else(
-        |problem| {
-            if is_page { pages::problem(service, &problem) } else { problem.into_response() }
-        },
-    )
+    answer.unwrap_or_else(|problem| {
+        if is_page {
+            pages::problem(service, &problem)
+        } else {
+            problem.into_response()
+        }
+    })
 }

@@ -16,7 +16,10 @@ impl Id {
         match bytes.get_mut(..id.len()) {
             Some(short) => {
                 short.copy_from_slice(id.as_bytes());
-                Self::Short { len: id.len() as u8, bytes }
+                Self::Short {
+                    len: id.len() as u8,
+                    bytes,
+                }
             }
             None => Self::Long(id.as_bytes().into()),
         }

@@ -1,7 +1,8 @@
 //! Boards on Apache Kafka. Feature `kafka`.
 //!
-//! The boards called `shop` are the topic `shop.leaderboard1`, which has one partition. A record is a command, and every process
-//! applies all commands in their order. `log.rs` describes the records, and how old ones are deleted.
+//! The boards called `shop` are the topic `shop.leaderboard1`, which has one partition. A record is a
+//! command, and every process applies all commands in their order. `log.rs` describes the records, and how
+//! old ones are deleted.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -47,14 +48,16 @@ const PART: usize = 1_000_000;
 /// The reader looks for records after this time, even if the driver reports none.
 const REST: Duration = Duration::from_millis(100);
 
-/// Stores boards on Kafka, for any number of processes. Each of them keeps all boards in memory. Clones share them.
+/// Stores boards on Kafka, for any number of processes. Each of them keeps all boards in memory. Clones share
+/// them.
 ///
-/// A report returns once it is stored and this process has applied it. Other processes apply it a moment later. If the brokers are
-/// down, boards can be read, and reports fail.
+/// A report returns once it is stored and this process has applied it. Other processes apply it a moment
+/// later. If the brokers are down, boards can be read, and reports fail.
 ///
-/// A new process reads the topic first. The processes keep it short: after 64 MB of reports, one of them adds a copy of all boards and
-/// deletes the records before it, for which it needs the right to delete records. A report whose record is deleted before its own process
-/// has read it ends with an ambiguous `Timeout`. Repeat it with the same request id.
+/// A new process reads the topic first. The processes keep it short: after 64 MB of reports, one of them adds
+/// a copy of all boards and deletes the records before it, for which it needs the right to delete records. A
+/// report whose record is deleted before its own process has read it ends with an ambiguous `Timeout`. Repeat
+/// it with the same request id.
 ///
 /// Acknowledged points survive what the replicas of the topic survive: use `min.insync.replicas=2`.
 #[derive(Clone)]
@@ -71,13 +74,14 @@ struct Inner {
 }
 
 impl KafkaStore {
-    /// Opens the boards with this name, and reads the topic, however long that takes. Creates the topic if it does not exist. Needs a
-    /// Tokio runtime with timers.
+    /// Opens the boards with this name, and reads the topic, however long that takes. Creates the topic if it
+    /// does not exist. Needs a Tokio runtime with timers.
     ///
     /// # Errors
     ///
     /// - `Invalid` if the name has characters other than letters, digits, dots, dashes and underscores.
-    /// - `Config` if the topic exists with several partitions, or with settings by which it would lose or refuse records.
+    /// - `Config` if the topic exists with several partitions, or with settings by which it would lose or
+    ///   refuse records.
     /// - `Corrupt` for records of another origin or of a later release, and if records are missing.
     /// - `Timeout` if no record arrives for the request time-out.
     /// - The errors of the brokers.
@@ -88,13 +92,22 @@ impl KafkaStore {
     pub async fn open(kafka: Kafka, name: &str) -> Result<Self> {
         let invalid = |text: String| Error::new(ErrorKind::Invalid, BACKEND, "open", text);
         check_name("boards", name).map_err(invalid)?;
+
         if name.contains(':') {
             return Err(invalid(format!(
                 "{name:?} is not a valid name of boards on Kafka, whose topics have no colons"
             )));
         }
+
         let topic = format!("{name}.leaderboard1");
-        Topic { kafka: &kafka, op: "open", name: &topic }.open_log("boards", LONGEST).await?;
+        Topic {
+            kafka: &kafka,
+            op: "open",
+            name: &topic,
+        }
+        .open_log("boards", LONGEST)
+        .await?;
+
         Self::on(kafka, topic).await
     }
 
@@ -105,12 +118,16 @@ impl KafkaStore {
             .set("enable.idempotence", "true")
             // With more requests in flight, a new partition can lose records.
             .set("max.in.flight.requests.per.connection", "1")
-            .set("message.timeout.ms", kafka.request_deadline().as_millis().max(1).to_string())
+            .set(
+                "message.timeout.ms",
+                kafka.request_deadline().as_millis().max(1).to_string(),
+            )
             .set("message.max.bytes", LONGEST.to_string())
             .set("linger.ms", "0")
             .set("reconnect.backoff.max.ms", "1000")
             // A deleted topic must not be created again without the settings that keep its records.
             .set("allow.auto.create.topics", "false");
+
         let inner = Arc::new(Inner {
             producer: Producer::new(config)?,
             log: Mutex::default(),
@@ -119,22 +136,27 @@ impl KafkaStore {
             kafka,
             topic: topic.into(),
         });
+
         let (first, end) = inner.ends("open").await?;
         if first > 0 && first == end {
             let text = format!("all records of the topic {} have been deleted", inner.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "open", text));
         }
+
         let arrived = Arc::new(Notify::new());
         let notify = Arc::clone(&arrived);
         let first = Offset::Offset(first.cast_signed());
-        let fetched = inner.topic("open").read_from(first, &[], move || notify.notify_one())?;
+        let fetched = inner
+            .topic("open")
+            .read_from(first, &[], move || notify.notify_one())?;
+
         tokio::spawn(follow(Arc::downgrade(&inner), fetched, arrived));
         inner.catch_up("open").await?;
         Ok(Self(inner))
     }
 
-    /// Adds a copy of all boards to the topic, and deletes the records before it. The boards do this themselves when the copy is
-    /// smaller than these records.
+    /// Adds a copy of all boards to the topic, and deletes the records before it. The boards do this
+    /// themselves when the copy is smaller than these records.
     ///
     /// # Errors
     ///
@@ -163,18 +185,25 @@ impl KafkaStore {
 
 impl Inner {
     fn topic(&self, op: &'static str) -> Topic<'_> {
-        Topic { kafka: &self.kafka, op, name: &self.topic }
+        Topic {
+            kafka: &self.kafka,
+            op,
+            name: &self.topic,
+        }
     }
 
     /// Fails if the topic cannot be read any further.
     fn check(&self, op: &'static str) -> Result<()> {
         let failure = self.failure.get();
-        failure.map_or(Ok(()), |text| Err(Error::new(ErrorKind::Corrupt, BACKEND, op, &**text)))
+        failure.map_or(Ok(()), |text| {
+            Err(Error::new(ErrorKind::Corrupt, BACKEND, op, &**text))
+        })
     }
 
     /// The offset of the first record, and the one after the last.
     async fn ends(&self, op: &'static str) -> Result<(u64, u64)> {
-        let (driver, deadline) = (self.producer.driver(op)?, self.kafka.request_deadline());
+        let driver = self.producer.driver(op)?;
+        let deadline = self.kafka.request_deadline();
         let topic = self.topic.clone();
         let ask = move || driver.client().fetch_watermarks(&topic, 0, deadline);
         let (first, end) = blocking(op, ask).await.map_err(Error::of_read)?;
@@ -191,22 +220,29 @@ impl Inner {
                 let text = format!("the topic {} was created again, or has lost records", self.topic);
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
+
             let now = loop {
                 self.check(op)?;
                 let now = *progress.borrow_and_update();
                 if now.read >= end {
                     break now;
                 }
-                if timeout(self.kafka.request_deadline(), progress.changed()).await.is_err() {
+
+                if timeout(self.kafka.request_deadline(), progress.changed())
+                    .await
+                    .is_err()
+                {
                     let error = Error::new(ErrorKind::Timeout, BACKEND, op, "no record arrives");
                     return Err(error.of_read());
                 }
             };
+
             if now.gap.is_none() {
                 return Ok(());
             }
-            // Records are deleted only after a complete copy. If the gap was known before the request for the end, the copy
-            // precedes that end.
+
+            // Records are deleted only after a complete copy. If the gap was known before the request for the
+            // end, the copy precedes that end.
             if now.gap == before.gap {
                 self.fail(format!("records of the topic {} have been deleted", self.topic));
             }
@@ -222,9 +258,15 @@ impl Inner {
     /// Stores a record.
     async fn store(&self, op: &'static str, key: Key, value: &[u8]) -> Result<()> {
         let key = key.write();
-        let record = FutureRecord::to(&self.topic).partition(0).key(&key[..]).payload(value);
+        let record = FutureRecord::to(&self.topic)
+            .partition(0)
+            .key(&key[..])
+            .payload(value);
+
         match self.producer.send(op, record).await?.await {
-            Ok(Ok(delivery)) => confirmed(delivery.offset).map(drop).map_err(|error| kafka_error(op, error)),
+            Ok(Ok(delivery)) => confirmed(delivery.offset)
+                .map(drop)
+                .map_err(|error| kafka_error(op, error)),
             Ok(Err((error, _))) => Err(kafka_error(op, error)),
             Err(_) => Err(closed(op)),
         }
@@ -232,15 +274,19 @@ impl Inner {
 
     /// Stores a record, and waits until this process has applied it. `key` gets the number of the call.
     async fn call(&self, op: &'static str, key: fn(u64) -> Key, value: &[u8]) -> Result<Answer> {
-        let (call, (caller, answer)) = (RandomState::new().hash_one(0_u64), oneshot::channel());
+        let call = RandomState::new().hash_one(0_u64);
+        let (caller, answer) = oneshot::channel();
         self.log.lock().waiting.insert(call, caller);
+
         let _waiting = Waiting { inner: self, call };
         self.check(op)?;
         self.store(op, key(call), value).await?;
+
         match timeout(self.kafka.request_deadline(), answer).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => {
-                self.check(op).map_err(|error| error.with_retry(Retry::Ambiguous))?;
+                self.check(op)
+                    .map_err(|error| error.with_retry(Retry::Ambiguous))?;
                 Err(closed(op))
             }
             Err(_) => Err(Error::new(
@@ -257,11 +303,13 @@ impl Inner {
         let Answer::Copy { mark, boards } = self.call(op, |call| Key::Mark { call }, &[]).await? else {
             return Err(Error::unlike(BACKEND, op));
         };
+
         let mut parts = 0;
         for part in boards.chunks(PART) {
             self.store(op, Key::Part { mark, number: parts }, part).await?;
             parts += 1;
         }
+
         // All parts are stored.
         self.store(op, Key::Whole { mark, parts }, &[]).await?;
         self.topic(op).cut_off(mark).await
@@ -280,6 +328,7 @@ impl Inner {
                 // The driver tries again by itself.
                 Some(_) => continue,
             }
+
             let offset = record.offset().cast_unsigned();
             let applied = self.log.lock().take(offset, record.key(), record.payload());
             match applied {
@@ -295,6 +344,7 @@ impl Inner {
                 }
             }
         }
+
         let progress = self.log.lock().progress();
         self.progress.send_replace(progress);
         (taken.iter().len() > 0).then_some(())
@@ -317,6 +367,7 @@ async fn follow(inner: Weak<Inner>, fetched: Fetched<DefaultConsumerContext>, ar
             None => _ = timeout(REST, arrived.notified()).await,
         }
     }
+
     drop_later(fetched);
 }
 
@@ -366,7 +417,10 @@ impl Journal for KafkaStore {
     }
 }
 
-backends::impl_debug!(KafkaStore { kafka: 0.kafka, topic: 0.topic });
+backends::impl_debug!(KafkaStore {
+    kafka: 0.kafka,
+    topic: 0.topic
+});
 
 #[cfg(test)]
 mod tests;

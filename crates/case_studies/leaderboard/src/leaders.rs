@@ -18,7 +18,11 @@ pub(super) struct Leaders {
 
 impl Leaders {
     pub(super) fn new(most: usize) -> Self {
-        Self { most, best: Mutex::new(Vec::with_capacity(most + 1)), last: AtomicU64::new(0) }
+        Self {
+            most,
+            best: Mutex::new(Vec::with_capacity(most + 1)),
+            last: AtomicU64::new(0),
+        }
     }
 
     /// Enters a score; returns whether the leaders changed.
@@ -34,15 +38,20 @@ impl Leaders {
     #[cold]
     fn enter(&self, score: Score) -> bool {
         let mut best = self.best.lock();
-        if let Some(place) = best.iter().position(|known| known.participant == score.participant) {
+        if let Some(place) = best
+            .iter()
+            .position(|known| known.participant == score.participant)
+        {
             if best[place] >= score {
                 return false;
             }
             best.remove(place);
         }
+
         let place = best.partition_point(|known| *known > score);
         best.insert(place, score);
         best.truncate(self.most);
+
         if let Some(last) = best.get(self.most - 1) {
             self.last.store(pack(*last), Ordering::Relaxed);
         }

@@ -1,10 +1,12 @@
 //! Leaderboards: the points of millions of participants, their ranks, and live lists of the leaders.
 //!
-//! [`open`] opens **named boards** in memory, in a folder, on Redis or on Kafka. They have seasons, participants with names, and points that
-//! add up or of which the highest count. `http` serves them, and needs the feature `http`. The [`Store`] is the contract of their
-//! backends. A process that owns its boards applies commands to a state (`state.rs`), after it has written them to a journal.
+//! [`open`] opens **named boards** in memory, in a folder, on Redis or on Kafka. They have seasons,
+//! participants with names, and points that add up or of which the highest count. `http` serves them, and
+//! needs the feature `http`. The [`Store`] is the contract of their backends. A process that owns its boards
+//! applies commands to a state (`state.rs`), after it has written them to a journal.
 //!
-//! The rest of this page is about a **single board** of participants with numbers, which takes millions of updates a second in a process:
+//! The rest of this page is about a **single board** of participants with numbers, which takes millions of
+//! updates a second in a process:
 //!
 //! | | |
 //! |---|---|
@@ -14,15 +16,15 @@
 //! | [`Podium`] | sends the leaders to followers: first all of them, then the changes |
 //! | `page` | the same in a browser; feature `http` |
 //!
-//! [`Leaderboard::raise`] stores the points of a participant, updates counters by points and by blocks of points, and
-//! compares the score with the last of the leaders, where nearly every report ends. [`Leaderboard::standing`] computes
-//! a rank from these counters.
+//! [`Leaderboard::raise`] stores the points of a participant, updates counters by points and by blocks of
+//! points, and compares the score with the last of the leaders, where nearly every report ends.
+//! [`Leaderboard::standing`] computes a rank from these counters.
 //!
-//! The highest points ever reported for a participant count. Reports may therefore be repeated and arrive in any order,
-//! and it is always safe to send them again after a time-out. To count points up, report the sum.
+//! The highest points ever reported for a participant count. Reports may therefore be repeated and arrive in
+//! any order, and it is always safe to send them again after a time-out. To count points up, report the sum.
 //!
-//! Among equal points, the participant with the higher number is ahead, on every backend. Equal points share a rank,
-//! and the next rank is skipped: 1, 2, 2, 4.
+//! Among equal points, the participant with the higher number is ahead, on every backend. Equal points share
+//! a rank, and the next rank is skipped: 1, 2, 2, 4.
 //!
 //! ```
 //! use leaderboard::{Leaderboard, Score, Shape, Standing};
@@ -111,8 +113,8 @@ pub trait Board: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a score that the board cannot hold, otherwise the error of the backend. It is safe to report all
-    /// scores again, also after an error that leaves the outcome open.
+    /// `Invalid` for a score that the board cannot hold, otherwise the error of the backend. It is safe to
+    /// report all scores again, also after an error that leaves the outcome open.
     ///
     /// # Cancel safety
     ///

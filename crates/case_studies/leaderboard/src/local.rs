@@ -43,12 +43,18 @@ impl<J: Journal> Store for J {
     async fn save(&self, board: &str, settings: &Settings, now: Time) -> Result<bool> {
         check_board(board)?;
         settings.check(now)?;
-        done(self.execute("save", Command::Save(settings.clone()).write(board, now)).await)
+        done(
+            self.execute("save", Command::Save(settings.clone()).write(board, now))
+                .await,
+        )
     }
 
     async fn remove(&self, board: &str) -> Result<bool> {
         check_board(board)?;
-        done(self.execute("remove", Command::Remove.write(board, Time::default())).await)
+        done(
+            self.execute("remove", Command::Remove.write(board, Time::default()))
+                .await,
+        )
     }
 
     async fn boards(&self, after: &str, most: usize, now: Time) -> Result<Vec<BoardInfo>> {
@@ -68,7 +74,13 @@ impl<J: Journal> Store for J {
     ) -> Result<Reported> {
         check_board(board)?;
         let request = request.map(|id| RequestId::new(id, points));
-        let command = Command::Report { request, points: points.as_bytes() }.write(board, now);
+
+        let command = Command::Report {
+            request,
+            points: points.as_bytes(),
+        }
+        .write(board, now);
+
         match self.execute("report", command).await? {
             Outcome::Reported(reported) => Ok(reported),
             Outcome::Done(_) => Err(unlike()),
@@ -78,7 +90,14 @@ impl<J: Journal> Store for J {
     async fn remove_participant(&self, board: &str, id: &str, now: Time) -> Result<bool> {
         check_board(board)?;
         check_id(id)?;
-        done(self.execute("remove_participant", Command::RemoveParticipant(id).write(board, now)).await)
+
+        done(
+            self.execute(
+                "remove_participant",
+                Command::RemoveParticipant(id).write(board, now),
+            )
+            .await,
+        )
     }
 
     async fn rows(&self, board: &str, season: u32, after: u64, most: usize) -> Result<Vec<Row>> {
@@ -107,7 +126,12 @@ fn done(outcome: Result<Outcome>) -> Result<bool> {
 
 #[cold]
 fn unlike() -> Error {
-    Error::new(ErrorKind::Corrupt, "any", "execute", "the command has an unexpected result")
+    Error::new(
+        ErrorKind::Corrupt,
+        "any",
+        "execute",
+        "the command has an unexpected result",
+    )
 }
 
 /// Boards in the memory of this process. Clones share them.
@@ -120,8 +144,14 @@ pub struct MemoryStore {
 impl MemoryStore {
     fn lock(&self, op: &'static str) -> Result<MutexGuard<'_, State>> {
         if self.is_closed.load(Ordering::Relaxed) {
-            return Err(Error::new(ErrorKind::Closed, "memory", op, "the boards were closed"));
+            return Err(Error::new(
+                ErrorKind::Closed,
+                "memory",
+                op,
+                "the boards were closed",
+            ));
         }
+
         Ok(self.state.lock())
     }
 }

@@ -18,8 +18,8 @@ pub struct Shape {
     pub leaders: usize,
 }
 
-/// A board in the memory of a process. Any number of threads can report to it at once; only a change of the leaders
-/// takes a lock.
+/// A board in the memory of a process. Any number of threads can report to it at once; only a change of the
+/// leaders takes a lock.
 ///
 /// A rank may or may not include reports that are in progress.
 pub struct Leaderboard {
@@ -39,21 +39,33 @@ impl Leaderboard {
     ///
     /// `Invalid` if a limit is zero or too high, or if there is not enough memory.
     pub fn new(shape: Shape) -> Result<Self> {
-        let Shape { participants, highest, leaders } = shape;
+        let Shape {
+            participants,
+            highest,
+            leaders,
+        } = shape;
+
         let error = |text: &str| Error::new(ErrorKind::Invalid, "memory", "new", text);
         if participants == 0 || !(1..=HIGHEST).contains(&highest) || !(1..=LEADERS).contains(&leaders) {
             let text = "a board needs 1 participant or more, up to 2^28 points, and 1 to 1,000 leaders";
             return Err(error(text));
         }
+
         let points = bytemuck::allocation::try_zeroed_slice_box(participants as usize).ok();
         let (Some(points), Some(counts)) = (points, Counts::new(highest)) else {
             return Err(error("there is not enough memory for such a board"));
         };
-        Ok(Self { shape, points, counts, leaders: Leaders::new(leaders) })
+
+        Ok(Self {
+            shape,
+            points,
+            counts,
+            leaders: Leaders::new(leaders),
+        })
     }
 
-    /// Reports a score, which counts if it is higher than the previous one of the participant. Returns whether the
-    /// leaders changed.
+    /// Reports a score, which counts if it is higher than the previous one of the participant. Returns
+    /// whether the leaders changed.
     ///
     /// # Errors
     ///
@@ -63,17 +75,21 @@ impl Leaderboard {
         let Some(points) = self.points.get(score.participant as usize) else {
             return Err(self.misfit(score));
         };
+
         if score.points > self.shape.highest {
             return Err(self.misfit(score));
         }
+
         // Most reports do not raise the points, and need no write.
         if points.load(Ordering::Relaxed) >= score.points {
             return Ok(false);
         }
+
         let before = points.fetch_max(score.points, Ordering::Relaxed);
         if before >= score.points {
             return Ok(false);
         }
+
         self.counts.change(before, score.points);
         Ok(self.leaders.offer(score))
     }
@@ -82,7 +98,10 @@ impl Leaderboard {
     #[must_use]
     pub fn standing(&self, participant: u32) -> Option<Standing> {
         let points = self.points.get(participant as usize)?.load(Ordering::Relaxed);
-        (points > 0).then(|| Standing { rank: self.counts.above(points) + 1, points })
+        (points > 0).then(|| Standing {
+            rank: self.counts.above(points) + 1,
+            points,
+        })
     }
 
     /// The leaders, the first one first.
@@ -99,7 +118,12 @@ impl Leaderboard {
 
     #[cold]
     fn misfit(&self, score: Score) -> Error {
-        let Shape { participants, highest, .. } = self.shape;
+        let Shape {
+            participants,
+            highest,
+            ..
+        } = self.shape;
+
         let Score { points, participant } = score;
         let text = format!(
             "{points} points of participant {participant}: the board is for {participants} and up to {highest}"

@@ -12,8 +12,9 @@ use super::{DynStore, MemoryStore, Store};
 
 /// Opens the boards `name` where `backend` says: in memory, in a folder, on Redis, or on Kafka.
 ///
-/// Any number of processes share the boards of a server. A folder has one set of boards, whatever the name is, and one process
-/// at a time owns them: this call waits until no other process does. Call it once in a process.
+/// Any number of processes share the boards of a server. A folder has one set of boards, whatever the name
+/// is, and one process at a time owns them: this call waits until no other process does. Call it once in a
+/// process.
 ///
 /// ```
 /// use leaderboard::{Batch, Entry, Settings};
@@ -39,8 +40,8 @@ use super::{DynStore, MemoryStore, Store};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold boards, or its feature of this crate is not enabled; `Invalid` for a name that the
-/// storage refuses; the errors of the storage.
+/// `Unsupported` if no storage can hold boards, or its feature of this crate is not enabled; `Invalid` for a
+/// name that the storage refuses; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -55,17 +56,23 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    Ok(match backend.choose("boards", &["memory", "disk", "redis", "kafka"])? {
-        Storage::Memory => {
-            let health = async |store: MemoryStore| Store::health(&store).await;
-            Arc::new(backend.in_memory(name, health, || Ok(MemoryStore::default())).await?)
-        }
-        #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(DiskStore::stand_by(disk.clone()).await?),
-        #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), name)?),
-        #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => Arc::new(KafkaStore::open(kafka.clone(), name).await?),
-        other => return Err(other.not_compiled("case_studies")),
-    })
+    Ok(
+        match backend.choose("boards", &["memory", "disk", "redis", "kafka"])? {
+            Storage::Memory => {
+                let health = async |store: MemoryStore| Store::health(&store).await;
+                Arc::new(
+                    backend
+                        .in_memory(name, health, || Ok(MemoryStore::default()))
+                        .await?,
+                )
+            }
+            #[cfg(feature = "disk")]
+            Storage::Disk(disk) => Arc::new(DiskStore::stand_by(disk.clone()).await?),
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), name)?),
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(kafka) => Arc::new(KafkaStore::open(kafka.clone(), name).await?),
+            other => return Err(other.not_compiled("case_studies")),
+        },
+    )
 }

@@ -14,7 +14,9 @@ const PIECE: usize = 256;
 impl<K: Copy> Order<K> {
     /// `keys` are in order.
     pub(super) fn new(keys: &[K]) -> Self {
-        Self { pieces: keys.chunks(PIECE).map(<[K]>::to_vec).collect() }
+        Self {
+            pieces: keys.chunks(PIECE).map(<[K]>::to_vec).collect(),
+        }
     }
 
     /// The number of keys ahead.
@@ -41,8 +43,10 @@ impl<K: Copy> Order<K> {
                 Some(last) => (at, place) = (at - 1, last.len()),
             }
         }
+
         let piece = &mut self.pieces[at];
         piece.insert(place, key);
+
         if piece.len() > 2 * PIECE {
             let rest = piece.split_off(PIECE);
             self.pieces.insert(at + 1, rest);
@@ -52,7 +56,10 @@ impl<K: Copy> Order<K> {
     /// Removes the first key that is not ahead.
     pub(super) fn remove(&mut self, is_ahead: impl Fn(&K) -> bool) {
         let (at, place) = self.find(is_ahead);
-        let Some(piece) = self.pieces.get_mut(at) else { return };
+        let Some(piece) = self.pieces.get_mut(at) else {
+            return;
+        };
+
         piece.remove(place);
         if piece.is_empty() {
             self.pieces.remove(at);
@@ -61,8 +68,16 @@ impl<K: Copy> Order<K> {
 
     /// The piece of the first key that is not ahead, and its place there.
     fn find(&self, is_ahead: impl Fn(&K) -> bool) -> (usize, usize) {
-        let at = self.pieces.partition_point(|piece| piece.last().is_some_and(&is_ahead));
-        (at, self.pieces.get(at).map_or(0, |piece| piece.partition_point(is_ahead)))
+        let at = self
+            .pieces
+            .partition_point(|piece| piece.last().is_some_and(&is_ahead));
+
+        (
+            at,
+            self.pieces
+                .get(at)
+                .map_or(0, |piece| piece.partition_point(is_ahead)),
+        )
     }
 }
 

@@ -75,15 +75,36 @@ impl Page {
     pub fn show(&self, leaders: Vec<Score>, figures: &[Figure]) -> serde_json::Result<()> {
         let shared = &*self.0;
         let _turn = shared.turn.lock();
+
         let entry = |Place { place, score }: Place| {
             let Score { points, participant } = score;
-            Entry { place, participant, name: (shared.name)(participant), points }
+            Entry {
+                place,
+                participant,
+                name: (shared.name)(participant),
+                points,
+            }
         };
-        let all =
-            leaders.iter().enumerate().map(|(place, score)| entry(Place { place, score: *score })).collect();
-        let all = Snapshot { entries: all, figures };
+
+        let all = leaders
+            .iter()
+            .enumerate()
+            .map(|(place, score)| entry(Place { place, score: *score }))
+            .collect();
+
+        let all = Snapshot {
+            entries: all,
+            figures,
+        };
         let changed = shared.podium.show(leaders).into_iter().map(entry).collect();
-        shared.live.advance(&all, &Snapshot { entries: changed, figures })
+
+        shared.live.advance(
+            &all,
+            &Snapshot {
+                entries: changed,
+                figures,
+            },
+        )
     }
 
     /// The leaders, for other followers.
@@ -94,8 +115,14 @@ impl Page {
 
     /// The router that serves the paths of the page. It looks up single participants on `board`.
     pub fn router(&self, board: impl Board + 'static) -> Router {
-        let (live, page, board) = (self.0.live.clone(), self.clone(), Arc::new(board));
-        let html = document("Leaderboard", &format!("{BODY}<script>\n{FOLLOW}{SCRIPT}</script>"));
+        let live = self.0.live.clone();
+        let page = self.clone();
+        let board = Arc::new(board);
+        let html = document(
+            "Leaderboard",
+            &format!("{BODY}<script>\n{FOLLOW}{SCRIPT}</script>"),
+        );
+
         Router::new()
             .route("/", get(move || async { Html(html) }))
             .route("/events", get(move || async move { live.events() }))
@@ -106,9 +133,17 @@ impl Page {
     }
 
     async fn find(&self, board: &impl Board, participant: u32) -> Result<Json<SearchResult>, StatusCode> {
-        let standing = board.standing(participant).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        let standing = board
+            .standing(participant)
+            .await
+            .map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         let Standing { rank, points } = standing.ok_or(StatusCode::NOT_FOUND)?;
-        Ok(Json(SearchResult { name: (self.0.name)(participant), rank, points }))
+
+        Ok(Json(SearchResult {
+            name: (self.0.name)(participant),
+            rank,
+            points,
+        }))
     }
 }
 

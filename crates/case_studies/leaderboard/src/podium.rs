@@ -41,7 +41,10 @@ impl Podium {
         let before = self.0.state().unwrap_or_default();
         let has_changed = |(place, score): &(usize, &Score)| before.get(*place) != Some(*score);
         let places = leaders.iter().enumerate().filter(has_changed);
-        let places: Vec<_> = places.map(|(place, score)| Place { place, score: *score }).collect();
+        let places: Vec<_> = places
+            .map(|(place, score)| Place { place, score: *score })
+            .collect();
+
         if !places.is_empty() {
             self.0.advance(leaders, places.clone());
         }

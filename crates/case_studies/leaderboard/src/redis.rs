@@ -12,9 +12,9 @@ pub use store::RedisStore;
 
 /// A board on one Redis or Valkey server of version 7.2 or later, or spread over a cluster.
 ///
-/// On a cluster, the board has 20 parts, spread evenly over up to 20 masters, and each part is read separately. The
-/// results of [`leaders`](Board::leaders) and [`standing`](Board::standing) are therefore not a snapshot while reports
-/// arrive.
+/// On a cluster, the board has 20 parts, spread evenly over up to 20 masters, and each part is read
+/// separately. The results of [`leaders`](Board::leaders) and [`standing`](Board::standing) are therefore not
+/// a snapshot while reports arrive.
 ///
 /// A participant takes about 100 bytes on the server.
 ///
@@ -43,7 +43,8 @@ const SLOTS: u32 = 16_384;
 const TOGETHER: usize = 256;
 
 impl RedisBoard {
-    /// Opens the board with this name, which may already exist. `leaders` is the length of the list of leaders.
+    /// Opens the board with this name, which may already exist. `leaders` is the length of the list of
+    /// leaders.
     ///
     /// # Errors
     ///
@@ -53,12 +54,16 @@ impl RedisBoard {
             let text = "the name of a board cannot contain {, which would select its hash slot";
             return Err(Error::new(ErrorKind::Invalid, redis.backend(), "new", text));
         }
+
         let name = format!("leaderboard:1:{name}");
         let keys = if redis.backend() == "redis-cluster" {
-            (0..PARTS).map(|part| format!("{name}:{{{}}}", tag(part))).collect()
+            (0..PARTS)
+                .map(|part| format!("{name}:{{{}}}", tag(part)))
+                .collect()
         } else {
             [name].into()
         };
+
         Ok(Self { redis, keys, leaders })
     }
 
@@ -87,7 +92,10 @@ impl RedisBoard {
     async fn send(&self, op: &'static str, batch: &Batch) -> Result<Vec<Value>> {
         let replies = self.redis.connection()?.send(op, batch).await;
         // Reports can be repeated as safely as reads, so an open outcome does not matter.
-        replies.into_iter().map(|reply| reply.map(Reply::into_value).map_err(Error::of_read)).collect()
+        replies
+            .into_iter()
+            .map(|reply| reply.map(Reply::into_value).map_err(Error::of_read))
+            .collect()
     }
 
     fn sum(&self, op: &'static str, counts: &[Value]) -> Result<u64> {
@@ -95,11 +103,21 @@ impl RedisBoard {
             Value::Int(count) => u64::try_from(*count).ok(),
             _ => None,
         };
-        counts.iter().map(count).sum::<Option<u64>>().ok_or_else(|| self.unlike(op))
+
+        counts
+            .iter()
+            .map(count)
+            .sum::<Option<u64>>()
+            .ok_or_else(|| self.unlike(op))
     }
 
     fn unlike(&self, op: &'static str) -> Error {
-        Error::new(ErrorKind::Corrupt, self.redis.backend(), op, "this release cannot read the stored board")
+        Error::new(
+            ErrorKind::Corrupt,
+            self.redis.backend(),
+            op,
+            "this release cannot read the stored board",
+        )
     }
 }
 
@@ -110,6 +128,7 @@ impl Board for RedisBoard {
             command.arg("GT");
             (command, 0)
         };
+
         let mut commands: Vec<_> = self.keys.iter().map(|_| raise()).collect();
         let mut batch = Batch::with_capacity(self.keys.len() + scores.len() / TOGETHER);
         for score in scores.iter().filter(|score| score.points > 0) {
@@ -117,29 +136,40 @@ impl Board for RedisBoard {
             let (command, count) = &mut commands[part];
             command.number(score.points.into()).arg(member(score.participant));
             *count += 1;
+
             if *count == TOGETHER {
                 batch.push_keyed(command, self.keys[part].as_bytes());
                 commands[part] = raise();
             }
         }
+
         for ((command, count), key) in commands.iter().zip(&self.keys) {
             if *count > 0 {
                 batch.push_keyed(command, key.as_bytes());
             }
         }
+
         self.send("report", &batch).await.map(drop)
     }
 
     async fn leaders(&self) -> Result<Vec<Score>> {
         let mut command = KeyedCommand::new(["ZRANGE"]);
-        command.number(0).number(self.leaders.saturating_sub(1) as u64).arg("REV").arg("WITHSCORES");
+        command
+            .number(0)
+            .number(self.leaders.saturating_sub(1) as u64)
+            .arg("REV")
+            .arg("WITHSCORES");
+
         let mut leaders = Vec::new();
         for part in self.ask("leaders", &command).await? {
-            let Value::Array(items) = part else { return Err(self.unlike("leaders")) };
+            let Value::Array(items) = part else {
+                return Err(self.unlike("leaders"));
+            };
             for pair in items.chunks(2) {
                 leaders.push(score(pair).ok_or_else(|| self.unlike("leaders"))?);
             }
         }
+
         leaders.sort_unstable_by(|a, b| b.cmp(a));
         leaders.truncate(self.leaders);
         Ok(leaders)
@@ -150,15 +180,20 @@ impl Board for RedisBoard {
         command.arg(member(participant));
         let mut batch = Batch::with_capacity(1);
         batch.push_keyed(&command, self.keys[self.part(participant)].as_bytes());
+
         let points: u32 = match self.send("standing", &batch).await?.pop() {
             Some(Value::Nil) => return Ok(None),
             Some(Value::BulkString(points)) => number(&points).ok_or_else(|| self.unlike("standing"))?,
             _ => return Err(self.unlike("standing")),
         };
+
         let mut command = KeyedCommand::new(["ZCOUNT"]);
         command.arg(format!("({points}")).arg("+inf");
         let above = self.ask("standing", &command).await?;
-        Ok(Some(Standing { rank: self.sum("standing", &above)? + 1, points }))
+        Ok(Some(Standing {
+            rank: self.sum("standing", &above)? + 1,
+            points,
+        }))
     }
 
     async fn ranked(&self) -> Result<u64> {
@@ -171,17 +206,25 @@ backends::impl_debug!(RedisBoard { redis, leaders });
 
 /// Ten digits, so that the server sorts them in the order of the numbers.
 fn member(participant: u32) -> [u8; 10] {
-    let (mut digits, mut rest) = ([b'0'; 10], participant);
+    let mut digits = [b'0'; 10];
+    let mut rest = participant;
     for digit in digits.iter_mut().rev() {
         *digit += (rest % 10) as u8;
         rest /= 10;
     }
+
     digits
 }
 
 fn score(pair: &[Value]) -> Option<Score> {
-    let [Value::BulkString(participant), Value::BulkString(points)] = pair else { return None };
-    Some(Score { points: number(points)?, participant: number(participant)? })
+    let [Value::BulkString(participant), Value::BulkString(points)] = pair else {
+        return None;
+    };
+
+    Some(Score {
+        points: number(points)?,
+        participant: number(participant)?,
+    })
 }
 
 fn number(text: &[u8]) -> Option<u32> {
@@ -206,7 +249,11 @@ mod tests {
                 let slot = u32::from(hash_slot(format!("leaderboard:1:x:{{{}}}", tag(part)).as_bytes()));
                 parts[(slot * masters / SLOTS) as usize] += 1;
             }
-            assert!(parts.iter().all(|count| *count == PARTS / masters), "{masters}: {parts:?}");
+
+            assert!(
+                parts.iter().all(|count| *count == PARTS / masters),
+                "{masters}: {parts:?}"
+            );
         }
     }
 

@@ -7,7 +7,8 @@ use super::{Board, Leaderboard, Score, Shape, Standing};
 
 /// A board that reports over a bus, and reads from a copy in this process.
 ///
-/// A report is on the board once the [`Replica`] has read it, so the leaders may not show it right after the call.
+/// A report is on the board once the [`Replica`] has read it, so the leaders may not show it right after the
+/// call.
 #[derive(Clone, Debug)]
 pub struct BusBoard<B> {
     bus: B,
@@ -36,28 +37,48 @@ impl<B: Bus> BusBoard<B> {
     ///
     /// # Errors
     ///
-    /// `Unsupported` on a bus that may lose reports, such as Redis; otherwise those of [`Leaderboard::new`] and
-    /// [`Bus::subscribe`].
+    /// `Unsupported` on a bus that may lose reports, such as Redis; otherwise those of [`Leaderboard::new`]
+    /// and [`Bus::subscribe`].
     pub async fn join(bus: B, topic: Topic, shape: Shape) -> Result<(Self, Replica)> {
         let capability = bus.capability();
         let backend = capability.backend;
+
         if !capability.back_pressure {
             let text = "a board needs a bus that loses no report; this one may";
             return Err(Error::new(ErrorKind::Unsupported, backend, "join", text));
         }
+
         let board = Arc::new(Leaderboard::new(shape)?);
-        let start = if capability.replay { Start::Beginning } else { Start::New };
+        let start = if capability.replay {
+            Start::Beginning
+        } else {
+            Start::New
+        };
+
         let options = Options::new().overflow(Overflow::Block).start(start);
         let reports = bus.subscribe(&topic.clone().into(), options).await?;
-        let replica = Replica { reports, board: Arc::clone(&board), backend, scores: Vec::new() };
+
+        let replica = Replica {
+            reports,
+            board: Arc::clone(&board),
+            backend,
+            scores: Vec::new(),
+        };
         Ok((Self { bus, topic, board }, replica))
     }
 }
 
 impl<B: Bus> Board for BusBoard<B> {
     async fn report(&self, scores: &[Score]) -> Result<()> {
-        let messages = scores.chunks(MOST).map(|scores| Message::new(&self.topic, encode(scores)));
-        self.bus.publish_batch(messages.collect()).await.into_iter().collect()
+        let messages = scores
+            .chunks(MOST)
+            .map(|scores| Message::new(&self.topic, encode(scores)));
+
+        self.bus
+            .publish_batch(messages.collect())
+            .await
+            .into_iter()
+            .collect()
     }
 
     async fn leaders(&self) -> Result<Vec<Score>> {
@@ -80,23 +101,26 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if reports are missing: some points may be too low until they are reported again. `Corrupt` for a
-    /// message that is not a report. `Invalid` for a report with scores beyond the limits of the board; the other
-    /// scores of the message count.
+    /// `Unavailable` if reports are missing: some points may be too low until they are reported again.
+    /// `Corrupt` for a message that is not a report. `Invalid` for a report with scores beyond the limits of
+    /// the board; the other scores of the message count.
     pub async fn next(&mut self) -> Result<Option<&[Score]>> {
         let error = |kind, text: String| Err(Error::new(kind, self.backend, "next", text));
         match self.reports.next().await {
             None | Some(Event::Closed) => Ok(None),
             Some(Event::Message(message)) => {
                 self.scores.clear();
+
                 let Some(scores) = decode(message.payload()) else {
                     return error(
                         ErrorKind::Corrupt,
                         format!("a message of {} is not a report", message.topic()),
                     );
                 };
+
                 self.scores.extend(scores);
                 let raised = self.scores.iter().map(|score| self.board.raise(*score).map(drop));
+
                 // Continue after a score that does not fit.
                 raised.fold(Ok(()), Result::and)?;
                 Ok(Some(&self.scores))
@@ -112,6 +136,7 @@ impl Replica {
 fn encode(scores: &[Score]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + scores.len() * LEN);
     bytes.push(VERSION);
+
     for Score { points, participant } in scores {
         bytes.extend_from_slice(&participant.to_le_bytes());
         bytes.extend_from_slice(&points.to_le_bytes());

@@ -21,7 +21,9 @@ const DAY: u64 = 86_400_000_000_000;
 impl Requests {
     /// Whether the request with this id has the same content; `None` if there was none.
     pub(super) fn find(&self, request: &RequestId) -> Option<bool> {
-        self.contents.get(&request.id).map(|content| *content == request.content)
+        self.contents
+            .get(&request.id)
+            .map(|content| *content == request.content)
     }
 
     /// Adds a request that is not there yet.
@@ -32,16 +34,20 @@ impl Requests {
             self.by_time.pop_front();
             self.contents.remove(&old);
         }
+
         self.contents.insert(id, content);
         self.by_time.push_back((now, id));
     }
 
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.number(self.by_time.len() as u64);
+
         for (at, id) in &self.by_time {
             writer.number(at.as_nanos());
-            writer
-                .request(RequestId { id: *id, content: self.contents.get(id).copied().unwrap_or_default() });
+            writer.request(RequestId {
+                id: *id,
+                content: self.contents.get(id).copied().unwrap_or_default(),
+            });
         }
     }
 
@@ -68,10 +74,17 @@ mod tests {
         assert_eq!(requests.find(&request(1)), Some(true));
         assert_eq!(requests.find(&RequestId { id: 1, content: 8 }), Some(false));
         requests.add(request(3), Time::from_nanos(DAY));
-        assert_eq!([1, 2, 3].map(|id| requests.find(&request(id)).is_some()), [false, true, true]);
+        assert_eq!(
+            [1, 2, 3].map(|id| requests.find(&request(id)).is_some()),
+            [false, true, true]
+        );
+
         let mut writer = Writer::default();
         requests.write(&mut writer);
         let read = Requests::read(&mut Reader(&writer.bytes)).unwrap();
-        assert_eq!([1, 2, 3].map(|id| read.find(&request(id)).is_some()), [false, true, true]);
+        assert_eq!(
+            [1, 2, 3].map(|id| read.find(&request(id)).is_some()),
+            [false, true, true]
+        );
     }
 }

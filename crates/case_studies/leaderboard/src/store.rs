@@ -68,8 +68,9 @@ backends::capability! {
 backends::contract! {
     /// Stores named boards.
     ///
-    /// The name of a board is part of its URL: 1 to 64 letters, digits, dots, dashes or `_`, with a letter or a digit
-    /// first. All methods return the errors of the backend, and `Invalid` for arguments that no board can have.
+    /// The name of a board is part of its URL: 1 to 64 letters, digits, dots, dashes or `_`, with a letter or
+    /// a digit first. All methods return the errors of the backend, and `Invalid` for arguments that no board
+    /// can have.
     pub trait Store: fmt::Debug + Send + Sync + 'static {
         /// Describes how the backend differs from others.
         fn capability(&self) -> Capability;
@@ -113,8 +114,9 @@ backends::contract! {
 
         /// Reports points: all of them count, or none.
         ///
-        /// A report with the id of an earlier `request` is not counted again, so it is safe to repeat a report with an id. The
-        /// ids of a board are remembered for a day; backends that keep them in memory remember the last million.
+        /// A report with the id of an earlier `request` is not counted again, so it is safe to repeat a
+        /// report with an id. The ids of a board are remembered for a day; backends that keep them in memory
+        /// remember the last million.
         ///
         /// Not cancel safe: the points may count.
         ///
@@ -143,8 +145,8 @@ backends::contract! {
             now: Time,
         ) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Up to `most` rows of the table of a season, from the first one after the place `after`. It is empty for a season or
-        /// a board that does not exist. Cancel safe.
+        /// Up to `most` rows of the table of a season, from the first one after the place `after`. It is
+        /// empty for a season or a board that does not exist. Cancel safe.
         ///
         /// # Errors
         ///
@@ -157,7 +159,8 @@ backends::contract! {
             most: usize,
         ) -> impl Future<Output = Result<Vec<Row>>> + Send;
 
-        /// The row of a participant, between up to `near` rows before and after it; nothing without points. Cancel safe.
+        /// The row of a participant, between up to `near` rows before and after it; nothing without points.
+        /// Cancel safe.
         ///
         /// # Errors
         ///
@@ -186,8 +189,8 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every type that implements that one also
-/// implements this one.
+/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every type that implements
+/// that one also implements this one.
 pub trait DynStore: fmt::Debug + Send + Sync + 'static {
     Store!(declared);
 }
@@ -207,6 +210,7 @@ pub(super) fn check_board(name: &str) -> Result<()> {
     if begins_well && name.len() <= 64 && name.bytes().all(is_legal) {
         return Ok(());
     }
+
     let text = format!(
         "{name:?} is not a valid name of a board: 1 to 64 letters, digits, dots, dashes or _, with a letter or a digit first"
     );

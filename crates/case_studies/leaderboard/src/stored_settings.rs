@@ -21,8 +21,19 @@ impl StoredSettings {
     /// The settings after a change at `now`.
     pub(super) fn new(present: Option<&Self>, settings: &Settings, now: Time) -> Self {
         let season = Season::set(present.map(|present| present.season(now)), settings, now);
-        let Settings { title, scoring, season_length, .. } = settings.clone();
-        Self { title, scoring, season_length, season }
+        let Settings {
+            title,
+            scoring,
+            season_length,
+            ..
+        } = settings.clone();
+
+        Self {
+            title,
+            scoring,
+            season_length,
+            season,
+        }
     }
 
     pub(super) fn season(&self, now: Time) -> Season {
@@ -49,13 +60,32 @@ impl StoredSettings {
             season_ends: self.season.ends,
             season_length: self.season_length,
         });
-        writer.number(self.season.number.into()).number(self.season.began.as_nanos());
+
+        writer
+            .number(self.season.number.into())
+            .number(self.season.began.as_nanos());
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let Settings { title, scoring, season_ends, season_length } = reader.settings()?;
+        let Settings {
+            title,
+            scoring,
+            season_ends,
+            season_length,
+        } = reader.settings()?;
+
         let number = u32::try_from(reader.number()?).ok()?;
-        let season = Season { number, began: Time::from_nanos(reader.number()?), ends: season_ends };
-        Some(Self { title, scoring, season_length, season })
+        let season = Season {
+            number,
+            began: Time::from_nanos(reader.number()?),
+            ends: season_ends,
+        };
+
+        Some(Self {
+            title,
+            scoring,
+            season_length,
+            season,
+        })
     }
 }

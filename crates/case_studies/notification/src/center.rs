@@ -33,9 +33,9 @@ use worker::Attempt;
 
 /// A notification center: accepts notices and sends each over its channels.
 ///
-/// Clones share one center. Its workers run on the runtime on which it was started, until it is [closed](Self::close)
-/// or the last clone is dropped. They then finish the messages that they are sending and release the queue, where the
-/// others stay.
+/// Clones share one center. Its workers run on the runtime on which it was started, until it is
+/// [closed](Self::close) or the last clone is dropped. They then finish the messages that they are sending
+/// and release the queue, where the others stay.
 #[derive(Clone, Debug)]
 pub struct Center(Arc<Running>);
 
@@ -119,33 +119,51 @@ impl Center {
     ///
     /// # Errors
     ///
-    /// `Invalid` for an unknown category, and for a notice of a [digest](super::Moment::digest) that is not made by
-    /// [`Content::message`]; errors of [`Queue::put`].
+    /// `Invalid` for an unknown category, and for a notice of a [digest](super::Moment::digest) that is not
+    /// made by [`Content::message`]; errors of [`Queue::put`].
     ///
     /// # Cancel safety
     ///
     /// As [`Queue::put`].
     pub async fn send_all(&self, notices: &[Notice]) -> Result<Vec<Receipt>> {
         let categories = self.people().categories().len();
-        if let Some(notice) = notices.iter().find(|notice| usize::from(notice.category) >= categories) {
-            return Err(invalid("send", format!("there is no category {}", notice.category)));
+        if let Some(notice) = notices
+            .iter()
+            .find(|notice| usize::from(notice.category) >= categories)
+        {
+            return Err(invalid(
+                "send",
+                format!("there is no category {}", notice.category),
+            ));
         }
+
         let is_message = |notice: &Notice| {
-            notice.content.as_ref().is_some_and(|content| *content.template == *Content::MESSAGE)
+            notice
+                .content
+                .as_ref()
+                .is_some_and(|content| *content.template == *Content::MESSAGE)
         };
-        if notices.iter().any(|notice| notice.is_of_digest() && !is_message(notice)) {
-            return Err(invalid("send", "a digest takes subjects and texts, and no templates"));
+
+        if notices
+            .iter()
+            .any(|notice| notice.is_of_digest() && !is_message(notice))
+        {
+            return Err(invalid(
+                "send",
+                "a digest takes subjects and texts, and no templates",
+            ));
         }
+
         self.queue().put(notices).await
     }
 
-    /// Sends a message over `channel` at once, past the queue, and returns the outcome: whether the mail server takes the login, for
-    /// instance. Nothing is sent to a recipient who has opted out of `category`.
+    /// Sends a message over `channel` at once, past the queue, and returns the outcome: whether the mail
+    /// server takes the login, for instance. Nothing is sent to a recipient who has opted out of `category`.
     ///
     /// # Errors
     ///
-    /// `Invalid` for an unknown category; `Closed` if another process may own the queue; `Overloaded` if all places for
-    /// workers are taken.
+    /// `Invalid` for an unknown category; `Closed` if another process may own the queue; `Overloaded` if all
+    /// places for workers are taken.
     ///
     /// # Cancel safety
     ///
@@ -161,11 +179,18 @@ impl Center {
         if usize::from(category) >= center.people.categories().len() {
             return Err(invalid("test", format!("there is no category {category}")));
         }
+
         if !center.queue.may_send() {
             let text = "another process may have the notifications";
             return Err(Error::new(ErrorKind::Closed, "notification", "test", text));
         }
-        let gates = center.people.choices().take_gates(1).and_then(|gates| gates.first().copied());
+
+        let gates = center
+            .people
+            .choices()
+            .take_gates(1)
+            .and_then(|gates| gates.first().copied());
+
         let gate = gates.ok_or_else(|| {
             Error::new(
                 ErrorKind::Overloaded,
@@ -174,6 +199,7 @@ impl Center {
                 format!("the maximum is {GATES} workers"),
             )
         })?;
+
         let gate = TakenGate(&center.people, gate);
         let mut now = center.clock.now();
         let letter = Letter {
@@ -192,18 +218,27 @@ impl Center {
             content: Some(content.into()),
             handle: 0,
         };
+
         let mut last = Outcome::NoAddress;
         for guarded in &center.providers[channel as usize] {
             let choices = center.people.choices();
-            last = match center.attempt(guarded, &letter, &mut now, choices.gate(gate.1)).await {
+            last = match center
+                .attempt(guarded, &letter, &mut now, choices.gate(gate.1))
+                .await
+            {
                 Attempt::Finished(outcome @ Outcome::Later { .. }) => outcome,
                 Attempt::Finished(outcome) => return Ok(outcome),
                 Attempt::Deferred(after) => {
                     let why = "a rate limit or a circuit breaker does not admit it now".into();
-                    Outcome::Later { after: Some(after), why }
+                    Outcome::Later {
+                        after: Some(after),
+                        why,
+                    }
                 }
                 Attempt::Rejected(Verdict::Dropped(Unsent::OptedOut)) => {
-                    return Ok(Outcome::Refused { why: "the recipient has opted out".into() });
+                    return Ok(Outcome::Refused {
+                        why: "the recipient has opted out".into(),
+                    });
                 }
                 Attempt::Rejected(_) => {
                     return Ok(Outcome::Refused {
@@ -212,6 +247,7 @@ impl Center {
                 }
             };
         }
+
         Ok(last)
     }
 
@@ -233,8 +269,8 @@ impl Center {
         &*self.0.inner.clock
     }
 
-    /// The last events, the newest first. The center records them from the first call on. Of a large batch, it records
-    /// only the last few.
+    /// The last events, the newest first. The center records them from the first call on. Of a large batch,
+    /// it records only the last few.
     #[must_use]
     pub fn recent(&self) -> Vec<Event> {
         self.0.inner.is_watched.store(true, Ordering::Relaxed);
@@ -244,16 +280,18 @@ impl Center {
     /// Whether messages over `channel` are only recorded, and reach no recipient.
     #[must_use]
     pub fn is_recording(&self, channel: Channel) -> bool {
-        self.0.inner.providers[channel as usize].iter().all(|guarded| guarded.provider.is_recording())
+        self.0.inner.providers[channel as usize]
+            .iter()
+            .all(|guarded| guarded.provider.is_recording())
     }
 
-    /// Closes the queue, and waits at most `within` for workers to finish what they are sending. What is left stays in
-    /// a queue that outlives the process.
+    /// Closes the queue, and waits at most `within` for workers to finish what they are sending. What is left
+    /// stays in a queue that outlives the process.
     ///
     /// # Cancel safety
     ///
-    /// Workers that are still sending are aborted, as they are after `within`. A queue that outlives the process sends
-    /// their messages again.
+    /// Workers that are still sending are aborted, as they are after `within`. A queue that outlives the
+    /// process sends their messages again.
     pub async fn close(&self, within: Duration) {
         self.0.inner.queue.close();
         let mut workers = std::mem::take(&mut *self.0.workers.lock());

@@ -53,8 +53,8 @@ pub(super) struct GateGuard<'a>(&'a Gate);
 
 impl Gate {
     pub(super) fn enter(&self) -> GateGuard<'_> {
-        // The worker writes its gate and then reads the choices; an opt-out writes the choices and then reads the
-        // gates. All four are sequentially consistent, so at least one of the two sees the other.
+        // The worker writes its gate and then reads the choices; an opt-out writes the choices and then reads
+        // the gates. All four are sequentially consistent, so at least one of the two sees the other.
         self.0.fetch_add(1, Ordering::SeqCst);
         GateGuard(self)
     }
@@ -118,12 +118,13 @@ impl Choices {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a category that recipients cannot opt out of, and for a recipient's number of 2^26 or more.
+    /// `Invalid` for a category that recipients cannot opt out of, and for a recipient's number of 2^26 or
+    /// more.
     ///
     /// # Cancel safety
     ///
-    /// The choice takes effect at once, but a message that was being handed to a provider may still leave after a
-    /// dropped call.
+    /// The choice takes effect at once, but a message that was being handed to a provider may still leave
+    /// after a dropped call.
     pub async fn opt_out(&self, who: Person, category: u8, channels: Channels) -> Result<()> {
         let bits = bits_of(category.min(CATEGORIES - 1), channels);
         if bits & self.binding != 0 {
@@ -150,7 +151,9 @@ impl Choices {
 
     /// Marks the addresses on `channels` as valid again.
     pub(super) fn revive(&self, who: Person, channels: Channels) -> Result<()> {
-        self.row_for(who)?.out.fetch_and(!dead(channels), Ordering::SeqCst);
+        self.row_for(who)?
+            .out
+            .fetch_and(!dead(channels), Ordering::SeqCst);
         Ok(())
     }
 
@@ -167,7 +170,9 @@ impl Choices {
     /// The quiet hours of `who`.
     #[must_use]
     pub fn quiet(&self, who: Person) -> Quiet {
-        self.row(who).map_or_else(Quiet::default, |row| Quiet::from_bits(row.quiet.load(Ordering::Acquire)))
+        self.row(who).map_or_else(Quiet::default, |row| {
+            Quiet::from_bits(row.quiet.load(Ordering::Acquire))
+        })
     }
 
     /// When the quiet hours of `who` end, if `now` is within them.
@@ -191,6 +196,7 @@ impl Choices {
 
     async fn set(&self, who: Person, bits: u64) -> Result<()> {
         self.row_for(who)?.out.fetch_or(bits, Ordering::SeqCst);
+
         for gate in &self.gates {
             let seen = gate.0.load(Ordering::SeqCst);
             // A worker that enters its gate from now on sees the choice.
@@ -198,6 +204,7 @@ impl Choices {
                 yield_now().await;
             }
         }
+
         Ok(())
     }
 
@@ -218,9 +225,13 @@ impl Choices {
 backends::impl_debug!(Choices {});
 
 fn bits_of(category: u8, channels: Channels) -> u64 {
-    channels.iter().fold(0, |bits, channel| bits | 1 << (category * 3 + channel as u8))
+    channels
+        .iter()
+        .fold(0, |bits, channel| bits | 1 << (category * 3 + channel as u8))
 }
 
 fn dead(channels: Channels) -> u64 {
-    channels.iter().fold(0, |bits, channel| bits | 1 << (CATEGORIES * 3 + channel as u8))
+    channels
+        .iter()
+        .fold(0, |bits, channel| bits | 1 << (CATEGORIES * 3 + channel as u8))
 }

@@ -19,18 +19,30 @@ impl Content {
     #[must_use]
     pub fn message(subject: &str, text: &str) -> Self {
         let fields = vec![("subject".into(), subject.into()), ("text".into(), text.into())];
-        Self { template: Self::MESSAGE.into(), fields }
+        Self {
+            template: Self::MESSAGE.into(),
+            fields,
+        }
     }
 
-    /// One message with the subjects and texts of several contents. It names the first subject, and the number of the others.
+    /// One message with the subjects and texts of several contents. It names the first subject, and the
+    /// number of the others.
     pub(super) fn digest(contents: &[Arc<Self>]) -> Self {
         let field = |content: &Self, name| content.field(name).unwrap_or_default().trim().to_owned();
         let texts = contents.iter().map(|content| {
             let parts = [field(content, "subject"), field(content, "text")];
-            parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n\n")
+            parts
+                .into_iter()
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<_>>()
+                .join("\n\n")
         });
+
         let texts = texts.collect::<Vec<_>>().join("\n\n* * *\n\n");
-        let first = contents.first().map(|content| field(content, "subject")).unwrap_or_default();
+        let first = contents
+            .first()
+            .map(|content| field(content, "subject"))
+            .unwrap_or_default();
         let subject = format!("{first} (+{})", contents.len().saturating_sub(1));
         Self::message(subject.trim(), &texts)
     }
@@ -43,7 +55,10 @@ impl Content {
     /// The value of a field.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
-        self.fields.iter().find(|(known, _)| **known == *name).map(|(_, value)| &**value)
+        self.fields
+            .iter()
+            .find(|(known, _)| **known == *name)
+            .map(|(_, value)| &**value)
     }
 }
 
@@ -57,6 +72,7 @@ impl Content {
             bytes.extend(u32::try_from(text.len()).unwrap_or(u32::MAX).to_le_bytes());
             bytes.extend(text.as_bytes());
         }
+
         bytes
     }
 
@@ -68,16 +84,21 @@ impl Content {
             bytes = rest;
             Some(std::str::from_utf8(text).ok()?.into())
         };
+
         let template = next()?;
         let mut fields = Vec::new();
         while let Some(name) = next() {
             fields.push((name, next()?));
         }
+
         bytes.is_empty().then_some(Self { template, fields })
     }
 }
 
-#[cfg(all(test, any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres")))]
+#[cfg(all(
+    test,
+    any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres")
+))]
 mod tests {
     use super::*;
 

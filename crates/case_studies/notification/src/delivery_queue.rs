@@ -1,7 +1,7 @@
 //! The state of a queue: all notices in progress, and the rules by which they change.
 //!
-//! It does no I/O: its callers say what happened, and when. The queue in memory keeps it behind a lock. Queues that
-//! outlive their process also store its changes.
+//! It does no I/O: its callers say what happened, and when. The queue in memory keeps it behind a lock.
+//! Queues that outlive their process also store its changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -123,15 +123,20 @@ impl DeliveryQueue {
         self.next_id - count as u64
     }
 
-    /// Takes in a notice, new or read back after a restart. A message that a worker had before the restart may have
-    /// arrived.
+    /// Takes in a notice, new or read back after a restart. A message that a worker had before the restart
+    /// may have arrived.
     pub(super) fn admit(&mut self, now: Time, mut entry: Entry) {
         entry.tag = self.next_tag;
         self.next_tag = self.next_tag.wrapping_add(1);
-        let (id, at, deliveries, version) = (entry.id, entry.at, entry.deliveries, entry.version);
+        let id = entry.id;
+        let at = entry.at;
+        let deliveries = entry.deliveries;
+
+        let version = entry.version;
         if version == 0 {
             self.counts.accepted += 1;
         }
+
         let slot = if let Some(slot) = self.free.pop() {
             self.entries[slot as usize] = entry;
             slot
@@ -139,14 +144,21 @@ impl DeliveryQueue {
             self.entries.push(entry);
             (self.entries.len() - 1) as u32
         };
+
         self.places.insert(id, slot);
         self.counts.open += 1;
+
         let is_planned = self.plan(slot, now);
         if at > now || (is_planned && at > Time::ZERO) {
-            self.timers.add(Due { at, slot, channel: None });
+            self.timers.add(Due {
+                at,
+                slot,
+                channel: None,
+            });
         } else if at > Time::ZERO {
             self.start(now, at, slot);
         }
+
         for channel in Channel::ALL {
             match deliveries[channel as usize].state {
                 State::Sending => {
@@ -165,6 +177,7 @@ impl DeliveryQueue {
                 _ => {}
             }
         }
+
         self.finish(slot);
     }
 
@@ -190,17 +203,27 @@ impl DeliveryQueue {
         let place = channel as usize;
         let Self { entries, counts, .. } = self;
         let queued = &mut counts.queued[place];
-        let waiting = if reserved { queued[0] } else { queued.iter().sum::<u64>() };
+
+        let waiting = if reserved {
+            queued[0]
+        } else {
+            queued.iter().sum::<u64>()
+        };
+
         letters.reserve(most.min(waiting as usize));
+
         let taken = self.lanes[place].take(now, self.settings.aging, reserved, most, |ticket| {
             let entry = &mut entries[ticket.slot as usize];
             let delivery = &mut entry.deliveries[place];
+
             // The notice was cancelled, and its slot may have another one.
             if entry.tag != ticket.tag || delivery.state != State::Queued {
                 return false;
             }
+
             delivery.state = State::Sending;
             queued[entry.priority as usize] -= 1;
+
             letters.push(Letter {
                 id: entry.id,
                 channel,
@@ -216,14 +239,18 @@ impl DeliveryQueue {
                 content: entry.content.clone(),
                 handle: u64::from(entry.tag) << 32 | u64::from(ticket.slot),
             });
+
             true
         });
+
         counts.sending[place] += taken as u64;
+
         if self.journal.is_some() {
             for letter in &letters[letters.len() - taken..] {
                 self.note(letter.handle as u32);
             }
         }
+
         waiting > taken as u64
     }
 
@@ -236,16 +263,22 @@ impl DeliveryQueue {
                 && delivery.attempts == 0
                 && !delivery.doubt
         });
+
         if !untouched {
             return None;
         }
+
         let version = entry.version + 1;
         self.stop(slot, State::Unasked);
         self.places.remove(&id);
         self.free.push(slot);
         self.counts.open -= 1;
         self.recurring.remove(&id);
-        let new = Entry { version, ..self.prepare(now, id, notice) };
+
+        let new = Entry {
+            version,
+            ..self.prepare(now, id, notice)
+        };
         self.admit(now, new.clone());
         Some(new)
     }
@@ -264,10 +297,21 @@ impl DeliveryQueue {
         let recurring = self.recurring.iter().take(most);
         let notice = |id: &u64| {
             let entry = &self.entries[*self.places.get(id)? as usize];
-            let Some(Plan::Recurring(recurrence, zone)) = entry.plan.as_deref().copied() else { return None };
+            let Some(Plan::Recurring(recurrence, zone)) = entry.plan.as_deref().copied() else {
+                return None;
+            };
+
             let content = entry.content.clone();
-            Some(Recurring { id: *id, to: entry.to, next: entry.at, recurrence, zone, content })
+            Some(Recurring {
+                id: *id,
+                to: entry.to,
+                next: entry.at,
+                recurrence,
+                zone,
+                content,
+            })
         };
+
         recurring.filter_map(notice).collect()
     }
 
@@ -278,6 +322,7 @@ impl DeliveryQueue {
                 Ok(due) => due,
                 Err(next) => return next,
             };
+
             if let Some(channel) = channel {
                 self.counts.waiting[channel as usize] -= 1;
                 self.enqueue(at, slot, channel);
@@ -285,6 +330,7 @@ impl DeliveryQueue {
                 self.start(now, at, slot);
             }
         }
+
         Some(now)
     }
 
@@ -297,37 +343,54 @@ impl DeliveryQueue {
             Some(Plan::Digest(_)) => self.collect(now, since, slot),
             None => {}
         }
+
         let entry = &mut self.entries[slot as usize];
         entry.at = Time::ZERO;
         let held = entry.having(State::Held);
         let route = entry.route;
+
         let mut turns = route.order().filter(|channel| held.contains(*channel));
         let Some(patience) = route.patience() else {
             turns.for_each(|channel| self.enqueue(since, slot, channel));
             return;
         };
+
         if let Some(channel) = turns.next() {
             self.enqueue(since, slot, channel);
         }
+
         if turns.next().is_some() {
             let at = now + patience;
             self.entries[slot as usize].at = at;
-            self.timers.add(Due { at, slot, channel: None });
+
+            self.timers.add(Due {
+                at,
+                slot,
+                channel: None,
+            });
         }
     }
 
     fn enqueue(&mut self, since: Time, slot: u32, channel: Channel) {
         let entry = &mut self.entries[slot as usize];
         entry.deliveries[channel as usize].state = State::Queued;
+
         let queued = &mut self.counts.queued[channel as usize];
         if queued.iter().all(|count| *count == 0) {
             self.wakeups.general = self.wakeups.general.with(channel);
         }
+
         if entry.priority == Priority::Critical && queued[0] == 0 {
             self.wakeups.reserved = self.wakeups.reserved.with(channel);
         }
+
         queued[entry.priority as usize] += 1;
-        let ticket = QueuedMessage { slot, tag: entry.tag, since };
+
+        let ticket = QueuedMessage {
+            slot,
+            tag: entry.tag,
+            since,
+        };
         self.lanes[channel as usize].push(entry.priority, entry.tenant, ticket);
     }
 }

@@ -24,8 +24,8 @@ pub(super) const LOCK: &str = "notification.lock";
 
 /// A queue that survives `kill -9` and a power cut, and a [`Register`] of its recipients.
 ///
-/// A notice is acknowledged once it is on disk, and a message is recorded there before it is sent. So nothing is lost
-/// in a crash, and what may have been sent is sent again as a [`repeat`](super::Letter::repeat).
+/// A notice is acknowledged once it is on disk, and a message is recorded there before it is sent. So nothing
+/// is lost in a crash, and what may have been sent is sent again as a [`repeat`](super::Letter::repeat).
 ///
 /// The notices in progress are in memory, too, so one process at a time can open the queue of a folder.
 #[derive(Clone, Debug)]
@@ -45,17 +45,23 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another queue is open in the folder, since both would send the same messages; errors of the
-    /// folder.
+    /// `Unavailable` if another queue is open in the folder, since both would send the same messages; errors
+    /// of the folder.
     pub async fn open(folder: backends::Disk, settings: Settings, clock: Arc<dyn Clock>) -> Result<Self> {
         let lock = ownership::lock(folder.folder(), LOCK, "the notifications")?;
         folder.migrate("notification", rows::STEPS).await?;
         let stored = folder.read("open", rows::load).await?;
-        Ok(Self(JournaledQueue::new(DiskJournal { folder, _lock: lock }, settings, clock, stored)))
+
+        Ok(Self(JournaledQueue::new(
+            DiskJournal { folder, _lock: lock },
+            settings,
+            clock,
+            stored,
+        )))
     }
 
-    /// The secret of this folder, which is `new` if it has none yet. Links that are signed with it stay valid after a
-    /// restart.
+    /// The secret of this folder, which is `new` if it has none yet. Links that are signed with it stay valid
+    /// after a restart.
     ///
     /// # Errors
     ///
@@ -65,7 +71,10 @@ impl Disk {
     ///
     /// The next call returns the same secret.
     pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
-        let secret = self.folder().write("secret", move |connection| rows::secret(connection, new)).await?;
+        let secret = self
+            .folder()
+            .write("secret", move |connection| rows::secret(connection, new))
+            .await?;
         secret.ok_or_else(|| Error::new(ErrorKind::Corrupt, BACKEND, "secret", "the secret is damaged"))
     }
 
@@ -80,7 +89,9 @@ impl Journal for DiskJournal {
     }
 
     fn insert(&self, new: Vec<(Entry, Notice)>, now: Time, settings: &Settings) -> Written<Inserted> {
-        let (folder, keys_for) = (self.folder.clone(), settings.keys_for);
+        let folder = self.folder.clone();
+        let keys_for = settings.keys_for;
+
         let write = move |connection: &_| {
             let receipts = rows::insert(connection, &new, now, keys_for)?;
             Ok((receipts, new))
@@ -97,7 +108,11 @@ impl Journal for DiskJournal {
         let folder = self.folder.clone();
         Box::pin(async move {
             record(folder.clone(), "replace", changes).await?;
-            folder.write("replace", move |connection| rows::replace(connection, &entry, &notice)).await
+            folder
+                .write("replace", move |connection| {
+                    rows::replace(connection, &entry, &notice)
+                })
+                .await
         })
     }
 }
@@ -107,10 +122,14 @@ async fn record(folder: backends::Disk, op: &'static str, changes: Vec<Change>) 
     if changes.is_empty() {
         return Ok(());
     }
+
     let changes = Arc::new(changes);
     loop {
         let changes = Arc::clone(&changes);
-        match folder.write(op, move |connection| rows::record(connection, &changes)).await {
+        match folder
+            .write(op, move |connection| rows::record(connection, &changes))
+            .await
+        {
             Err(error) if error.retry() != Retry::Never => pause().await,
             written => return written,
         }
@@ -120,13 +139,17 @@ async fn record(folder: backends::Disk, op: &'static str, changes: Vec<Change>) 
 impl Register for Disk {
     fn load(&self, from: Person, most: usize) -> BoxFuture<'_, Result<Vec<Record>>> {
         Box::pin(async move {
-            self.folder().read("load", move |connection| rows::people(connection, from, most)).await
+            self.folder()
+                .read("load", move |connection| rows::people(connection, from, most))
+                .await
         })
     }
 
     fn save(&self, record: Record) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.folder().write("save", move |connection| rows::save(connection, &record)).await
+            self.folder()
+                .write("save", move |connection| rows::save(connection, &record))
+                .await
         })
     }
 }

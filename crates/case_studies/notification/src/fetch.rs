@@ -58,12 +58,17 @@ impl Client {
     pub(super) fn new() -> Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(load_native_certs().certs);
+
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| invalid("configure", error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Self { tls: TlsConnector::from(Arc::new(config)), idle: Mutex::default() })
+
+        Ok(Self {
+            tls: TlsConnector::from(Arc::new(config)),
+            idle: Mutex::default(),
+        })
     }
 
     /// Posts `body`; `request` has the headers. Does not follow redirects.
@@ -76,22 +81,30 @@ impl Client {
         let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
             return Err(RequestError::Unsent("the address has no host".into()));
         };
+
         let origin = format!("{scheme}://{authority}");
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let request = request.method("POST").uri(path).header(HOST, authority.as_str());
         let mut request = request
             .body(Full::new(Bytes::from(body)))
             .map_err(|error| RequestError::Unsent(error.to_string().into()))?;
+
         loop {
             let idle = self.idle.lock().get_mut(&*origin).and_then(Vec::pop);
             let was_idle = idle.is_some();
+
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => self.connect(uri, scheme == "https").await.map_err(RequestError::Unsent)?,
+                None => self
+                    .connect(uri, scheme == "https")
+                    .await
+                    .map_err(RequestError::Unsent)?,
             };
+
             if connection.ready().await.is_err() && was_idle {
                 continue;
             }
+
             match connection.try_send_request(request).await {
                 Ok(response) => return self.read(origin, connection, response).await,
                 Err(mut error) => match error.take_message() {
@@ -112,10 +125,16 @@ impl Client {
     ) -> Result<Reply, RequestError> {
         /// A longer answer is ignored, and its connection is not kept.
         const MOST: usize = 4 << 10;
+
         const KEPT: usize = 32;
+
         let status = response.status().as_u16();
-        let after = response.headers().get(RETRY_AFTER).and_then(|after| after.to_str().ok());
+        let after = response
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|after| after.to_str().ok());
         let after = after.and_then(|after| pause(after, WallClock.now()));
+
         let mut why = format!("HTTP {status}");
         if let Ok(body) = Limited::new(response.into_body(), MOST).collect().await {
             let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
@@ -124,29 +143,47 @@ impl Client {
                 why.push_str(": ");
                 why.extend(line.chars().filter(|c| !c.is_control()).take(200));
             }
+
             let mut idle = self.idle.lock();
             let idle = idle.entry(origin.into()).or_default();
             if idle.len() < KEPT {
                 idle.push(connection);
             }
         }
-        Ok(Reply { status, after, why: why.into() })
+
+        Ok(Reply {
+            status,
+            after,
+            why: why.into(),
+        })
     }
 
     async fn connect(&self, uri: &Uri, encrypted: bool) -> Result<Connection, Box<str>> {
         const PATIENCE: Duration = Duration::from_secs(10);
-        let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
+
+        let host = uri
+            .host()
+            .unwrap_or_default()
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
+
         let port = uri.port_u16().unwrap_or(if encrypted { 443 } else { 80 });
         let connecting = async {
             let stream = TcpStream::connect((host.as_str(), port)).await.map_err(text)?;
             stream.set_nodelay(true).map_err(text)?;
+
             if !encrypted {
                 return open(stream).await;
             }
+
             let name = ServerName::try_from(host.clone()).map_err(text)?;
             open(self.tls.connect(name, stream).await.map_err(text)?).await
         };
-        timeout(PATIENCE, connecting).await.map_err(|_| format!("no connection within {PATIENCE:?}"))?
+
+        timeout(PATIENCE, connecting)
+            .await
+            .map_err(|_| format!("no connection within {PATIENCE:?}"))?
     }
 }
 
@@ -179,9 +216,10 @@ pub(super) fn outcome(answer: Result<Reply, RequestError>) -> Outcome {
         Ok(Reply { status, after, why }) => match status {
             200..=299 => Outcome::Sent,
             // The answer is about this service and its account, not about the message.
-            401..=403 | 407 => {
-                Outcome::Later { after, why: format!("the provider denies access: {why}").into() }
-            }
+            401..=403 | 407 => Outcome::Later {
+                after,
+                why: format!("the provider denies access: {why}").into(),
+            },
             425 | 429 | 501 | 503 | 505 | 511 => Outcome::Later { after, why },
             // The failure may have happened after the message had left.
             408 | 500..=599 => Outcome::Unknown { why },
@@ -197,9 +235,13 @@ pub(super) fn address(text: &str) -> Result<Uri> {
     let uri = idn::url(text).and_then(|text| text.parse::<Uri>().ok());
     let is_good = |uri: &Uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri.authority().is_some_and(|authority| !authority.as_str().contains('@'))
+            && uri
+                .authority()
+                .is_some_and(|authority| !authority.as_str().contains('@'))
     };
-    uri.filter(is_good).ok_or_else(|| invalid("parse", "this is not a URL like https://example.com/path"))
+
+    uri.filter(is_good)
+        .ok_or_else(|| invalid("parse", "this is not a URL like https://example.com/path"))
 }
 
 backends::impl_debug!(Client {});
@@ -212,7 +254,10 @@ mod tests {
     fn a_provider_says_how_long_to_stay_away_in_seconds_or_by_a_date() {
         let now = Time::ZERO + Duration::from_secs(1_445_412_470);
         assert_eq!(pause("120", now), Some(Duration::from_secs(120)));
-        assert_eq!(pause("Wed, 21 Oct 2015 07:28:00 GMT", now), Some(Duration::from_secs(10)));
+        assert_eq!(
+            pause("Wed, 21 Oct 2015 07:28:00 GMT", now),
+            Some(Duration::from_secs(10))
+        );
         assert_eq!(pause("Wed, 21 Oct 2015 07:27:00 GMT", now), Some(Duration::ZERO));
         assert_eq!(pause("soon", now), None);
     }

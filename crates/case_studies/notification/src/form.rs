@@ -24,8 +24,10 @@ pub(super) fn deliveries_to(deliveries: &[Delivery; 3]) -> [u8; DELIVERIES] {
             delivery.round,
             delivery.doubt.into(),
         ]);
+
         bytes[4..].copy_from_slice(&delivery.due.as_nanos().to_le_bytes());
     }
+
     bytes
 }
 
@@ -33,6 +35,7 @@ pub(super) fn deliveries_from(bytes: &[u8]) -> Option<[Delivery; 3]> {
     let delivery = |bytes: &[u8]| {
         let (&[state, attempts, round, doubt], due) = bytes.split_first_chunk()?;
         let due = Time::from_nanos(u64::from_le_bytes(due.try_into().ok()?));
+
         Some(Delivery {
             state: *State::ALL.get(usize::from(state))?,
             attempts,
@@ -41,6 +44,7 @@ pub(super) fn deliveries_from(bytes: &[u8]) -> Option<[Delivery; 3]> {
             due,
         })
     };
+
     let deliveries: Option<Vec<Delivery>> = bytes.chunks(DELIVERY).map(delivery).collect();
     deliveries?.try_into().ok()
 }
@@ -48,13 +52,18 @@ pub(super) fn deliveries_from(bytes: &[u8]) -> Option<[Delivery; 3]> {
 /// The first byte of a stored value: the version of its format.
 pub(super) const VERSION: u8 = 1;
 
-/// Reads the local time of a notice that has not started. Its due time is computed again, since the rules of the time zone may have
-/// changed. If the zone no longer exists, the due time stays as it was. Notices that recur, and those of a digest, have a plan
-/// there instead.
+/// Reads the local time of a notice that has not started. Its due time is computed again, since the rules of
+/// the time zone may have changed. If the zone no longer exists, the due time stays as it was. Notices that
+/// recur, and those of a digest, have a plan there instead.
 pub(super) fn find_again(entry: &mut Entry, wall: &str, zone: &str) {
-    if !entry.deliveries.iter().all(|delivery| matches!(delivery.state, State::Held | State::Unasked)) {
+    if !entry
+        .deliveries
+        .iter()
+        .all(|delivery| matches!(delivery.state, State::Held | State::Unasked))
+    {
         return;
     }
+
     if let Some(plan) = Plan::from_wall(wall, zone) {
         entry.plan = Some(Arc::new(plan));
     } else if let Ok(moment) = Zone::named(zone).and_then(|zone| Moment::on_the_wall(wall, zone)) {

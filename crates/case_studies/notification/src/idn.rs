@@ -1,4 +1,5 @@
-//! International domain names in ASCII, the form that mail servers, browsers and name servers exchange (RFC 5891).
+//! International domain names in ASCII, the form that mail servers, browsers and name servers exchange (RFC
+//! 5891).
 
 use std::fmt::Write;
 
@@ -9,37 +10,43 @@ pub(super) fn domain(text: &str) -> Option<String> {
     if text.is_ascii() {
         return Some(text.to_owned());
     }
+
     match Host::parse(text) {
         Ok(Host::Domain(domain)) => Some(domain),
         _ => None,
     }
 }
 
-/// Converts the domain of a URL to ASCII, and percent-encodes the rest; `None` if `text` is not a URL. A URL in ASCII
-/// stays as it is.
+/// Converts the domain of a URL to ASCII, and percent-encodes the rest; `None` if `text` is not a URL. A URL
+/// in ASCII stays as it is.
 pub(super) fn url(text: &str) -> Option<String> {
     if text.is_ascii() {
         return Some(text.to_owned());
     }
+
     let (scheme, rest) = text.split_once("://")?;
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let (user, host) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
     let (host, port) = host.split_at(host.rfind(':').unwrap_or(host.len()));
-    Url::parse(&format!("{scheme}://{user}{}{port}{path}", domain(host)?)).ok().map(String::from)
+    Url::parse(&format!("{scheme}://{user}{}{port}{path}", domain(host)?))
+        .ok()
+        .map(String::from)
 }
 
-/// Percent-encodes everything but visible ASCII. Nothing is left out, since a link without some of its letters leads
-/// elsewhere.
+/// Percent-encodes everything but visible ASCII. Nothing is left out, since a link without some of its
+/// letters leads elsewhere.
 pub(super) fn escaped(text: &str) -> String {
-    text.bytes().fold(String::with_capacity(text.len()), |mut escaped, byte| {
-        if byte.is_ascii_graphic() {
-            escaped.push(char::from(byte));
-        } else {
-            // Writing to a string does not fail.
-            let _ = write!(escaped, "%{byte:02X}");
-        }
-        escaped
-    })
+    text.bytes()
+        .fold(String::with_capacity(text.len()), |mut escaped, byte| {
+            if byte.is_ascii_graphic() {
+                escaped.push(char::from(byte));
+            } else {
+                // Writing to a string does not fail.
+                let _ = write!(escaped, "%{byte:02X}");
+            }
+
+            escaped
+        })
 }
 
 #[cfg(test)]
@@ -50,13 +57,21 @@ mod tests {
     fn domains_are_written_in_ascii_wherever_they_stand() {
         assert_eq!(domain("Bücher.example").as_deref(), Some("xn--bcher-kva.example"));
         assert_eq!(domain("a b.bücher"), None);
+
         for (text, expected) in [
-            ("https://grüße.example:8443/päth?q=ä", "https://xn--gre-6ka8l.example:8443/p%C3%A4th?q=%C3%A4"),
-            ("smtp://me:secret@bücher.example:25", "smtp://me:secret@xn--bcher-kva.example:25"),
+            (
+                "https://grüße.example:8443/päth?q=ä",
+                "https://xn--gre-6ka8l.example:8443/p%C3%A4th?q=%C3%A4",
+            ),
+            (
+                "smtp://me:secret@bücher.example:25",
+                "smtp://me:secret@xn--bcher-kva.example:25",
+            ),
             ("HTTP://Example.com/a b", "HTTP://Example.com/a b"),
         ] {
             assert_eq!(url(text).as_deref(), Some(expected));
         }
+
         assert_eq!(url("grüße.example"), None);
         assert_eq!(escaped("grüße\r\n"), "gr%C3%BC%C3%9Fe%0D%0A");
     }

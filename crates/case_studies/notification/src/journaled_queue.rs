@@ -24,8 +24,8 @@ use super::{
 
 /// Stores the changes of a queue.
 ///
-/// Each call begins at once, under the lock of the queue. So a journal that writes in the order of the calls writes in
-/// the order in which things happened. The future completes when the changes are stored.
+/// Each call begins at once, under the lock of the queue. So a journal that writes in the order of the calls
+/// writes in the order in which things happened. The future completes when the changes are stored.
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
     fn backend(&self) -> &'static str;
 
@@ -103,13 +103,24 @@ impl<J: Journal> JournaledQueue<J> {
     pub(super) fn new(journal: J, settings: Settings, clock: Arc<dyn Clock>, stored: StoredQueue) -> Self {
         let queue = SharedQueue::new(settings, clock, journal.backend(), stored.last, true);
         queue.with(|queue, now| {
-            stored.entries.into_iter().for_each(|entry| queue.admit(now, entry));
-            stored.dead.into_iter().for_each(|(id, channel, at, why)| queue.admit_dead(id, channel, at, why));
+            stored
+                .entries
+                .into_iter()
+                .for_each(|entry| queue.admit(now, entry));
+            stored
+                .dead
+                .into_iter()
+                .for_each(|(id, channel, at, why)| queue.admit_dead(id, channel, at, why));
+
             // All of this is stored already.
             queue.changes();
             // Statuses for which there is no room any more are removed with the next change.
-            stored.ended.into_iter().for_each(|(id, deliveries)| queue.admit_ended(id, deliveries));
+            stored
+                .ended
+                .into_iter()
+                .for_each(|(id, deliveries)| queue.admit_ended(id, deliveries));
         });
+
         Self(Arc::new(Inner { queue, journal }))
     }
 
@@ -133,16 +144,21 @@ impl<J: Journal> JournaledQueue<J> {
         Box::pin(async move {
             self.journal.check_ready(op)?;
             let work = tokio::spawn(Box::pin(work) as BoxFuture<'static, Result<T>>);
+
             let ended = tokio::select! {
                 biased;
                 ended = work => ended,
                 error = self.journal.failure(op) => return Err(error),
             };
+
             ended.unwrap_or_else(|error| match error.try_into_panic() {
                 Ok(panic) => resume_unwind(panic),
-                Err(_) => {
-                    Err(Error::new(ErrorKind::Closed, self.journal.backend(), "run", "the runtime ended"))
-                }
+                Err(_) => Err(Error::new(
+                    ErrorKind::Closed,
+                    self.journal.backend(),
+                    "run",
+                    "the runtime ended",
+                )),
             })
         })
     }
@@ -169,16 +185,19 @@ impl<J: Journal> JournaledQueue<J> {
     async fn accept(&self, notices: Vec<Notice>) -> Result<Vec<Receipt>> {
         let Inner { queue, journal } = &**self;
         queue.check_open("put")?;
+
         // Calls that are writing now may be admitted, too, so the capacity can be exceeded for a moment.
         let (settings, now, new) = queue.with(|queue, now| {
             if !queue.has_room(notices.len()) {
                 return Err(full(journal.backend(), queue.settings.capacity));
             }
+
             let first = queue.reserve_ids(notices.len());
             let entry = |(id, notice): (u64, Notice)| (queue.prepare(now, id, &notice), notice);
             let new = (first..).zip(notices).map(entry).collect();
             Ok((queue.settings, now, new))
         })?;
+
         let (receipts, new) = journal.insert(new, now, &settings).await?;
         queue.with(|queue, now| {
             for ((entry, _), receipt) in new.into_iter().zip(&receipts) {
@@ -187,13 +206,18 @@ impl<J: Journal> JournaledQueue<J> {
                 }
             }
         });
+
         Ok(receipts)
     }
 
     async fn take_batch(&self, channel: Channel, reserved: bool, most: usize) -> Result<Vec<Letter>> {
         let record = |changes| self.journal.record("take", changes);
         let (batch, written) = self.queue.take(channel, reserved, most, record).await?;
-        let mut taken = TakenLetters { queue: &self.queue, letters: batch };
+        let mut taken = TakenLetters {
+            queue: &self.queue,
+            letters: batch,
+        };
+
         written.await?;
         Ok(std::mem::take(&mut taken.letters))
     }
@@ -201,18 +225,22 @@ impl<J: Journal> JournaledQueue<J> {
     async fn replace_notice(&self, id: u64, notice: Notice) -> Result<bool> {
         let written = self.queue.with(|queue, now| {
             let entry = queue.replace(now, id, &notice);
-            let (changes, is_there) = (queue.changes(), entry.is_some());
+            let changes = queue.changes();
+            let is_there = entry.is_some();
+
             let written = match entry {
                 Some(entry) => self.journal.replace(changes, entry, notice),
                 None => self.journal.record("replace", changes),
             };
             async move { written.await.map(|()| is_there) }
         });
+
         written.await
     }
 }
 
-/// A batch that no worker has yet. It goes back into its lane if it cannot be stored, or if the call is dropped.
+/// A batch that no worker has yet. It goes back into its lane if it cannot be stored, or if the call is
+/// dropped.
 struct TakenLetters<'a> {
     queue: &'a SharedQueue,
     letters: Vec<Letter>,
@@ -223,18 +251,31 @@ impl Drop for TakenLetters<'_> {
         if self.letters.is_empty() {
             return;
         }
+
         let back = |letter: &Letter| {
-            let verdict = Verdict::Again { at: Time::ZERO, failed: false, doubt: false };
-            Settled { handle: letter.handle, channel: letter.channel, verdict }
+            let verdict = Verdict::Again {
+                at: Time::ZERO,
+                failed: false,
+                doubt: false,
+            };
+
+            Settled {
+                handle: letter.handle,
+                channel: letter.channel,
+                verdict,
+            }
         };
+
         // This is stored with the next change.
-        self.queue.with(|queue, now| queue.settle(now, self.letters.iter().map(back).collect()));
+        self.queue
+            .with(|queue, now| queue.settle(now, self.letters.iter().map(back).collect()));
     }
 }
 
 impl<J: Journal> Queue for JournaledQueue<J> {
     fn put<'a>(&'a self, notices: &'a [Notice]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-        let (queue, notices) = (self.clone(), notices.to_vec());
+        let queue = self.clone();
+        let notices = notices.to_vec();
         self.run_detached("put", async move { queue.accept(notices).await })
     }
 
@@ -261,7 +302,8 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 
     fn replace<'a>(&'a self, id: u64, notice: &'a Notice) -> BoxFuture<'a, Result<bool>> {
-        let (queue, notice) = (self.clone(), notice.clone());
+        let queue = self.clone();
+        let notice = notice.clone();
         self.run_detached("replace", async move { queue.replace_notice(id, notice).await })
     }
 
@@ -279,8 +321,12 @@ impl<J: Journal> Queue for JournaledQueue<J> {
 
     fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
         let queue = self.clone();
-        let work =
-            async move { queue.change("send again", |queue, now| queue.send_again(now, id, channel)).await };
+        let work = async move {
+            queue
+                .change("send again", |queue, now| queue.send_again(now, id, channel))
+                .await
+        };
+
         self.run_detached("send again", work)
     }
 

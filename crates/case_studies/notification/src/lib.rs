@@ -1,10 +1,10 @@
-//! Sends notifications by e-mail, text message and push: urgent ones first, each channel on its own, and none after an
-//! opt-out.
+//! Sends notifications by e-mail, text message and push: urgent ones first, each channel on its own, and none
+//! after an opt-out.
 //!
-//! [`Center::send`] puts a [`Notice`] into the [`Queue`], which keeps its state on each channel until it has ended.
-//! Workers take messages from the queue when they are due, check the recipient's preferences, and hand them to a
-//! [`Provider`]. The queue then records what became of each message: it was sent, it is tried again later, it is
-//! dropped, or it becomes a dead letter.
+//! [`Center::send`] puts a [`Notice`] into the [`Queue`], which keeps its state on each channel until it has
+//! ended. Workers take messages from the queue when they are due, check the recipient's preferences, and hand
+//! them to a [`Provider`]. The queue then records what became of each message: it was sent, it is tried again
+//! later, it is dropped, or it becomes a dead letter.
 //!
 //! ```
 //! use std::{sync::Arc, time::Duration};
@@ -42,13 +42,14 @@
 //! | channels | are independent: a retry on one repeats nothing on another |
 //! | repetitions | occur only after attempts whose outcome is unknown, and are marked ([`Letter::repeat`], [`Letter::name`]) |
 //!
-//! [`Memory`] loses its notices with the process. `Disk` (feature `disk`) acknowledges a notice once it is on disk, and
-//! records each message there before it is sent. `ServerQueue` (features `redis`, `kafka` and `postgres`) does the same on a
-//! server, where another process takes over when this one stops. All three implement [`Queue`]. A [`Register`] stores
-//! the recipients: `Disk`, `ServerQueue` and `CqlRegister` (feature `scylla`) implement it.
+//! [`Memory`] loses its notices with the process. `Disk` (feature `disk`) acknowledges a notice once it is on
+//! disk, and records each message there before it is sent. `ServerQueue` (features `redis`, `kafka` and
+//! `postgres`) does the same on a server, where another process takes over when this one stops. All three
+//! implement [`Queue`]. A [`Register`] stores the recipients: `Disk`, `ServerQueue` and `CqlRegister`
+//! (feature `scylla`) implement it.
 //!
-//! The feature `http` adds a service with a page (`web`). The feature `channels` adds providers for e-mail, web push
-//! and text messages.
+//! The feature `http` adds a service with a page (`web`). The feature `channels` adds providers for e-mail,
+//! web push and text messages.
 
 use backends::{Error, ErrorKind};
 
@@ -94,7 +95,13 @@ mod scylla;
 mod server;
 #[cfg(feature = "channels")]
 mod sms;
-#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "scylla", feature = "postgres"))]
+#[cfg(any(
+    feature = "disk",
+    feature = "redis",
+    feature = "kafka",
+    feature = "scylla",
+    feature = "postgres"
+))]
 mod stored_profile;
 mod telemetry;
 #[cfg(feature = "http")]

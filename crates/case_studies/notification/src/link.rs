@@ -26,7 +26,10 @@ impl Links {
     #[must_use]
     pub fn new(base: &str, secret: [u8; 32]) -> Self {
         let base = idn::url(base).unwrap_or_else(|| idn::escaped(base));
-        Self { base: base.trim_end_matches('/').into(), key: hmac::Key::new(hmac::HMAC_SHA256, &secret) }
+        Self {
+            base: base.trim_end_matches('/').into(),
+            key: hmac::Key::new(hmac::HMAC_SHA256, &secret),
+        }
     }
 
     /// A new random secret.
@@ -36,7 +39,9 @@ impl Links {
     /// `Invalid` if the system cannot provide random numbers.
     pub fn new_secret() -> Result<[u8; 32]> {
         let secret = ring::rand::generate(&SystemRandom::new());
-        Ok(secret.map_err(|_| invalid("make a secret", "the system cannot provide random numbers"))?.expose())
+        Ok(secret
+            .map_err(|_| invalid("make a secret", "the system cannot provide random numbers"))?
+            .expose())
     }
 
     /// The link by which `who` opts out of `category` on `channel`.
@@ -46,16 +51,22 @@ impl Links {
         let mut token = vec![VERSION, a, b, c, d, category, channel as u8];
         let tag = hmac::sign(&self.key, &token);
         token.extend_from_slice(tag.as_ref());
-        format!("{}/unsubscribe/{}", self.base, BASE64_URL_SAFE_NO_PAD.encode(token))
+
+        format!(
+            "{}/unsubscribe/{}",
+            self.base,
+            BASE64_URL_SAFE_NO_PAD.encode(token)
+        )
     }
 
-    /// Reads the last part of a link: the recipient, the category and the channel. `None` if it was not signed with
-    /// this secret.
+    /// Reads the last part of a link: the recipient, the category and the channel. `None` if it was not
+    /// signed with this secret.
     #[must_use]
     pub fn read(&self, token: &str) -> Option<(Person, u8, Channel)> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
         let (signed, tag) = bytes.split_first_chunk::<LENGTH>()?;
         hmac::verify(&self.key, signed, tag).ok()?;
+
         match *signed {
             [VERSION, a, b, c, d, category, channel] => {
                 let channel = *Channel::ALL.get(usize::from(channel))?;
@@ -73,7 +84,10 @@ mod tests {
     #[test]
     fn a_link_leads_to_the_domain_that_was_named() {
         let link = Links::new("https://grüße.example", [7; 32]).unsubscribe(Person(1), 0, Channel::Email);
-        assert!(link.starts_with("https://xn--gre-6ka8l.example/unsubscribe/"), "{link}");
+        assert!(
+            link.starts_with("https://xn--gre-6ka8l.example/unsubscribe/"),
+            "{link}"
+        );
     }
 
     #[test]
@@ -83,12 +97,14 @@ mod tests {
         let token = link.strip_prefix("https://example.com/unsubscribe/").unwrap();
         assert_eq!(links.read(token), Some((Person(70_000), 3, Channel::Email)));
         assert_eq!(Links::new("", [8; 32]).read(token), None);
+
         for place in 0..token.len() {
             let mut other = token.to_owned();
             let letter = if &token[place..=place] == "A" { "B" } else { "A" };
             other.replace_range(place..=place, letter);
             assert_eq!(links.read(&other), None, "{other}");
         }
+
         assert_eq!(links.read(""), None);
     }
 }

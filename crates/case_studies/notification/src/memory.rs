@@ -49,28 +49,40 @@ impl Memory {
     /// A queue with another clock, which has to count from 1970 as [`WallClock`] does.
     #[must_use]
     pub fn with(settings: Settings, clock: Arc<dyn Clock>) -> Self {
-        Self { queue: SharedQueue::new(settings, clock, BACKEND, 0, false), keys: Mutex::default() }
+        Self {
+            queue: SharedQueue::new(settings, clock, BACKEND, 0, false),
+            keys: Mutex::default(),
+        }
     }
 
     fn accept(&self, notices: &[Notice]) -> Result<Vec<Receipt>> {
         self.queue.check_open("put")?;
         // Held until the notices are in the queue, so that two callers with one key get the same id.
-        let mut keys = notices.iter().any(|notice| notice.key.is_some()).then(|| self.keys.lock());
+        let mut keys = notices
+            .iter()
+            .any(|notice| notice.key.is_some())
+            .then(|| self.keys.lock());
+
         self.queue.with(|queue, now| {
             if !queue.has_room(notices.len()) {
                 return Err(full(BACKEND, queue.settings.capacity));
             }
-            let (settings, first) = (queue.settings, queue.reserve_ids(notices.len()));
+
+            let settings = queue.settings;
+            let first = queue.reserve_ids(notices.len());
+
             let mut accept = |(id, notice): (u64, &Notice)| {
                 if let (Some(keys), Some(key)) = (&mut keys, &notice.key)
                     && let Some(id) = keys.claim(now, key, id, &settings, drop)
                 {
                     return Receipt { id, known: true };
                 }
+
                 let entry = queue.prepare(now, id, notice);
                 queue.admit(now, entry);
                 Receipt { id, known: false }
             };
+
             Ok((first..).zip(notices).map(&mut accept).collect())
         })
     }
@@ -80,14 +92,20 @@ impl Keys {
     /// Restores keys, each with its id and the time since which it is known.
     #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
     pub(super) fn restore(known: HashMap<Arc<str>, (u64, Time)>) -> Self {
-        let ids = known.iter().map(|(key, (id, _))| (Arc::clone(key), *id)).collect();
+        let ids = known
+            .iter()
+            .map(|(key, (id, _))| (Arc::clone(key), *id))
+            .collect();
         let mut ages: Vec<_> = known.into_iter().map(|(key, (_, since))| (since, key)).collect();
         ages.sort_unstable();
-        Self { ids, ages: ages.into() }
+        Self {
+            ids,
+            ages: ages.into(),
+        }
     }
 
-    /// Returns the id that has `key`. If there is none, `id` has it from now on. Keys that are too old are passed to
-    /// `forget`.
+    /// Returns the id that has `key`. If there is none, `id` has it from now on. Keys that are too old are
+    /// passed to `forget`.
     pub(super) fn claim(
         &mut self,
         now: Time,
@@ -104,9 +122,11 @@ impl Keys {
                 forget(old);
             }
         }
+
         if let Some(known) = self.ids.get(key) {
             return Some(*known);
         }
+
         let key: Arc<str> = key.into();
         self.ids.insert(Arc::clone(&key), id);
         self.ages.push_back((now, key));
@@ -147,7 +167,12 @@ impl Queue for Memory {
     }
 
     fn replace<'a>(&'a self, id: u64, notice: &'a Notice) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async move { Ok(self.queue.with(|queue, now| queue.replace(now, id, notice)).is_some()) })
+        Box::pin(async move {
+            Ok(self
+                .queue
+                .with(|queue, now| queue.replace(now, id, notice))
+                .is_some())
+        })
     }
 
     fn status(&self, id: u64) -> BoxFuture<'_, Result<Option<Status>>> {
@@ -192,7 +217,8 @@ pub(super) struct SharedQueue {
 }
 
 impl SharedQueue {
-    /// Ids are greater than `last`, and than those of earlier processes, so that no two messages have the same name.
+    /// Ids are greater than `last`, and than those of earlier processes, so that no two messages have the
+    /// same name.
     pub(super) fn new(
         settings: Settings,
         clock: Arc<dyn Clock>,
@@ -220,12 +246,22 @@ impl SharedQueue {
             let result = work(&mut queue, self.clock.now());
             (result, queue.wakeups(), queue.lost())
         };
-        lost.into_iter().for_each(|(id, channel, attempts)| telemetry::forgotten(id, channel, attempts));
-        wakeups.general.iter().for_each(|channel| self.general[channel as usize].notify_one());
-        wakeups.reserved.iter().for_each(|channel| self.reserved[channel as usize].notify_one());
+
+        lost.into_iter()
+            .for_each(|(id, channel, attempts)| telemetry::forgotten(id, channel, attempts));
+        wakeups
+            .general
+            .iter()
+            .for_each(|channel| self.general[channel as usize].notify_one());
+        wakeups
+            .reserved
+            .iter()
+            .for_each(|channel| self.reserved[channel as usize].notify_one());
+
         if wakeups.alarm {
             self.alarm.notify_one();
         }
+
         if wakeups.room {
             self.room.notify_waiters();
         }
@@ -233,14 +269,19 @@ impl SharedQueue {
     }
 
     pub(super) fn check_open(&self, op: &'static str) -> Result<()> {
-        if self.is_closed() { Err(closed(self.backend, op)) } else { Ok(()) }
+        if self.is_closed() {
+            Err(closed(self.backend, op))
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Takes a batch. `record` gets the changes to store before the batch is sent; its result is returned, too.
+    /// Takes a batch. `record` gets the changes to store before the batch is sent; its result is returned,
+    /// too.
     pub(super) async fn take<T>(
         &self,
         channel: Channel,
@@ -250,8 +291,10 @@ impl SharedQueue {
     ) -> Result<(Vec<Letter>, T)> {
         /// Under load more messages come soon, and yielding is cheaper than being woken for a few.
         const LOOKS: u32 = 3;
+
         let wakeups = if reserved { &self.reserved } else { &self.general };
         let notify = &wakeups[channel as usize];
+
         let mut looks = 0;
         loop {
             if self.is_closed() {
@@ -259,17 +302,20 @@ impl SharedQueue {
                 notify.notify_one();
                 return Err(closed(self.backend, "take"));
             }
+
             let mut letters = Vec::new();
             let (is_more, recorded) = self.with(|queue, now| {
                 let is_more = queue.take(now, channel, reserved, most, &mut letters);
                 (is_more, (!letters.is_empty()).then(|| record(queue.changes())))
             });
+
             if let Some(recorded) = recorded {
                 if is_more {
                     notify.notify_one();
                 }
                 return Ok((letters, recorded));
             }
+
             if looks < LOOKS {
                 looks += 1;
                 yield_now().await;
@@ -294,8 +340,10 @@ impl SharedQueue {
     pub(super) async fn tend(&self) {
         /// The most timers that are handled under one lock.
         const BATCH: usize = 1_024;
+
         /// The longest sleep, since no timer notices that the clock of the machine was set.
         const LONGEST: Duration = Duration::from_secs(1);
+
         while !self.is_closed() {
             let (next, now) = self.with(|queue, now| (queue.advance(now, BATCH), now));
             match next {
@@ -310,7 +358,10 @@ impl SharedQueue {
 
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        self.general.iter().chain(&self.reserved).for_each(Notify::notify_one);
+        self.general
+            .iter()
+            .chain(&self.reserved)
+            .for_each(Notify::notify_one);
         self.alarm.notify_one();
         self.room.notify_waiters();
     }

@@ -10,9 +10,9 @@ use super::{invalid, recurrence::Recurrence, zone::Zone};
 
 /// A point in time since 1970.
 ///
-/// If it was given as a local time, it is computed again after a restart, since governments change the rules of time
-/// zones. A [recurring](Self::recurring) moment is the first of several. A [digest](Self::digest) is sent once it has been
-/// collected.
+/// If it was given as a local time, it is computed again after a restart, since governments change the rules
+/// of time zones. A [recurring](Self::recurring) moment is the first of several. A [digest](Self::digest) is
+/// sent once it has been collected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moment {
     pub(super) at: Time,
@@ -34,11 +34,15 @@ impl Moment {
     /// A fixed point in time.
     #[must_use]
     pub const fn at(at: Time) -> Self {
-        Self { at, wall: None, plan: None }
+        Self {
+            at,
+            wall: None,
+            plan: None,
+        }
     }
 
-    /// The times of `recurrence` at or after `from`, by the clocks of `zone`. At each of them, a copy of the notice is sent, which
-    /// has its own id. The notice itself waits, and can be replaced and cancelled.
+    /// The times of `recurrence` at or after `from`, by the clocks of `zone`. At each of them, a copy of the
+    /// notice is sent, which has its own id. The notice itself waits, and can be replaced and cancelled.
     ///
     /// After an outage, only the last copy that was due meanwhile is sent, if its lifetime is not over.
     ///
@@ -46,34 +50,50 @@ impl Moment {
     ///
     /// `Invalid` if the recurrence ends before `from`.
     pub fn recurring(recurrence: Recurrence, zone: Zone, from: Time) -> Result<Self> {
-        let at =
-            recurrence.first(zone, from).ok_or_else(|| invalid("parse", "the end is before the start"))?;
-        Ok(Self { at, wall: None, plan: Some(Plan::Recurring(recurrence, zone)) })
+        let at = recurrence
+            .first(zone, from)
+            .ok_or_else(|| invalid("parse", "the end is before the start"))?;
+
+        Ok(Self {
+            at,
+            wall: None,
+            plan: Some(Plan::Recurring(recurrence, zone)),
+        })
     }
 
-    /// Collects notices for `period`, and then sends them as one: a recipient gets at most one message in this time, with all that
-    /// came. A digest has the notices with the same recipient, category, priority, route, tenant and period.
+    /// Collects notices for `period`, and then sends them as one: a recipient gets at most one message in
+    /// this time, with all that came. A digest has the notices with the same recipient, category, priority,
+    /// route, tenant and period.
     ///
-    /// The message has the fields `subject` and `text` of each notice, as [`Content::message`](super::Content::message) makes them. It
-    /// has the id of one of them; the [status](super::Queue::status) of the others follows it.
+    /// The message has the fields `subject` and `text` of each notice, as
+    /// [`Content::message`](super::Content::message) makes them. It has the id of one of them; the
+    /// [status](super::Queue::status) of the others follows it.
     #[must_use]
     pub const fn digest(period: Duration) -> Self {
-        Self { at: Time::ZERO, wall: None, plan: Some(Plan::Digest(period)) }
+        Self {
+            at: Time::ZERO,
+            wall: None,
+            plan: Some(Plan::Digest(period)),
+        }
     }
 
-    /// The moment at which the clocks of `zone` show `time`, like `2027-03-28T09:00`. If the clocks skip that time in
-    /// spring, the moment is as much later. If they show it twice in autumn, the first time counts.
+    /// The moment at which the clocks of `zone` show `time`, like `2027-03-28T09:00`. If the clocks skip that
+    /// time in spring, the moment is as much later. If they show it twice in autumn, the first time counts.
     ///
     /// # Errors
     ///
     /// `Invalid` if `time` is written differently, or is before 1970.
     pub fn on_the_wall(time: &str, zone: Zone) -> Result<Self> {
         let at = of_second(zone.second_of(time)?)?;
-        Ok(Self { at, wall: Some((time.trim().into(), zone)), plan: None })
+        Ok(Self {
+            at,
+            wall: Some((time.trim().into(), zone)),
+            plan: None,
+        })
     }
 
-    /// Reads a time as users write it. With an offset, like `2027-03-28T09:00:00+02:00` or `2027-03-28T07:00:00Z`, it
-    /// is a fixed point in time. Without one, it is a local time in `zone`.
+    /// Reads a time as users write it. With an offset, like `2027-03-28T09:00:00+02:00` or
+    /// `2027-03-28T07:00:00Z`, it is a fixed point in time. Without one, it is a local time in `zone`.
     ///
     /// # Errors
     ///
@@ -94,7 +114,8 @@ impl Moment {
 
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 impl Moment {
-    /// Returns the stored form: a local time, a recurrence or a digest, and the name of a time zone. A fixed point in time has none.
+    /// Returns the stored form: a local time, a recurrence or a digest, and the name of a time zone. A fixed
+    /// point in time has none.
     pub(super) fn wall(&self) -> Option<(String, &'static str)> {
         match (&self.plan, &self.wall) {
             (Some(Plan::Recurring(recurrence, zone)), _) => Some((recurrence.to_string(), zone.name())),

@@ -122,7 +122,9 @@ impl Channels {
 
     /// The channels of the set, in the order of [`Channel::ALL`].
     pub fn iter(self) -> impl Iterator<Item = Channel> {
-        Channel::ALL.into_iter().filter(move |channel| self.contains(*channel))
+        Channel::ALL
+            .into_iter()
+            .filter(move |channel| self.contains(*channel))
     }
 }
 
@@ -153,8 +155,8 @@ impl Route {
         Self::new(channels.iter(), 0)
     }
 
-    /// Sends over the first channel of `order` that succeeds. The next one is tried when a channel fails for good, or
-    /// has not succeeded within `patience`, which is counted in milliseconds.
+    /// Sends over the first channel of `order` that succeeds. The next one is tried when a channel fails for
+    /// good, or has not succeeded within `patience`, which is counted in milliseconds.
     #[must_use]
     pub fn first(order: &[Channel], patience: Duration) -> Self {
         let patience = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX).max(1);
@@ -163,7 +165,9 @@ impl Route {
 
     fn new(channels: impl Iterator<Item = Channel>, patience: u32) -> Self {
         let mut order = [None; 3];
-        let (mut seen, mut places) = (Channels::NONE, order.iter_mut());
+        let mut seen = Channels::NONE;
+
+        let mut places = order.iter_mut();
         for channel in channels {
             if !seen.contains(channel) {
                 seen = seen.with(channel);
@@ -172,6 +176,7 @@ impl Route {
                 }
             }
         }
+
         Self { order, patience }
     }
 
@@ -187,8 +192,8 @@ impl Route {
     }
 }
 
-/// A notification to one recipient: a few bytes that say how and when it is sent, and a shared reference to its
-/// content.
+/// A notification to one recipient: a few bytes that say how and when it is sent, and a shared reference to
+/// its content.
 ///
 /// ```
 /// use std::time::Duration;
@@ -203,8 +208,8 @@ impl Route {
 pub struct Notice {
     /// The recipient.
     pub to: Person,
-    /// The index of its category among the [categories](super::People::categories). Recipients may opt out of a
-    /// category.
+    /// The index of its category among the [categories](super::People::categories). Recipients may opt out of
+    /// a category.
     pub category: u8,
     /// How urgent it is.
     pub priority: Priority,
@@ -212,8 +217,8 @@ pub struct Notice {
     pub route: Route,
     /// The earliest time to send it. Without one, it is due at once.
     pub at: Option<Moment>,
-    /// How long after its due time it is still sent; `None` for the [lifetime](super::Settings::lifetime) that the
-    /// queue sets.
+    /// How long after its due time it is still sent; `None` for the [lifetime](super::Settings::lifetime)
+    /// that the queue sets.
     pub lifetime: Option<Duration>,
     /// The tenant that sends it. Tenants within one priority take turns, however much one of them sends.
     pub tenant: u32,
@@ -261,14 +266,20 @@ impl Notice {
     /// Sends the notice at `moment`, not before.
     #[must_use]
     pub fn at(self, moment: Moment) -> Self {
-        Self { at: Some(moment), ..self }
+        Self {
+            at: Some(moment),
+            ..self
+        }
     }
 
-    /// Sends the notice only within `lifetime` after its due time: a code for five minutes is useless after ten. The
-    /// default is the [lifetime](super::Settings::lifetime) that the queue sets.
+    /// Sends the notice only within `lifetime` after its due time: a code for five minutes is useless after
+    /// ten. The default is the [lifetime](super::Settings::lifetime) that the queue sets.
     #[must_use]
     pub fn within(self, lifetime: Duration) -> Self {
-        Self { lifetime: Some(lifetime), ..self }
+        Self {
+            lifetime: Some(lifetime),
+            ..self
+        }
     }
 
     /// Sends the notice on behalf of `tenant`.
@@ -280,17 +291,25 @@ impl Notice {
     /// Sets the idempotency key: the queue accepts one notice per key.
     #[must_use]
     pub fn key(self, key: impl Into<Box<str>>) -> Self {
-        Self { key: Some(key.into()), ..self }
+        Self {
+            key: Some(key.into()),
+            ..self
+        }
     }
 
     pub(super) fn is_of_digest(&self) -> bool {
-        self.at.as_ref().is_some_and(|moment| matches!(moment.plan, Some(Plan::Digest(_))))
+        self.at
+            .as_ref()
+            .is_some_and(|moment| matches!(moment.plan, Some(Plan::Digest(_))))
     }
 
     /// Sets what the notice says.
     #[must_use]
     pub fn content(self, content: impl Into<Arc<Content>>) -> Self {
-        Self { content: Some(content.into()), ..self }
+        Self {
+            content: Some(content.into()),
+            ..self
+        }
     }
 }
 
@@ -306,8 +325,12 @@ impl Route {
             let place = usize::try_from(bits >> (2 * at) & 3).unwrap_or_default();
             Channel::ALL.get(place.wrapping_sub(1)).copied()
         };
+
         let patience = u32::try_from(bits >> 8).unwrap_or_default();
-        Self { order: [place(0), place(1), place(2)], patience }
+        Self {
+            order: [place(0), place(1), place(2)],
+            patience,
+        }
     }
 }
 
@@ -320,6 +343,7 @@ mod tests {
         for channel in Channel::ALL {
             assert_eq!(channel.to_string().parse::<Channel>().unwrap(), channel);
         }
+
         let error = "fax".parse::<Channel>().unwrap_err().to_string();
         assert!(
             error.contains("\"fax\" is not a valid channel; the choices are email, sms, push"),
@@ -330,6 +354,7 @@ mod tests {
     #[test]
     fn a_route_names_each_channel_once() {
         use Channel::{Email, Push, Sms};
+
         let route = Route::first(&[Push, Sms, Push, Email], Duration::from_secs(30));
         assert_eq!(route.order().collect::<Vec<_>>(), [Push, Sms, Email]);
         assert_eq!(route.patience(), Some(Duration::from_secs(30)));

@@ -29,13 +29,19 @@ impl Category {
     /// A category that recipients can opt out of.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        Self { name: name.into(), binding: false }
+        Self {
+            name: name.into(),
+            binding: false,
+        }
     }
 
     /// A category that recipients cannot opt out of, like a changed password.
     #[must_use]
     pub fn binding(name: &str) -> Self {
-        Self { name: name.into(), binding: true }
+        Self {
+            name: name.into(),
+            binding: true,
+        }
     }
 }
 
@@ -115,7 +121,8 @@ pub struct People {
     choices: Choices,
     directory: RwLock<Directory>,
     register: Option<Arc<dyn Register>>,
-    /// Striped by the number of the recipient. One is held during each save, so that the newest state is written last.
+    /// Striped by the number of the recipient. One is held during each save, so that the newest state is
+    /// written last.
     saving: [Mutex<()>; 64],
     /// Held while a recipient is added, since numbers are consecutive.
     adding: Mutex<()>,
@@ -136,15 +143,25 @@ impl People {
     pub fn new(categories: impl IntoIterator<Item = Category>) -> Result<Self> {
         let categories: Box<[Category]> = categories.into_iter().collect();
         if categories.is_empty() || categories.len() > usize::from(CATEGORIES) {
-            return Err(invalid("configure", format!("from 1 to {CATEGORIES} categories are possible")));
+            return Err(invalid(
+                "configure",
+                format!("from 1 to {CATEGORIES} categories are possible"),
+            ));
         }
+
         let mut names: Vec<&str> = categories.iter().map(|category| &*category.name).collect();
         names.sort_unstable();
         names.dedup();
+
         if names.len() < categories.len() || names.contains(&"") {
             return Err(invalid("configure", "each category needs a unique name"));
         }
-        let binding = (0..).zip(&categories).filter(|(_, category)| category.binding).map(|(place, _)| place);
+
+        let binding = (0..)
+            .zip(&categories)
+            .filter(|(_, category)| category.binding)
+            .map(|(place, _)| place);
+
         Ok(Self {
             choices: Choices::new(binding),
             categories,
@@ -165,6 +182,7 @@ impl People {
         register: Arc<dyn Register>,
     ) -> Result<Self> {
         const PAGE: usize = 10_000;
+
         let mut people = Self::new(categories)?;
         loop {
             let from = Person(people.directory.get_mut().entries.len() as u32);
@@ -172,18 +190,27 @@ impl People {
             if records.is_empty() {
                 break;
             }
-            for Record { person, name, profile, choices } in records {
+
+            for Record {
+                person,
+                name,
+                profile,
+                choices,
+            } in records
+            {
                 let next = people.directory.get_mut().entries.len();
                 if person.0 as usize != next {
                     // With a gap, the recipients after it would get the choices of others.
                     let text = format!("recipient {next} is missing, but recipient {} exists", person.0);
                     return Err(Error::new(ErrorKind::Corrupt, "notification", "open", text));
                 }
+
                 people.choices.restore(person, choices)?;
                 people.choices.set_quiet(person, profile.quiet)?;
                 people.directory.get_mut().add(name, profile);
             }
         }
+
         people.register = Some(register);
         Ok(people)
     }
@@ -200,10 +227,19 @@ impl People {
     ///
     /// `Invalid` if no category has that name.
     pub fn category(&self, name: &str) -> Result<u8> {
-        let place = (0..).zip(&self.categories).find(|(_, category)| *category.name == *name);
+        let place = (0..)
+            .zip(&self.categories)
+            .find(|(_, category)| *category.name == *name);
+
         place.map(|(place, _)| place).ok_or_else(|| {
             let known: Vec<&str> = self.categories.iter().map(|category| &*category.name).collect();
-            invalid("parse", format!("{name:?} is not a category; the categories are {}", known.join(", ")))
+            invalid(
+                "parse",
+                format!(
+                    "{name:?} is not a category; the categories are {}",
+                    known.join(", ")
+                ),
+            )
         })
     }
 
@@ -223,7 +259,8 @@ impl People {
     ///
     /// # Errors
     ///
-    /// `Invalid` for an empty name, one of more than 200 bytes, and one with control characters; errors of the register.
+    /// `Invalid` for an empty name, one of more than 200 bytes, and one with control characters; errors of
+    /// the register.
     ///
     /// # Cancel safety
     ///
@@ -241,20 +278,34 @@ impl People {
         if let Some(person) = self.find(name) {
             return Ok(person);
         }
+
         if name.trim().is_empty() || name.len() > 200 || name.chars().any(char::is_control) {
-            return Err(invalid("add", "a person's name has 1 to 200 bytes, without control characters"));
+            return Err(invalid(
+                "add",
+                "a person's name has 1 to 200 bytes, without control characters",
+            ));
         }
+
         let _adding = self.adding.lock().await;
         if let Some(person) = self.find(name) {
             return Ok(person);
         }
-        let (name, profile): (Arc<str>, _) = (name.into(), profile());
+
+        let name: Arc<str> = name.into();
+        let profile = profile();
         let person = Person(self.directory.read().entries.len() as u32);
         self.choices.restore(person, 0)?;
+
         if let Some(register) = &self.register {
-            let record = Record { person, name: Arc::clone(&name), profile: profile.clone(), choices: 0 };
+            let record = Record {
+                person,
+                name: Arc::clone(&name),
+                profile: profile.clone(),
+                choices: 0,
+            };
             register.save(record).await?;
         }
+
         self.directory.write().add(name, profile);
         Ok(person)
     }
@@ -262,17 +313,25 @@ impl People {
     /// The name of a recipient; `None` if the service assigned the number itself.
     #[must_use]
     pub fn name(&self, who: Person) -> Option<Arc<str>> {
-        self.directory.read().entries.get(who.0 as usize).map(|(name, _)| Arc::clone(name))
+        self.directory
+            .read()
+            .entries
+            .get(who.0 as usize)
+            .map(|(name, _)| Arc::clone(name))
     }
 
     /// The profile of a recipient.
     #[must_use]
     pub fn profile(&self, who: Person) -> Option<Profile> {
-        self.directory.read().entries.get(who.0 as usize).map(|(_, profile)| profile.clone())
+        self.directory
+            .read()
+            .entries
+            .get(who.0 as usize)
+            .map(|(_, profile)| profile.clone())
     }
 
-    /// Replaces the profile of a recipient. Its addresses count as valid again, even if a provider has reported them as
-    /// gone.
+    /// Replaces the profile of a recipient. Its addresses count as valid again, even if a provider has
+    /// reported them as gone.
     ///
     /// # Errors
     ///
@@ -282,10 +341,13 @@ impl People {
     ///
     /// The change takes effect at once, but a restart may undo it.
     pub async fn update(&self, who: Person, profile: Profile) -> Result<()> {
-        self.change(who, profile.channels(), |_| Ok(profile)).await.map(drop)
+        self.change(who, profile.channels(), |_| Ok(profile))
+            .await
+            .map(drop)
     }
 
-    /// Changes the profile of a recipient in one step. Of its addresses, only those on `saved` count as valid again.
+    /// Changes the profile of a recipient in one step. Of its addresses, only those on `saved` count as valid
+    /// again.
     pub(super) async fn change(
         &self,
         who: Person,
@@ -301,12 +363,14 @@ impl People {
             *entry = profile.clone();
             profile
         };
+
         self.choices.revive(who, saved)?;
         self.save(who).await?;
         Ok(profile)
     }
 
-    /// Opts `who` out of `category` on `channels`, and stores the choice. Once this returns, no such message leaves.
+    /// Opts `who` out of `category` on `channels`, and stores the choice. Once this returns, no such message
+    /// leaves.
     ///
     /// # Errors
     ///
@@ -314,8 +378,8 @@ impl People {
     ///
     /// # Cancel safety
     ///
-    /// The choice takes effect at once, but a message that was being handed to a provider may still leave, and a
-    /// restart may undo the choice.
+    /// The choice takes effect at once, but a message that was being handed to a provider may still leave,
+    /// and a restart may undo the choice.
     pub async fn opt_out(&self, who: Person, category: u8, channels: Channels) -> Result<()> {
         self.choices.opt_out(who, category, channels).await?;
         self.save(who).await
@@ -342,18 +406,33 @@ impl People {
     }
 
     async fn save(&self, who: Person) -> Result<()> {
-        let Some(register) = &self.register else { return Ok(()) };
+        let Some(register) = &self.register else {
+            return Ok(());
+        };
+
         let _saving = self.saving[who.0 as usize % self.saving.len()].lock().await;
         let page = self.directory.read().entries.get(who.0 as usize).cloned();
+
         // A service that assigns the numbers itself stores its recipients itself.
-        let Some((name, profile)) = page else { return Ok(()) };
-        register.save(Record { person: who, name, profile, choices: self.choices.bits(who) }).await
+        let Some((name, profile)) = page else {
+            return Ok(());
+        };
+
+        register
+            .save(Record {
+                person: who,
+                name,
+                profile,
+                choices: self.choices.bits(who),
+            })
+            .await
     }
 }
 
 impl Directory {
     fn add(&mut self, name: Arc<str>, profile: Profile) {
-        self.numbers.insert(Arc::clone(&name), Person(self.entries.len() as u32));
+        self.numbers
+            .insert(Arc::clone(&name), Person(self.entries.len() as u32));
         self.entries.push((name, profile));
     }
 }

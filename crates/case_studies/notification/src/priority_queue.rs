@@ -11,7 +11,8 @@ use super::notice::Priority;
 const TURN: usize = 16;
 /// The largest batch of CRITICAL messages. It is small, so that none of them waits behind many others.
 const URGENT: usize = 16;
-/// While there are always CRITICAL messages, others that have waited for long get one place for this many of them.
+/// While there are always CRITICAL messages, others that have waited for long get one place for this many of
+/// them.
 const SHARE: usize = 16;
 /// The smallest share that is worth a batch.
 const LEAST: usize = 8;
@@ -45,12 +46,13 @@ impl PriorityQueue {
         self.levels[priority as usize].push(tenant, ticket);
     }
 
-    /// Takes up to `most` messages from the lane whose turn it is, and passes them to `accept`, which returns whether
-    /// they are still wanted.
+    /// Takes up to `most` messages from the lane whose turn it is, and passes them to `accept`, which returns
+    /// whether they are still wanted.
     ///
-    /// CRITICAL comes first, and `reserved` workers take nothing else. Of the other lanes, the one whose first message
-    /// has been due longest has its turn, where each lane further down counts as `aging` later. So no lane starves, and
-    /// no message waits for more than `aging` because of later ones in the lane above.
+    /// CRITICAL comes first, and `reserved` workers take nothing else. Of the other lanes, the one whose
+    /// first message has been due longest has its turn, where each lane further down counts as `aging` later.
+    /// So no lane starves, and no message waits for more than `aging` because of later ones in the lane
+    /// above.
     pub(super) fn take(
         &mut self,
         now: Time,
@@ -60,14 +62,22 @@ impl PriorityQueue {
         mut accept: impl FnMut(QueuedMessage) -> bool,
     ) -> usize {
         loop {
-            let Some((priority, most)) = self.choose(now, aging, reserved, most) else { return 0 };
+            let Some((priority, most)) = self.choose(now, aging, reserved, most) else {
+                return 0;
+            };
+
             let taken = self.levels[priority as usize].take(most, &mut accept);
             if priority == Priority::Critical {
                 // The other lanes get no share for messages that were taken while they were empty.
-                self.owed = if self.next_below(aging).is_some() { self.owed + taken } else { 0 };
+                self.owed = if self.next_below(aging).is_some() {
+                    self.owed + taken
+                } else {
+                    0
+                };
             } else {
                 self.owed = self.owed.saturating_sub(taken * SHARE);
             }
+
             // The lane may have had only cancelled messages.
             if taken > 0 {
                 return taken;
@@ -88,6 +98,7 @@ impl PriorityQueue {
             Some((_, priority)) => return Some((priority, most)),
             None => {}
         }
+
         urgent.then_some((Priority::Critical, most.min(URGENT)))
     }
 
@@ -120,16 +131,30 @@ impl Level {
     fn take(&mut self, most: usize, accept: &mut impl FnMut(QueuedMessage) -> bool) -> usize {
         /// A longer queue is not reused, so that its memory is freed.
         const KEPT: usize = 1 << 16;
+
         let mut taken = 0;
         while taken < most {
-            let Some(tenant) = self.turns.pop_front() else { break };
-            let Some(queue) = self.tenants.get_mut(&tenant) else { continue };
+            let Some(tenant) = self.turns.pop_front() else {
+                break;
+            };
+
+            let Some(queue) = self.tenants.get_mut(&tenant) else {
+                continue;
+            };
+
             let left = most - taken;
-            let end = taken + if self.turns.is_empty() { left } else { left.min(TURN) };
+            let end = taken
+                + if self.turns.is_empty() {
+                    left
+                } else {
+                    left.min(TURN)
+                };
+
             while taken < end {
                 let Some(ticket) = queue.pop_front() else { break };
                 taken += usize::from(accept(ticket));
             }
+
             if !queue.is_empty() {
                 self.turns.push_back(tenant);
             } else if let Some(queue) = self.tenants.remove(&tenant)
@@ -139,6 +164,7 @@ impl Level {
                 self.spare.push(queue);
             }
         }
+
         taken
     }
 }
@@ -150,15 +176,26 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn ticket(slot: u32, since: u64) -> QueuedMessage {
-        QueuedMessage { slot, tag: 0, since: Time::ZERO + Duration::from_millis(since) }
+        QueuedMessage {
+            slot,
+            tag: 0,
+            since: Time::ZERO + Duration::from_millis(since),
+        }
     }
 
     fn taken(lanes: &mut PriorityQueue, now: u64, reserved: bool, most: usize) -> Vec<u32> {
         let mut slots = Vec::new();
-        lanes.take(Time::ZERO + Duration::from_millis(now), SECOND, reserved, most, |ticket| {
-            slots.push(ticket.slot);
-            true
-        });
+        lanes.take(
+            Time::ZERO + Duration::from_millis(now),
+            SECOND,
+            reserved,
+            most,
+            |ticket| {
+                slots.push(ticket.slot);
+                true
+            },
+        );
+
         slots
     }
 
@@ -168,9 +205,11 @@ mod tests {
         for (place, priority) in Priority::ALL.into_iter().rev().enumerate() {
             lanes.push(priority, 0, ticket(place as u32, 0));
         }
+
         let order: Vec<_> = (0..4).flat_map(|_| taken(&mut lanes, 0, false, 1)).collect();
         assert_eq!(order, [3, 2, 1, 0]);
         assert!(taken(&mut lanes, 0, false, 1).is_empty());
+
         // With unlimited `aging`, a lane that is alone still has its turn.
         lanes.push(Priority::Low, 0, ticket(1, 0));
         assert_eq!(lanes.take(Time::ZERO, Duration::MAX, false, 1, |_| true), 1);
@@ -199,15 +238,26 @@ mod tests {
     fn normal_keeps_a_twentieth_under_endless_critical() {
         let mut lanes = PriorityQueue::default();
         (0..10_000).for_each(|slot| lanes.push(Priority::Normal, 0, ticket(slot, 0)));
-        let (mut critical, mut normal) = (0, 0);
+        let mut critical = 0;
+
+        let mut normal = 0;
         while critical < 20_000 {
             for _ in 0..16 {
                 lanes.push(Priority::Critical, 0, ticket(u32::MAX, 5_000));
             }
+
             let slots = taken(&mut lanes, 5_000, false, 256);
-            if slots[0] == u32::MAX { critical += slots.len() } else { normal += slots.len() }
+            if slots[0] == u32::MAX {
+                critical += slots.len();
+            } else {
+                normal += slots.len();
+            }
         }
-        assert!(normal * 20 >= critical + normal && normal * 10 < critical, "{normal} beside {critical}");
+
+        assert!(
+            normal * 20 >= critical + normal && normal * 10 < critical,
+            "{normal} beside {critical}"
+        );
     }
 
     #[test]

@@ -48,8 +48,8 @@ pub struct Letter {
 impl Letter {
     /// The name of the message, by which the receiving side recognizes repetitions.
     ///
-    /// All attempts have the same name. A message that is sent again from the dead letters has a new one, so that it is
-    /// not taken for a repetition.
+    /// All attempts have the same name. A message that is sent again from the dead letters has a new one, so
+    /// that it is not taken for a repetition.
     #[must_use]
     pub fn name(&self) -> String {
         format!("{:x}.{}.{}", self.id, self.round, self.channel)
@@ -89,7 +89,8 @@ pub enum Outcome {
 
 /// Sends the messages of one channel.
 ///
-/// A provider must not block. It neither retries nor checks preferences, as the [`Center`](super::Center) does both.
+/// A provider must not block. It neither retries nor checks preferences, as the [`Center`](super::Center)
+/// does both.
 pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// The name that operators see.
     fn name(&self) -> &str;
@@ -104,7 +105,8 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
         Staff::default()
     }
 
-    /// Sends a message at once if that needs no waiting; else returns `None`, and [`send`](Self::send) is called.
+    /// Sends a message at once if that needs no waiting; else returns `None`, and [`send`](Self::send) is
+    /// called.
     fn try_send(&self, _letter: &Letter) -> Option<Outcome> {
         None
     }
@@ -122,7 +124,8 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
 pub struct Staff {
     /// Workers for all priorities: this is the most messages in flight at once.
     pub general: usize,
-    /// Workers for CRITICAL messages alone, which would otherwise wait while all other workers are in slow calls.
+    /// Workers for CRITICAL messages alone, which would otherwise wait while all other workers are in slow
+    /// calls.
     pub reserved: usize,
     /// The largest batch that a worker takes. It should be 1 for a provider that waits for a network.
     pub lot: usize,
@@ -131,18 +134,24 @@ pub struct Staff {
 impl Default for Staff {
     /// The default suits a provider behind a network.
     fn default() -> Self {
-        Self { general: 16, reserved: 4, lot: 1 }
+        Self {
+            general: 16,
+            reserved: 4,
+            lot: 1,
+        }
     }
 }
 
-/// A callback for the end of an attempt. It gets `true` if the provider works, even if that refused the message.
+/// A callback for the end of an attempt. It gets `true` if the provider works, even if that refused the
+/// message.
 ///
 /// It is dropped without a call if the provider was not asked after all.
 pub type Told = Box<dyn FnOnce(bool) + Send>;
 
 /// Decides whether a provider may be called now, like a rate limiter or a circuit breaker.
 pub trait Guard: fmt::Debug + Send + Sync + 'static {
-    /// Admits one message to the provider. The callback, if there is one, receives the outcome of the attempt.
+    /// Admits one message to the provider. The callback, if there is one, receives the outcome of the
+    /// attempt.
     ///
     /// # Errors
     ///
@@ -153,17 +162,25 @@ pub trait Guard: fmt::Debug + Send + Sync + 'static {
 impl<C: Clock> Guard for Direct<C> {
     fn admit(&self) -> Result<Option<Told>, Duration> {
         // A cost of 1 is valid for every limit.
-        match self.try_acquire(1).ok().and_then(|decision| decision.retry_after()) {
+        match self
+            .try_acquire(1)
+            .ok()
+            .and_then(|decision| decision.retry_after())
+        {
             Some(pause) => Err(pause),
             None => Ok(None),
         }
     }
 }
 
-/// A circuit breaker should be the last guard: if one after it refuses the message, the breaker counts a dropped call.
+/// A circuit breaker should be the last guard: if one after it refuses the message, the breaker counts a
+/// dropped call.
 impl<C: Clock> Guard for CircuitBreaker<C> {
     fn admit(&self) -> Result<Option<Told>, Duration> {
-        let permit = self.try_acquire_owned().map_err(|rejection| rejection.retry_after)?;
+        let permit = self
+            .try_acquire_owned()
+            .map_err(|rejection| rejection.retry_after)?;
+
         Ok(Some(Box::new(move |works| {
             permit.record(if works {
                 circuit_breaker::Outcome::Success

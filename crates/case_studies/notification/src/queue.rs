@@ -13,12 +13,12 @@ use super::{
     zone::Zone,
 };
 
-/// Stores notices until their delivery has ended on every channel. A *message* is one notice on one channel, and a [`Letter`] is one
-/// attempt to send it.
+/// Stores notices until their delivery has ended on every channel. A *message* is one notice on one channel,
+/// and a [`Letter`] is one attempt to send it.
 ///
-/// A worker takes a batch of messages and settles them together. No two workers have the same notice on the same
-/// channel. If a process dies before it has settled a message, the queue gives that message out again as a
-/// [`repeat`](Letter::repeat). A batch takes one round trip if the queue is on a server.
+/// A worker takes a batch of messages and settles them together. No two workers have the same notice on the
+/// same channel. If a process dies before it has settled a message, the queue gives that message out again as
+/// a [`repeat`](Letter::repeat). A batch takes one round trip if the queue is on a server.
 pub trait Queue: fmt::Debug + Send + Sync + 'static {
     /// Accepts all of `notices` or none of them. How durable an accepted notice is depends on the queue.
     ///
@@ -28,13 +28,15 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has accepted all notices or none. It is safe to repeat if they have [keys](Notice::key).
+    /// A dropped call has accepted all notices or none. It is safe to repeat if they have
+    /// [keys](Notice::key).
     fn put<'a>(&'a self, notices: &'a [Notice]) -> BoxFuture<'a, Result<Vec<Receipt>>>;
 
     /// Waits until a quarter of the capacity is free. Cancel safe.
     fn room(&self) -> BoxFuture<'_, ()>;
 
-    /// Waits for messages to send over `channel`, and takes up to `most` of them; only CRITICAL ones if `reserved`.
+    /// Waits for messages to send over `channel`, and takes up to `most` of them; only CRITICAL ones if
+    /// `reserved`.
     ///
     /// # Errors
     ///
@@ -61,15 +63,16 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     /// As after an error.
     fn settle(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>>;
 
-    /// Cancels a notice on every channel on which it waits; returns these channels. A message that is being sent is not
-    /// tried again.
+    /// Cancels a notice on every channel on which it waits; returns these channels. A message that is being
+    /// sent is not tried again.
     ///
     /// # Errors
     ///
     /// Errors of the backend.
     fn cancel(&self, id: u64) -> BoxFuture<'_, Result<Channels>>;
 
-    /// Replaces a notice, which keeps its id, unless a channel has begun to send it. Returns whether it was replaced.
+    /// Replaces a notice, which keeps its id, unless a channel has begun to send it. Returns whether it was
+    /// replaced.
     ///
     /// # Errors
     ///
@@ -90,8 +93,8 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     /// Errors of the backend.
     fn dead_letters(&self, most: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>>;
 
-    /// The [recurring](super::Moment::recurring) notices, at most `most` of them, the oldest first. A queue without them returns
-    /// none, which is the default.
+    /// The [recurring](super::Moment::recurring) notices, at most `most` of them, the oldest first. A queue
+    /// without them returns none, which is the default.
     ///
     /// # Errors
     ///
@@ -114,8 +117,8 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     /// Errors of the backend.
     fn counts(&self) -> BoxFuture<'_, Result<Counts>>;
 
-    /// Makes messages available to workers when they are due, until the queue is closed. One task has to run this all the
-    /// time. Cancel safe.
+    /// Makes messages available to workers when they are due, until the queue is closed. One task has to run
+    /// this all the time. Cancel safe.
     fn tend(&self) -> BoxFuture<'_, ()>;
 
     /// Stops accepting notices and giving out messages. Messages that were taken can still be settled.
@@ -151,8 +154,8 @@ pub enum Verdict {
     Again {
         /// The earliest time of the next attempt.
         at: Time,
-        /// Whether an attempt has failed. None was made if the recipient has quiet hours, or a [`Guard`](super::Guard)
-        /// did not admit the message.
+        /// Whether an attempt has failed. None was made if the recipient has quiet hours, or a
+        /// [`Guard`](super::Guard) did not admit the message.
         failed: bool,
         /// Whether the message may have arrived all the same.
         doubt: bool,
@@ -296,10 +299,11 @@ pub struct Counts {
 pub struct Settings {
     /// The most notices in progress; [`Queue::put`] refuses more.
     pub capacity: usize,
-    /// How long after its due time a notice is still sent, unless it has a [lifetime](Notice::lifetime) of its own.
+    /// How long after its due time a notice is still sent, unless it has a [lifetime](Notice::lifetime) of
+    /// its own.
     pub lifetime: Duration,
-    /// How much later a message may be due and still go before one of the next lower priority. CRITICAL messages go
-    /// first in any case.
+    /// How much later a message may be due and still go before one of the next lower priority. CRITICAL
+    /// messages go first in any case.
     pub aging: Duration,
     /// The most dead letters; the oldest are dropped, and counted, when there are more.
     pub dead_letters: usize,
@@ -314,6 +318,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         const DAY: Duration = Duration::from_secs(24 * 3_600);
+
         Self {
             capacity: 1_000_000,
             lifetime: DAY,

@@ -11,7 +11,8 @@ use super::{
     provider::{BoxFuture, Letter, Outcome, Provider, Staff},
 };
 
-/// Records messages instead of sending them, and fails as often as configured: for tests, trials and measurements.
+/// Records messages instead of sending them, and fails as often as configured: for tests, trials and
+/// measurements.
 ///
 /// Whether an attempt fails depends only on the seed, the message and the number of the attempt.
 #[derive(Debug, Default)]
@@ -53,9 +54,16 @@ impl FromStr for Faults {
                     ),
                 )
             };
+
             let (name, share) = part.split_once(' ').ok_or_else(wrong)?;
-            let share = share.trim().strip_suffix('%').and_then(|share| share.trim().parse::<f64>().ok());
-            let share = share.filter(|share| (0.0..=100.0).contains(share)).ok_or_else(wrong)?;
+            let share = share
+                .trim()
+                .strip_suffix('%')
+                .and_then(|share| share.trim().parse::<f64>().ok());
+            let share = share
+                .filter(|share| (0.0..=100.0).contains(share))
+                .ok_or_else(wrong)?;
+
             let place = match name {
                 "later" => &mut faults.later,
                 "unknown" => &mut faults.unknown,
@@ -64,8 +72,10 @@ impl FromStr for Faults {
                 "gone" => &mut faults.gone,
                 _ => return Err(wrong()),
             };
+
             *place = (share * 10_000.0).round() as u32;
         }
+
         Ok(faults)
     }
 }
@@ -116,35 +126,64 @@ impl Provider for Recording {
     }
 
     fn staff(&self) -> Staff {
-        Staff { general: 2, reserved: 1, lot: 256 }
+        Staff {
+            general: 2,
+            reserved: 1,
+            lot: 256,
+        }
     }
 
     fn try_send(&self, letter: &Letter) -> Option<Outcome> {
-        let Faults { seed, later, unknown, hang, refused, gone } = self.faults;
+        let Faults {
+            seed,
+            later,
+            unknown,
+            hang,
+            refused,
+            gone,
+        } = self.faults;
+
         let attempt = u64::from(letter.attempt) << 8 | u64::from(letter.round) << 16 | letter.channel as u64;
         let chance = (mix(mix(seed ^ letter.id) ^ attempt) % 1_000_000) as u32;
+
         // Each fault has a range of its own within the million.
         let mut end = 0;
         let mut falls = |share: u32| {
             end += share;
             (end - share..end).contains(&chance)
         };
+
         if falls(later) {
-            return Some(Outcome::Later { after: None, why: "421 try again later".into() });
+            return Some(Outcome::Later {
+                after: None,
+                why: "421 try again later".into(),
+            });
         }
+
         if falls(hang) {
             return None;
         }
+
         if falls(refused) {
-            return Some(Outcome::Refused { why: "554 refused".into() });
+            return Some(Outcome::Refused {
+                why: "554 refused".into(),
+            });
         }
+
         if falls(gone) {
-            return Some(Outcome::Gone { why: "550 no such user".into() });
+            return Some(Outcome::Gone {
+                why: "550 no such user".into(),
+            });
         }
+
         self.keep(letter);
+
         if falls(unknown) {
-            return Some(Outcome::Unknown { why: "the connection broke".into() });
+            return Some(Outcome::Unknown {
+                why: "the connection broke".into(),
+            });
         }
+
         Some(Outcome::Sent)
     }
 

@@ -13,10 +13,11 @@ use super::{
     zone::Zone,
 };
 
-/// When a notice is sent again and again, such as `daily 09:00`, `weekly mon,thu 09:00`, `monthly 1 09:00` or `every 6h`.
+/// When a notice is sent again and again, such as `daily 09:00`, `weekly mon,thu 09:00`, `monthly 1 09:00` or
+/// `every 6h`.
 ///
-/// Times of the day are those of a time zone, in summer and in winter. Months without the day use their last one. After an end,
-/// written as `daily 09:00 until 2027-12-31T00:00:00Z`, nothing is sent.
+/// Times of the day are those of a time zone, in summer and in winter. Months without the day use their last
+/// one. After an end, written as `daily 09:00 until 2027-12-31T00:00:00Z`, nothing is sent.
 ///
 /// ```
 /// use notification::{Moment, Notice, Person, Recurrence, Zone};
@@ -42,14 +43,25 @@ enum Rule {
     Every(Duration),
 }
 
-const DAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
+const DAYS: [&str; 7] = [
+    "monday",
+    "tuesday",
+    "wednesday",
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+];
 const ALL_DAYS: u8 = 0b111_1111;
 
 impl Recurrence {
     /// Sends nothing at `end` or later.
     #[must_use]
     pub fn until(self, end: Time) -> Self {
-        Self { until: Some(end), ..self }
+        Self {
+            until: Some(end),
+            ..self
+        }
     }
 
     /// The first time at or after `from`; `None` if the end comes before.
@@ -66,25 +78,31 @@ impl Recurrence {
     pub fn after(self, zone: Zone, last: Time) -> Option<Time> {
         /// Every rule has a day in each month, and the clocks of a place may skip one.
         const MOST: usize = 64;
+
         let (minute, is_day): (u16, &dyn Fn(Date) -> bool) = match self.rule {
             Rule::Every(period) => return self.before_end(last + period),
-            Rule::Weekly(days, minute) => {
-                (minute, &move |date| days >> date.weekday().to_monday_zero_offset() & 1 == 1)
-            }
-            Rule::Monthly(day, minute) => {
-                (minute, &move |date| date.day() == i8::min(day as i8, date.days_in_month()))
-            }
+            Rule::Weekly(days, minute) => (minute, &move |date| {
+                days >> date.weekday().to_monday_zero_offset() & 1 == 1
+            }),
+            Rule::Monthly(day, minute) => (minute, &move |date| {
+                date.day() == i8::min(day as i8, date.days_in_month())
+            }),
         };
+
         let mut date = zone.date(second(last));
         for _ in 0..MOST {
             if is_day(date)
-                && let Some(next) = zone.second_on(date, minute).and_then(|second| of_second(second).ok())
+                && let Some(next) = zone
+                    .second_on(date, minute)
+                    .and_then(|second| of_second(second).ok())
                 && next > last
             {
                 return self.before_end(next);
             }
+
             date = date.tomorrow().ok()?;
         }
+
         None
     }
 
@@ -96,23 +114,34 @@ impl Recurrence {
 impl FromStr for Recurrence {
     type Err = Error;
 
-    /// Reads what [`Display`](fmt::Display) writes. Days may have their whole names, and the words `at` and `on` are ignored:
-    /// `weekly on Monday, Thursday at 09:00`.
+    /// Reads what [`Display`](fmt::Display) writes. Days may have their whole names, and the words `at` and
+    /// `on` are ignored: `weekly on Monday, Thursday at 09:00`.
     fn from_str(text: &str) -> Result<Self> {
         const EXAMPLES: &str =
             "write it like \"daily 09:00\", \"weekly mon,thu 09:00\", \"monthly 1 09:00\" or \"every 6h\"";
+
         let wrong = || invalid("parse", format!("{text:?} does not say how often; {EXAMPLES}"));
         let text = text.to_lowercase();
-        let (rule, end) = text.split_once(" until ").map_or((&*text, None), |(rule, end)| (rule, Some(end)));
-        let words: Vec<&str> =
-            rule.split([' ', ',']).filter(|word| !matches!(*word, "" | "at" | "on")).collect();
+        let (rule, end) = text
+            .split_once(" until ")
+            .map_or((&*text, None), |(rule, end)| (rule, Some(end)));
+        let words: Vec<&str> = rule
+            .split([' ', ','])
+            .filter(|word| !matches!(*word, "" | "at" | "on"))
+            .collect();
+
         let rule = match &*words {
             ["every", period @ ..] => {
                 let period = parse_duration(&period.join(" ")).map_err(|_| wrong())?;
                 const MOST: u64 = 3_660 * 24 * 3_600;
+
                 if period.subsec_nanos() > 0 || !(60..=MOST).contains(&period.as_secs()) {
-                    return Err(invalid("parse", "the interval must be from one minute to ten years"));
+                    return Err(invalid(
+                        "parse",
+                        "the interval must be from one minute to ten years",
+                    ));
                 }
+
                 Rule::Every(period)
             }
             ["daily", time] => Rule::Weekly(ALL_DAYS, quiet::minute(time)?),
@@ -125,14 +154,20 @@ impl FromStr for Recurrence {
                         .ok_or_else(wrong)?;
                     bits |= 1 << place;
                 }
+
                 Rule::Weekly(bits, quiet::minute(time)?)
             }
             ["monthly", day, time] => {
-                let day = day.parse().ok().filter(|day| (1..=31).contains(day)).ok_or_else(wrong)?;
+                let day = day
+                    .parse()
+                    .ok()
+                    .filter(|day| (1..=31).contains(day))
+                    .ok_or_else(wrong)?;
                 Rule::Monthly(day, quiet::minute(time)?)
             }
             _ => return Err(wrong()),
         };
+
         let until = match end {
             None => None,
             Some(end) => {
@@ -145,6 +180,7 @@ impl FromStr for Recurrence {
                 Some(of_second(end.as_second())?)
             }
         };
+
         Ok(Self { rule, until })
     }
 }
@@ -155,8 +191,10 @@ impl fmt::Display for Recurrence {
         match self.rule {
             Rule::Weekly(ALL_DAYS, minute) => write!(f, "daily {}", time(minute))?,
             Rule::Weekly(days, minute) => {
-                let days: Vec<_> =
-                    (0..7).filter(|day| days >> day & 1 == 1).map(|day| &DAYS[day][..3]).collect();
+                let days: Vec<_> = (0..7)
+                    .filter(|day| days >> day & 1 == 1)
+                    .map(|day| &DAYS[day][..3])
+                    .collect();
                 write!(f, "weekly {} {}", days.join(","), time(minute))?;
             }
             Rule::Monthly(day, minute) => write!(f, "monthly {day} {}", time(minute))?,
@@ -168,6 +206,7 @@ impl fmt::Display for Recurrence {
                 write!(f, "every {}{name}", seconds / unit)?;
             }
         }
+
         match self.until.map(|end| Timestamp::from_second(second(end))) {
             Some(Ok(end)) => write!(f, " until {end}"),
             _ => Ok(()),
@@ -185,11 +224,19 @@ mod tests {
         let rule: Recurrence = rule.parse().unwrap();
         let from = of_second(zone.second_of(from).unwrap()).unwrap();
         let next = |last: &Time| rule.after(zone, *last);
+
         let shown = |at: Time| {
             let second = second(at);
-            Timestamp::from_second(second + zone.offset(second)).unwrap().to_string().replace(":00Z", "")
+            Timestamp::from_second(second + zone.offset(second))
+                .unwrap()
+                .to_string()
+                .replace(":00Z", "")
         };
-        std::iter::successors(rule.first(zone, from), next).take(count).map(shown).collect()
+
+        std::iter::successors(rule.first(zone, from), next)
+            .take(count)
+            .map(shown)
+            .collect()
     }
 
     #[test]
@@ -199,7 +246,10 @@ mod tests {
             times("daily 02:30", "2027-03-27T00:00", 3),
             ["2027-03-27T02:30", "2027-03-28T03:30", "2027-03-29T02:30"]
         );
-        assert_eq!(times("daily 02:30", "2027-10-31T00:00", 2), ["2027-10-31T02:30", "2027-11-01T02:30"]);
+        assert_eq!(
+            times("daily 02:30", "2027-10-31T00:00", 2),
+            ["2027-10-31T02:30", "2027-11-01T02:30"]
+        );
         assert_eq!(
             times("weekly on Monday, thu at 09:00", "2027-03-25T09:00", 3),
             ["2027-03-25T09:00", "2027-03-29T09:00", "2027-04-01T09:00"]
@@ -212,7 +262,10 @@ mod tests {
 
     #[test]
     fn an_end_ends_it() {
-        assert_eq!(times("every 6h until 2027-01-01T12:00:00Z", "2027-01-01T01:00", 9).len(), 2);
+        assert_eq!(
+            times("every 6h until 2027-01-01T12:00:00Z", "2027-01-01T01:00", 9).len(),
+            2
+        );
         assert!(times("daily 09:00 until 2026-01-01T00:00:00Z", "2027-01-01T01:00", 9).is_empty());
     }
 
@@ -228,6 +281,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Recurrence>().unwrap().to_string(), text);
         }
+
         for text in [
             "",
             "daily",

@@ -1,6 +1,7 @@
 //! Recipients in ScyllaDB and Cassandra. Feature `scylla`.
 //!
-//! All recipients are in the table `notification1_people` of the keyspace. The digit is the version of its columns.
+//! All recipients are in the table `notification1_people` of the keyspace. The digit is the version of its
+//! columns.
 //!
 //! | column | holds |
 //! |---|---|
@@ -32,9 +33,9 @@ const HEAD: i32 = -1;
 
 /// A register in a table, to which only the process that opened it last can write.
 ///
-/// Each write is a transaction that checks the epoch, so those of an earlier process fail with `Closed`. An opt-out
-/// therefore holds even if a process that was frozen meanwhile tries to write. Open the register once the process owns
-/// the queue.
+/// Each write is a transaction that checks the epoch, so those of an earlier process fail with `Closed`. An
+/// opt-out therefore holds even if a process that was frozen meanwhile tries to write. Open the register once
+/// the process owns the queue.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -67,13 +68,13 @@ type Text = Option<String>;
 type Row = (i32, Text, Option<i64>, Text, Text, Text, Text, Text, Text, Text);
 
 impl CqlRegister {
-    /// Opens the register called `name` in the keyspace of `cql`, and creates the table if it is missing. Processes
-    /// that opened it before can no longer write.
+    /// Opens the register called `name` in the keyspace of `cql`, and creates the table if it is missing.
+    /// Processes that opened it before can no longer write.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores; errors of the
-    /// connection.
+    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores;
+    /// errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -82,7 +83,15 @@ impl CqlRegister {
         check_name("a register", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         let by = Statements::new(&cql).await?;
-        let mut register = Self { cql, name: name.into(), epoch: 0, pages: Mutex::default(), by };
+
+        let mut register = Self {
+            cql,
+            name: name.into(),
+            epoch: 0,
+            pages: Mutex::default(),
+            by,
+        };
+
         loop {
             let before = register.epoch_of(HEAD).await?;
             register.epoch = before.unwrap_or_default() + 1;
@@ -93,16 +102,29 @@ impl CqlRegister {
     }
 
     async fn epoch_of(&self, page: i32) -> Result<Option<i64>> {
-        let row = self.cql.row::<(Option<i64>,)>("open", &self.by.epoch, (&*self.name, page)).await?;
+        let row = self
+            .cql
+            .row::<(Option<i64>,)>("open", &self.by.epoch, (&*self.name, page))
+            .await?;
         Ok(row.and_then(|(epoch,)| epoch))
     }
 
     /// Changes the epoch of the partition to this one, if it is still `before`.
     async fn replace_epoch(&self, page: i32, before: Option<i64>) -> Result<bool> {
-        let (epoch, name) = (self.epoch, &*self.name);
+        let epoch = self.epoch;
+        let name = &*self.name;
+
         match before {
-            None => self.cql.transact("open", &self.by.first, (epoch, name, page)).await,
-            Some(before) => self.cql.transact("open", &self.by.next, (epoch, name, page, before)).await,
+            None => {
+                self.cql
+                    .transact("open", &self.by.first, (epoch, name, page))
+                    .await
+            }
+            Some(before) => {
+                self.cql
+                    .transact("open", &self.by.next, (epoch, name, page, before))
+                    .await
+            }
         }
     }
 
@@ -113,10 +135,12 @@ impl CqlRegister {
             if before.is_some_and(|before| before > self.epoch) {
                 return Err(over(op));
             }
+
             if before == Some(self.epoch) || self.replace_epoch(page, before).await? {
                 self.pages.lock().insert(page);
             }
         }
+
         Ok(())
     }
 }
@@ -125,27 +149,42 @@ impl Statements {
     async fn new(cql: &Cql) -> Result<Self> {
         let table = cql.table("open", TABLE, COLUMNS).await?;
         let session = cql.session()?;
+
         let prepare = async |statement: String, consistency| {
             let mut prepared = prepare(&session, "open", statement).await?;
             prepared.set_consistency(consistency);
             Ok::<_, Error>(prepared)
         };
+
         let whose = "WHERE register = ? AND page = ?";
         // Serial reads see the writes of all earlier transactions.
-        let (read, write) = (Consistency::Serial, Consistency::Quorum);
+        let read = Consistency::Serial;
+        let write = Consistency::Quorum;
         let known = "name, choices, zone, quiet, email, phone, endpoint, p256dh, auth";
         let set = known.replace(',', " = ?,");
+
         Ok(Self {
             epoch: prepare(format!("SELECT epoch FROM {table} {whose} LIMIT 1"), read).await?,
-            first: prepare(format!("UPDATE {table} SET epoch = ? {whose} IF epoch = null"), write).await?,
-            next: prepare(format!("UPDATE {table} SET epoch = ? {whose} IF epoch = ?"), write).await?,
+            first: prepare(
+                format!("UPDATE {table} SET epoch = ? {whose} IF epoch = null"),
+                write,
+            )
+            .await?,
+            next: prepare(
+                format!("UPDATE {table} SET epoch = ? {whose} IF epoch = ?"),
+                write,
+            )
+            .await?,
             load: prepare(
                 format!("SELECT person, {known} FROM {table} {whose} AND person >= ? LIMIT ?"),
                 read,
             )
             .await?,
-            save: prepare(format!("UPDATE {table} SET {set} = ? {whose} AND person = ? IF epoch = ?"), write)
-                .await?,
+            save: prepare(
+                format!("UPDATE {table} SET {set} = ? {whose} AND person = ? IF epoch = ?"),
+                write,
+            )
+            .await?,
         })
     }
 }
@@ -154,30 +193,43 @@ impl Register for CqlRegister {
     fn load(&self, from: Person, most: usize) -> BoxFuture<'_, Result<Vec<Record>>> {
         Box::pin(async move {
             let mut records = Vec::new();
-            let (mut page, from) = (page_of(from), number(from));
+            let mut page = page_of(from);
+            let from = number(from);
+
             // Numbers are consecutive, so a page that is not full is the last one.
             while records.len() < most {
                 self.fence("load", page).await?;
                 let left = i32::try_from(most - records.len()).unwrap_or(i32::MAX);
-                let rows =
-                    self.cql.rows::<Row>("load", &self.by.load, (&*self.name, page, from, left)).await?;
+                let rows = self
+                    .cql
+                    .rows::<Row>("load", &self.by.load, (&*self.name, page, from, left))
+                    .await?;
                 let is_full = rows.last().is_some_and(|row| (row.0 + 1) % PAGE == 0);
+
                 records.extend(rows.into_iter().filter_map(record));
                 if !is_full {
                     break;
                 }
                 page += 1;
             }
+
             Ok(records)
         })
     }
 
     fn save(&self, record: Record) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let Record { person, name, profile, choices } = record;
+            let Record {
+                person,
+                name,
+                profile,
+                choices,
+            } = record;
+
             let page = page_of(person);
             self.fence("save", page).await?;
             let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::write(&profile);
+
             let values = (
                 &*name,
                 choices as i64,
@@ -193,7 +245,12 @@ impl Register for CqlRegister {
                 number(person),
                 self.epoch,
             );
-            if self.cql.transact("save", &self.by.save, values).await? { Ok(()) } else { Err(over("save")) }
+
+            if self.cql.transact("save", &self.by.save, values).await? {
+                Ok(())
+            } else {
+                Err(over("save"))
+            }
         })
     }
 }
@@ -201,7 +258,13 @@ impl Register for CqlRegister {
 fn record((person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth): Row) -> Option<Record> {
     let profile = stored_profile::read([zone, quiet, email, phone, endpoint, p256dh, auth]);
     let person = Person(u32::try_from(person).ok()?);
-    Some(Record { person, name: name?.into(), profile, choices: choices.unwrap_or_default() as u64 })
+
+    Some(Record {
+        person,
+        name: name?.into(),
+        profile,
+        choices: choices.unwrap_or_default() as u64,
+    })
 }
 
 fn page_of(person: Person) -> i32 {
@@ -213,7 +276,12 @@ fn number(person: Person) -> i32 {
 }
 
 fn over(op: &'static str) -> Error {
-    Error::new(ErrorKind::Closed, BACKEND, op, "another process has taken over these recipients")
+    Error::new(
+        ErrorKind::Closed,
+        BACKEND,
+        op,
+        "another process has taken over these recipients",
+    )
 }
 
 backends::impl_debug!(CqlRegister { name, epoch });

@@ -1,10 +1,10 @@
 //! A queue and its recipients on a server.
 //!
-//! The process that owns the queue has the notices in progress in memory. Each change is on the server before it takes
-//! effect. Other processes stand by.
+//! The process that owns the queue has the notices in progress in memory. Each change is on the server before
+//! it takes effect. Other processes stand by.
 //!
-//! Each value has a kind and a key, whose texts are part of the stored format. The value begins with a byte for the
-//! version of its format; the rest is in the order of this table:
+//! Each value has a kind and a key, whose texts are part of the stored format. The value begins with a byte
+//! for the version of its format; the rest is in the order of this table:
 //!
 //! | kind | key | value |
 //! |---|---|---|
@@ -66,10 +66,11 @@ use self::redis::RedisStorage;
 
 /// A queue that survives its process and its machine, and a [`Register`] of its recipients.
 ///
-/// One process owns the queue at a time, and others [stand by](Opening::stand_by). When the owner dies, freezes or is
-/// cut off, one of them takes over within seconds. Nothing that was acknowledged is lost, and what may have been sent
-/// is sent again as a [`repeat`](super::Letter::repeat). The former owner can write nothing more. It sends nothing more
-/// either, except for the message that each of its workers was just handing over.
+/// One process owns the queue at a time, and others [stand by](Opening::stand_by). When the owner dies,
+/// freezes or is cut off, one of them takes over within seconds. Nothing that was acknowledged is lost, and
+/// what may have been sent is sent again as a [`repeat`](super::Letter::repeat). The former owner can write
+/// nothing more. It sends nothing more either, except for the message that each of its workers was just
+/// handing over.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -110,9 +111,9 @@ pub(super) struct ServerJournal {
 impl ServerQueue {
     /// The queue called `name` on Redis or Valkey, single or cluster. This call does not contact the server.
     ///
-    /// An acknowledged notice is as durable as the server makes it: set `appendonly yes`, and `appendfsync always` to
-    /// survive a power cut. A failover may lose what the replica had not received. The server must not evict keys: set
-    /// `maxmemory-policy noeviction`.
+    /// An acknowledged notice is as durable as the server makes it: set `appendonly yes`, and
+    /// `appendfsync always` to survive a power cut. A failover may lose what the replica had not received.
+    /// The server must not evict keys: set `maxmemory-policy noeviction`.
     ///
     /// # Errors
     ///
@@ -120,14 +121,16 @@ impl ServerQueue {
     #[cfg(feature = "redis")]
     pub fn redis(redis: impl Into<Arc<backends::Redis>>, name: &str) -> Result<Opening> {
         let redis = redis.into();
-        Opening::new(redis.backend(), name, |name| Arc::new(RedisStorage::new(redis, name)))
+        Opening::new(redis.backend(), name, |name| {
+            Arc::new(RedisStorage::new(redis, name))
+        })
     }
 
-    /// The queue called `name` on Apache Kafka, in a topic of one partition, which is created if it is missing. Needs a
-    /// Tokio runtime.
+    /// The queue called `name` on Apache Kafka, in a topic of one partition, which is created if it is
+    /// missing. Needs a Tokio runtime.
     ///
-    /// A process that stands by reads along, so it has everything in memory when it takes over. After a crash, it waits
-    /// until the lease of the last owner has ended.
+    /// A process that stands by reads along, so it has everything in memory when it takes over. After a
+    /// crash, it waits until the lease of the last owner has ended.
     ///
     /// # Errors
     ///
@@ -135,32 +138,40 @@ impl ServerQueue {
     #[cfg(feature = "kafka")]
     pub fn kafka(kafka: impl Into<Arc<backends::Kafka>>, name: &str) -> Result<Opening> {
         const BACKEND: &str = "kafka";
+
         if name.contains(':') {
             let text = format!("{name:?} is not a valid name of a topic, which has no colons");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
-        Opening::new(BACKEND, name, |name| Arc::new(kafka::KafkaStorage::new(kafka.into(), name)))
+
+        Opening::new(BACKEND, name, |name| {
+            Arc::new(kafka::KafkaStorage::new(kafka.into(), name))
+        })
     }
 
-    /// The queue called `name` in PostgreSQL, whose tables are created if they are missing. This call does not contact the server.
+    /// The queue called `name` in PostgreSQL, whose tables are created if they are missing. This call does
+    /// not contact the server.
     ///
     /// # Errors
     ///
     /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores.
     #[cfg(feature = "postgres")]
     pub fn postgres(postgres: backends::Postgres, name: &str) -> Result<Opening> {
-        Opening::new("postgres", name, |name| Arc::new(PostgresStorage::new(postgres, name)))
+        Opening::new("postgres", name, |name| {
+            Arc::new(PostgresStorage::new(postgres, name))
+        })
     }
 
-    /// The SQL that creates the tables and functions of queues in `schema`, by default `patterns`, for your own migrations.
+    /// The SQL that creates the tables and functions of queues in `schema`, by default `patterns`, for your
+    /// own migrations.
     #[cfg(feature = "postgres")]
     #[must_use]
     pub fn postgres_migration(schema: &str) -> String {
         PostgresStorage::migration(schema)
     }
 
-    /// The secret of this queue, which is `new` if it has none yet. Links that are signed with it stay valid whichever
-    /// process owns the queue.
+    /// The secret of this queue, which is `new` if it has none yet. Links that are signed with it stay valid
+    /// whichever process owns the queue.
     ///
     /// # Errors
     ///
@@ -171,17 +182,25 @@ impl ServerQueue {
     /// The next call returns the same secret.
     pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
         let secret = self.keep("links", &new).await?;
-        let damaged =
-            |_| Error::new(ErrorKind::Corrupt, self.0.journal.backend(), "secret", "the secret is damaged");
+        let damaged = |_| {
+            Error::new(
+                ErrorKind::Corrupt,
+                self.0.journal.backend(),
+                "secret",
+                "the secret is damaged",
+            )
+        };
+
         (*secret).try_into().map_err(damaged)
     }
 
-    /// Returns the value that is stored under `name`, which is `new` if there is none yet. It is meant for keys that
-    /// every owner of the queue needs.
+    /// Returns the value that is stored under `name`, which is `new` if there is none yet. It is meant for
+    /// keys that every owner of the queue needs.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a value that is too long; `Closed` if another process owns the queue; errors of the server.
+    /// `Invalid` for a value that is too long; `Closed` if another process owns the queue; errors of the
+    /// server.
     ///
     /// # Cancel safety
     ///
@@ -190,6 +209,7 @@ impl ServerQueue {
         let journal = &self.0.journal;
         journal.check_size("keep", new)?;
         journal.check_ready("keep")?;
+
         let (secret, written) = {
             let mut secrets = journal.secrets.lock();
             match secrets.get(name) {
@@ -197,16 +217,23 @@ impl ServerQueue {
                 None => {
                     let name: Arc<str> = name.into();
                     secrets.insert(Arc::clone(&name), new.into());
-                    (new.into(), journal.writer.write("keep", |batch| batch.set(Key::Secret(name), new)))
+
+                    (
+                        new.into(),
+                        journal
+                            .writer
+                            .write("keep", |batch| batch.set(Key::Secret(name), new)),
+                    )
                 }
             }
         };
+
         journal.written("keep", written).await?;
         Ok(secret)
     }
 
-    /// Waits until another process has taken over, since the lease of this one expired. This queue can then do
-    /// nothing more, and the process may stand by again.
+    /// Waits until another process has taken over, since the lease of this one expired. This queue can then
+    /// do nothing more, and the process may stand by again.
     ///
     /// Does not complete while this process owns the queue, nor after it has handed it over.
     ///
@@ -227,7 +254,8 @@ impl ServerQueue {
         self.0.journal.writer.leave().await;
     }
 
-    /// Deletes the queue with all its notices and recipients, after tests and trials. No process may use it meanwhile.
+    /// Deletes the queue with all its notices and recipients, after tests and trials. No process may use it
+    /// meanwhile.
     ///
     /// # Errors
     ///
@@ -249,6 +277,7 @@ impl Opening {
         storage: impl FnOnce(&str) -> Arc<dyn QueueStorage>,
     ) -> Result<Self> {
         check_name("a queue", name).map_err(|text| Error::new(ErrorKind::Invalid, backend, "open", text))?;
+
         Ok(Self {
             storage: storage(name),
             name: name.into(),
@@ -263,25 +292,30 @@ impl Opening {
         Self { settings, ..self }
     }
 
-    /// Sets the clock by which notices are due, which has to count from 1970. The lease on the queue does not depend on it.
+    /// Sets the clock by which notices are due, which has to count from 1970. The lease on the queue does not
+    /// depend on it.
     pub fn clock(self, clock: Arc<dyn Clock>) -> Self {
         Self { clock, ..self }
     }
 
-    /// Sets how long the owner of the queue may be silent before another process can take over. The default is 10
-    /// seconds, and the minimum is 100 ms. If it is shorter than the request time-out of the connection, a slow answer
-    /// can cost the queue.
+    /// Sets how long the owner of the queue may be silent before another process can take over. The default
+    /// is 10 seconds, and the minimum is 100 ms. If it is shorter than the request time-out of the
+    /// connection, a slow answer can cost the queue.
     pub fn lease(self, lease: Duration) -> Self {
         /// A century, since a longer time could not be added to others.
         const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
-        Self { lease: lease.clamp(Duration::from_millis(100), LONGEST), ..self }
+        Self {
+            lease: lease.clamp(Duration::from_millis(100), LONGEST),
+            ..self
+        }
     }
 
     /// Opens the queue, with all notices that were in progress.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another process owns the queue; `Corrupt` if a value is damaged; errors of the server.
+    /// `Unavailable` if another process owns the queue; `Corrupt` if a value is damaged; errors of the
+    /// server.
     ///
     /// # Cancel safety
     ///
@@ -290,17 +324,30 @@ impl Opening {
         if let Some(queue) = self.try_open().await? {
             return Ok(queue);
         }
-        let holder = self.holder().await.ok().flatten().map(|holder| format!(": {holder}"));
+
+        let holder = self
+            .holder()
+            .await
+            .ok()
+            .flatten()
+            .map(|holder| format!(": {holder}"));
+
         let text = format!(
             "the notifications called {} are with another process{}",
             self.name,
             holder.unwrap_or_default()
         );
-        Err(Error::new(ErrorKind::Unavailable, self.storage.backend(), "open", text))
+
+        Err(Error::new(
+            ErrorKind::Unavailable,
+            self.storage.backend(),
+            "open",
+            text,
+        ))
     }
 
-    /// The process that owns the queue, like `process 4711 on web-1`. `None` if there is none, or if it runs an earlier
-    /// release.
+    /// The process that owns the queue, like `process 4711 on web-1`. `None` if there is none, or if it runs
+    /// an earlier release.
     ///
     /// Cancel safe.
     ///
@@ -312,10 +359,11 @@ impl Opening {
         Ok(holder.as_deref().and_then(storage::place_of).map(Box::from))
     }
 
-    /// Waits until no other process owns the queue, and opens it. Goes on waiting while the server is unreachable.
+    /// Waits until no other process owns the queue, and opens it. Goes on waiting while the server is
+    /// unreachable.
     ///
-    /// With the feature `tracing`, an event names the process that it waits for. That can be this one: a queue is owned
-    /// until its last clone is dropped, and a [`Center`](super::Center) has a clone.
+    /// With the feature `tracing`, an event names the process that it waits for. That can be this one: a
+    /// queue is owned until its last clone is dropped, and a [`Center`](super::Center) has a clone.
     ///
     /// # Errors
     ///
@@ -326,6 +374,7 @@ impl Opening {
     /// As [`open`](Self::open).
     pub async fn stand_by(self) -> Result<ServerQueue> {
         const LONGEST: Duration = Duration::from_millis(500);
+
         /// The last event that was logged, so that none is repeated.
         #[derive(PartialEq)]
         enum LastLogged {
@@ -333,6 +382,7 @@ impl Opening {
             Holder(Option<Box<str>>),
             Failure,
         }
+
         let mut said = LastLogged::Nothing;
         loop {
             match self.try_open().await {
@@ -351,6 +401,7 @@ impl Opening {
                 }
                 Err(_) => {}
             }
+
             sleep((self.lease / 10).min(LONGEST)).await;
         }
     }
@@ -365,6 +416,7 @@ impl Opening {
         if !self.storage.claim(self.lease).await? {
             return Ok(None);
         }
+
         let writer = LeasedWriter::new(Arc::clone(&self.storage), self.lease, claimed);
         let mut found = match self.storage.load().await {
             Ok(found) => found,
@@ -374,6 +426,7 @@ impl Opening {
                 return Err(error);
             }
         };
+
         let stored = found.stored();
         let journal = ServerJournal {
             writer,
@@ -382,15 +435,19 @@ impl Opening {
             secrets: Mutex::new(found.secrets),
             last: AtomicU64::new(stored.last),
         };
+
         let end = journal.writer.end();
         let queue = JournaledQueue::new(journal, self.settings, Arc::clone(&self.clock), stored);
-        let (close, name) = (queue.closing(), self.name.clone());
+        let close = queue.closing();
+        let name = self.name.clone();
+
         tokio::spawn(async move {
             if end.await == End::Lost {
                 telemetry::taken_over(&name);
             }
             close();
         });
+
         Ok(Some(ServerQueue(queue)))
     }
 }
@@ -419,14 +476,41 @@ impl ServerJournal {
                 batch.set(Key::Notice(entry.id), record::notice_to(&entry, None));
                 self.note_id(batch, entry.id);
             }
-            Change::Updated { id, version, at, expires, deliveries } => {
-                batch
-                    .set(Key::State(id), record::progress_to(&Progress { version, at, expires, deliveries }));
+            Change::Updated {
+                id,
+                version,
+                at,
+                expires,
+                deliveries,
+            } => {
+                batch.set(
+                    Key::State(id),
+                    record::progress_to(&Progress {
+                        version,
+                        at,
+                        expires,
+                        deliveries,
+                    }),
+                );
             }
-            Change::Completed { id, version, at, expires, deliveries } => {
+            Change::Completed {
+                id,
+                version,
+                at,
+                expires,
+                deliveries,
+            } => {
                 batch.remove(Key::Notice(id));
-                batch
-                    .set(Key::State(id), record::progress_to(&Progress { version, at, expires, deliveries }));
+
+                batch.set(
+                    Key::State(id),
+                    record::progress_to(&Progress {
+                        version,
+                        at,
+                        expires,
+                        deliveries,
+                    }),
+                );
             }
             Change::Forgotten { id } => batch.remove(Key::State(id)),
             Change::Removed { id } => {
@@ -446,7 +530,11 @@ impl ServerJournal {
         if bytes.len() <= most {
             return Ok(());
         }
-        let text = format!("{} bytes are too many for one value; the maximum is {most}", bytes.len());
+
+        let text = format!(
+            "{} bytes are too many for one value; the maximum is {most}",
+            bytes.len()
+        );
         Err(Error::new(ErrorKind::Invalid, self.backend(), op, text))
     }
 }
@@ -459,10 +547,15 @@ impl Journal for ServerJournal {
     fn insert(&self, new: Vec<(Entry, Notice)>, now: Time, settings: &Settings) -> Written<Inserted> {
         /// The server writes them in one step, and serves no other client meanwhile.
         const MOST: usize = 10_000;
+
         /// Servers accept only a few times as much in one request.
         const MOST_BYTES: usize = 100_000_000;
-        let values: Vec<_> =
-            new.iter().map(|(entry, notice)| record::notice_to(entry, Some(notice))).collect();
+
+        let values: Vec<_> = new
+            .iter()
+            .map(|(entry, notice)| record::notice_to(entry, Some(notice)))
+            .collect();
+
         let check = || {
             let bytes: usize = values.iter().map(Vec::len).sum();
             if new.len() > MOST || bytes > MOST_BYTES {
@@ -472,14 +565,21 @@ impl Journal for ServerJournal {
                 );
                 return Err(Error::new(ErrorKind::Invalid, self.backend(), "put", text));
             }
+
             values.iter().try_for_each(|value| self.check_size("put", value))
         };
+
         if let Err(error) = check() {
             return Box::pin(async { Err(error) });
         }
+
         let mut receipts = Vec::with_capacity(new.len());
         // Held until the key is in the batch, so that a later notice with the same key is acknowledged later.
-        let mut keys = new.iter().any(|(_, notice)| notice.key.is_some()).then(|| self.keys.lock());
+        let mut keys = new
+            .iter()
+            .any(|(_, notice)| notice.key.is_some())
+            .then(|| self.keys.lock());
+
         let written = self.writer.write("put", |batch| {
             for ((entry, notice), value) in new.iter().zip(values) {
                 if let (Some(keys), Some(key)) = (&mut keys, &notice.key) {
@@ -490,11 +590,17 @@ impl Journal for ServerJournal {
                     }
                     batch.set(Key::Known((&**key).into()), record::known_to(entry.id, now));
                 }
+
                 batch.set(Key::Notice(entry.id), value);
-                receipts.push(Receipt { id: entry.id, known: false });
+                receipts.push(Receipt {
+                    id: entry.id,
+                    known: false,
+                });
             }
+
             self.note_id(batch, new.last().map_or(0, |(entry, _)| entry.id));
         });
+
         drop(keys);
         Box::pin(async move { written.await.map(|()| (receipts, new)) })
     }
@@ -503,7 +609,9 @@ impl Journal for ServerJournal {
         if changes.is_empty() {
             return Box::pin(async { Ok(()) });
         }
-        self.writer.write(op, |batch| changes.into_iter().for_each(|change| self.note(batch, change)))
+        self.writer.write(op, |batch| {
+            changes.into_iter().for_each(|change| self.note(batch, change));
+        })
     }
 
     fn replace(&self, changes: Vec<Change>, entry: Entry, notice: Notice) -> Written<()> {
@@ -536,6 +644,7 @@ impl Register for ServerQueue {
         Box::pin(async move {
             let journal = &self.0.journal;
             journal.check_held("load")?;
+
             let people = journal.people.lock();
             let records = people.range(from.0..).take(most).map(|(person, bytes)| {
                 record::person_from(Person(*person), bytes).ok_or_else(|| {
@@ -553,13 +662,16 @@ impl Register for ServerQueue {
             let bytes = record::person_to(&record);
             journal.check_size("save", &bytes)?;
             journal.check_ready("save")?;
+
             let written = {
                 let mut people = journal.people.lock();
-                let written =
-                    journal.writer.write("save", |batch| batch.set(Key::Person(record.person.0), &bytes));
+                let written = journal
+                    .writer
+                    .write("save", |batch| batch.set(Key::Person(record.person.0), &bytes));
                 people.insert(record.person.0, bytes.into());
                 written
             };
+
             journal.written("save", written).await
         })
     }

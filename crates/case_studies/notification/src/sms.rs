@@ -19,8 +19,8 @@ use super::{
 
 /// Sends text messages over a gateway.
 ///
-/// Each message is posted as JSON, `{"id": .., "to": "+49..", "text": "..", "repeat": false}`, with its name as the
-/// header `Idempotency-Key`.
+/// Each message is posted as JSON, `{"id": .., "to": "+49..", "text": "..", "repeat": false}`, with its name
+/// as the header `Idempotency-Key`.
 pub struct Sms {
     client: Client,
     gateway: Uri,
@@ -30,12 +30,13 @@ pub struct Sms {
 }
 
 impl Sms {
-    /// Sends over the gateway at `url`. `authorization` is the value of the header of that name, like `Bearer 314159`.
+    /// Sends over the gateway at `url`. `authorization` is the value of the header of that name, like
+    /// `Bearer 314159`.
     ///
     /// # Errors
     ///
-    /// `Invalid` for an address that is not HTTP or has a password in it, and for an `authorization` that cannot be a
-    /// header.
+    /// `Invalid` for an address that is not HTTP or has a password in it, and for an `authorization` that
+    /// cannot be a header.
     pub fn new(
         url: &str,
         authorization: Option<&str>,
@@ -48,25 +49,41 @@ impl Sms {
         if let Some(authorization) = &mut authorization {
             authorization.set_sensitive(true);
         }
-        Ok(Self { client: Client::new()?, gateway: address(url)?, authorization, people, templates })
+
+        Ok(Self {
+            client: Client::new()?,
+            gateway: address(url)?,
+            authorization,
+            people,
+            templates,
+        })
     }
 
     async fn post(&self, letter: &Letter) -> Outcome {
         let Some(phone) = self.people.profile(letter.to).and_then(|profile| profile.phone) else {
             return Outcome::NoAddress;
         };
+
         let message = match self.templates.of(letter) {
             Ok(message) => message,
             Err(refused) => return refused,
         };
+
         let name = letter.name();
         let body = json!({ "id": name, "to": phone, "text": message.text, "repeat": letter.repeat });
-        let mut request =
-            Request::builder().header(CONTENT_TYPE, "application/json").header("idempotency-key", name);
+        let mut request = Request::builder()
+            .header(CONTENT_TYPE, "application/json")
+            .header("idempotency-key", name);
+
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        outcome(self.client.post(&self.gateway, request, body.to_string().into()).await)
+
+        outcome(
+            self.client
+                .post(&self.gateway, request, body.to_string().into())
+                .await,
+        )
     }
 }
 
@@ -80,4 +97,6 @@ impl Provider for Sms {
     }
 }
 
-backends::impl_debug!(Sms { gateway: gateway.host() });
+backends::impl_debug!(Sms {
+    gateway: gateway.host()
+});

@@ -1,8 +1,8 @@
-//! Events of `tracing` for operators, and the counter `patterns.notification.messages`. Without the features `tracing` and `metrics`,
-//! this compiles to nothing.
+//! Events of `tracing` for operators, and the counter `patterns.notification.messages`. Without the features
+//! `tracing` and `metrics`, this compiles to nothing.
 //!
-//! An event identifies a message by the id of the notice and the channel. It has no address and no text: if a provider
-//! repeats them in its answer, they are left out.
+//! An event identifies a message by the id of the notice and the channel. It has no address and no text: if a
+//! provider repeats them in its answer, they are left out.
 
 use backends::Error;
 
@@ -22,7 +22,9 @@ const TARGET: &str = "patterns.notification";
 /// Makes the counters of a channel visible before its first message.
 pub(super) fn begin(channel: Channel) {
     #[cfg(feature = "metrics")]
-    ["sent", "failed", "dead", "expired"].iter().for_each(|outcome| add(channel, outcome, 0));
+    ["sent", "failed", "dead", "expired"]
+        .iter()
+        .for_each(|outcome| add(channel, outcome, 0));
     let _ = channel;
 }
 
@@ -48,6 +50,7 @@ pub(super) fn settled(channel: Channel, settled: &[Settled]) {
             Verdict::Dropped(Unsent::Unreachable) => Some("unreachable"),
             Verdict::Dropped(Unsent::Expired) => Some("expired"),
         };
+
         // Neighbours mostly have the same outcome.
         for alike in settled.chunk_by(|one, other| outcome(one) == outcome(other)) {
             if let Some(outcome) = outcome(&alike[0]) {
@@ -55,6 +58,7 @@ pub(super) fn settled(channel: Channel, settled: &[Settled]) {
             }
         }
     }
+
     let _ = (channel, settled);
 }
 
@@ -62,10 +66,13 @@ pub(super) fn settled(channel: Channel, settled: &[Settled]) {
 pub(super) fn failed(provider: &str, people: &People, letter: &Letter, outcome: &Outcome) {
     #[cfg(feature = "tracing")]
     if let Outcome::Later { why, .. } | Outcome::Unknown { why } = outcome {
-        let &Letter { id, channel, attempt, .. } = letter;
+        let &Letter {
+            id, channel, attempt, ..
+        } = letter;
         let reason = || reason::of(people, letter, why);
         tracing::warn!(target: TARGET, id, %channel, attempt, provider, reason = reason(), "an attempt to send has failed");
     }
+
     let _ = (provider, people, letter, outcome);
 }
 
@@ -73,10 +80,13 @@ pub(super) fn failed(provider: &str, people: &People, letter: &Letter, outcome: 
 pub(super) fn dead(people: &People, letter: &Letter, why: &str) {
     #[cfg(feature = "tracing")]
     {
-        let &Letter { id, channel, attempt, .. } = letter;
+        let &Letter {
+            id, channel, attempt, ..
+        } = letter;
         let reason = || reason::of(people, letter, why);
         tracing::error!(target: TARGET, id, %channel, attempt, reason = reason(), "a message is given up and kept as a dead letter");
     }
+
     let _ = (people, letter, why);
 }
 
@@ -84,10 +94,13 @@ pub(super) fn dead(people: &People, letter: &Letter, why: &str) {
 pub(super) fn lost(people: &People, letter: &Letter, why: &str) {
     #[cfg(feature = "tracing")]
     {
-        let &Letter { id, channel, attempt, .. } = letter;
+        let &Letter {
+            id, channel, attempt, ..
+        } = letter;
         let reason = || reason::of(people, letter, why);
         tracing::error!(target: TARGET, id, %channel, attempt, reason = reason(), "a message is lost");
     }
+
     let _ = (people, letter, why);
 }
 

@@ -1,5 +1,5 @@
-//! The HTTP service of a center: an interface for services, links for recipients, and a page for operators. Feature
-//! `http`.
+//! The HTTP service of a center: an interface for services, links for recipients, and a page for operators.
+//! Feature `http`.
 //!
 //! | | | role |
 //! |---|---|---|
@@ -14,13 +14,14 @@
 //! | `GET /`, `/events` | the page, and its live data | read |
 //! | `GET /health`, `/openapi.json` | whether the queue answers; the description of this interface as `OpenAPI` 3.1 | |
 //!
-//! [`Site::guarded`] checks the roles of tokens. [`Site::router`] has no users: it is meant for a trusted network, or for a
-//! place behind a proxy that checks permissions. Only the links to unsubscribe are meant for the public.
+//! [`Site::guarded`] checks the roles of tokens. [`Site::router`] has no users: it is meant for a trusted
+//! network, or for a place behind a proxy that checks permissions. Only the links to unsubscribe are meant
+//! for the public.
 //!
 //! Beside the members of an [`Order`], a notification may have
 //!
-//! - `repeat`, which sends it again and again: `daily 09:00`, `weekly mon,thu 09:00`, `monthly 1 09:00` or `every 6h`, by the clocks of
-//!   `zone` or of the recipient, from `at` on, and not after `until`;
+//! - `repeat`, which sends it again and again: `daily 09:00`, `weekly mon,thu 09:00`, `monthly 1 09:00` or
+//!   `every 6h`, by the clocks of `zone` or of the recipient, from `at` on, and not after `until`;
 //! - `digest_s`, which collects notifications to a recipient for so many seconds, and sends them as one.
 //!
 //! Errors are `application/problem+json` (RFC 9457). Their member `error` has the same text as `detail`.
@@ -85,16 +86,18 @@ struct IsOperator(bool);
 type Answer<T = Response> = Result<T, errors::ErrorResponse>;
 
 impl Site {
-    /// The routes of the service, which anyone who reaches them may use. Needs a Tokio runtime, where a task updates the
-    /// page until the routes are dropped.
+    /// The routes of the service, which anyone who reaches them may use. Needs a Tokio runtime, where a task
+    /// updates the page until the routes are dropped.
     pub fn router(self) -> Router {
         self.routes(None, false, |routes, _| {
-            routes.layer(Extension(IsOperator(true))).layer(from_fn(same_site))
+            routes
+                .layer(Extension(IsOperator(true)))
+                .layer(from_fn(same_site))
         })
     }
 
-    /// The routes of the service for those whom `access` permits, and the pages `/login` and `/logout`. The table above
-    /// says which role a request needs. Otherwise as [`router`](Self::router).
+    /// The routes of the service for those whom `access` permits, and the pages `/login` and `/logout`. The
+    /// table above says which role a request needs. Otherwise as [`router`](Self::router).
     pub fn guarded(self, access: &Access) -> Router {
         let public = Arc::new(access.public_url().clone());
         let routes = self.routes(Some(public), !access.is_open(), |routes, [reading, changing]| {
@@ -106,6 +109,7 @@ impl Site {
             }));
             access.guard(marked, reading, changing)
         });
+
         routes.merge(access.login("Notifications"))
     }
 
@@ -116,18 +120,26 @@ impl Site {
         has_tokens: bool,
         protect: impl Fn(Router<AppState>, [Role; 2]) -> Router<AppState>,
     ) -> Router {
-        let (site, live) = (Arc::new(self), feed::Feeds::default());
+        let site = Arc::new(self);
+        let live = feed::Feeds::default();
         tokio::spawn(feed::follow(Arc::downgrade(&site), live.clone()));
+
         let senders = Router::new()
             .route("/", get(page))
             .route("/events", get(events))
             .route("/notifications", post(notifications::accept))
             .route(
                 "/notifications/{id}",
-                get(notifications::status).put(notifications::replace).delete(notifications::cancel),
+                get(notifications::status)
+                    .put(notifications::replace)
+                    .delete(notifications::cancel),
             )
             .route("/recurring", get(notifications::recurring))
-            .route("/people/{name}", get(people::reach).put(people::update).patch(people::change));
+            .route(
+                "/people/{name}",
+                get(people::reach).put(people::update).patch(people::change),
+            );
+
         let operators = Router::new()
             .route("/channels/{channel}/test", post(test_message::send))
             .route(
@@ -136,16 +148,25 @@ impl Site {
             )
             .route("/dead-letters", get(notifications::dead_letters))
             .route("/dead-letters/{id}/{channel}", post(notifications::send_again));
+
         Router::new()
             .route("/health", get(health))
             .route("/openapi.json", get(describe))
-            .route("/unsubscribe/{token}", get(unsubscribe::ask).post(unsubscribe::opt_out))
+            .route(
+                "/unsubscribe/{token}",
+                get(unsubscribe::ask).post(unsubscribe::opt_out),
+            )
             .merge(protect(senders, [Role::Read, Role::Write]))
             .merge(protect(operators, [Role::Operate; 2]))
             .fallback(async || unknown("page"))
             .layer(DefaultBodyLimit::max(64 << 10))
             .layer(map_response(errors::in_one_form))
-            .with_state(AppState { site, live, public, has_tokens })
+            .with_state(AppState {
+                site,
+                live,
+                public,
+                has_tokens,
+            })
     }
 }
 
@@ -164,6 +185,7 @@ fn is_foreign(request: &Request) -> bool {
         (None, Some(origin)) => origin.split_once("://").map(|(_, host)| host) != text("host"),
         (None, None) => false,
     };
+
     is_foreign && !is_reading(request.method())
 }
 
@@ -184,7 +206,12 @@ fn read<T: DeserializeOwned>(body: &Bytes) -> Answer<T> {
 fn html(app: &AppState, title: &str, body: &str) -> Response {
     const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:; \
                           connect-src 'self'; form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
-    let headers = [(header::CONTENT_SECURITY_POLICY, POLICY), (header::REFERRER_POLICY, "no-referrer")];
+
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::REFERRER_POLICY, "no-referrer"),
+    ];
+
     let page = match &app.public {
         Some(public) => document_at(public, title, body),
         None => document(title, body),
@@ -207,7 +234,11 @@ async fn events(
 }
 
 async fn describe() -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], include_str!("web/api.json")).into_response()
+    (
+        [(header::CONTENT_TYPE, "application/json")],
+        include_str!("web/api.json"),
+    )
+        .into_response()
 }
 
 async fn health(State(app): State<AppState>) -> Answer {

@@ -6,8 +6,9 @@ use tokio::sync::watch;
 
 /// The newest state, for any number of followers.
 ///
-/// A follower gets the whole state first, and then each change. A follower that is too slow for a change gets the whole
-/// state again, so no queue of old states builds up, and a stalled follower costs the others nothing.
+/// A follower gets the whole state first, and then each change. A follower that is too slow for a change gets
+/// the whole state again, so no queue of old states builds up, and a stalled follower costs the others
+/// nothing.
 ///
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -52,7 +53,11 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
     /// Starts without a state: followers wait for the first one.
     #[must_use]
     pub fn new() -> Self {
-        Self(watch::Sender::new(Frame { number: 0, state: None, change: None }))
+        Self(watch::Sender::new(Frame {
+            number: 0,
+            state: None,
+            change: None,
+        }))
     }
 
     /// Replaces the state, and sends it to all followers.
@@ -60,7 +65,8 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
         self.set(state.into(), None);
     }
 
-    /// Sends `change` to followers that have the previous state, and `state`, which includes the change, to all others.
+    /// Sends `change` to followers that have the previous state, and `state`, which includes the change, to
+    /// all others.
     pub fn advance(&self, state: impl Into<Arc<S>>, change: impl Into<Arc<C>>) {
         self.set(state.into(), Some(change.into()));
     }
@@ -88,7 +94,11 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
     fn set(&self, state: Arc<S>, change: Option<Arc<C>>) {
         self.0.send_modify(|frame| {
             let change = change.filter(|_| frame.state.is_some());
-            *frame = Frame { number: frame.number + 1, state: Some(state), change };
+            *frame = Frame {
+                number: frame.number + 1,
+                state: Some(state),
+                change,
+            };
         });
     }
 }
@@ -132,12 +142,16 @@ impl<S: ?Sized, C: ?Sized> Default for Followed<S, C> {
 
 impl<S: ?Sized, C: ?Sized> fmt::Debug for Followed<S, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Followed").field("followers", &self.followers()).finish_non_exhaustive()
+        f.debug_struct("Followed")
+            .field("followers", &self.followers())
+            .finish_non_exhaustive()
     }
 }
 
 impl<S: ?Sized, C: ?Sized> fmt::Debug for Follower<S, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Follower").field("has", &self.has).finish_non_exhaustive()
+        f.debug_struct("Follower")
+            .field("has", &self.has)
+            .finish_non_exhaustive()
     }
 }

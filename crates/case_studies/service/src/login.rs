@@ -28,14 +28,19 @@ struct Login {
 }
 
 pub(super) fn routes(access: &Access, title: &'static str) -> Router {
-    let (login, logout) = (get(show).post(login), get(home).post(logout));
+    let login = get(show).post(login);
+    let logout = get(home).post(logout);
+
     // People may type a trailing slash.
     Router::new()
         .route("/login", login.clone())
         .route("/login/", login)
         .route("/logout", logout.clone())
         .route("/logout/", logout)
-        .with_state(Arc::new(Login { access: access.clone(), title }))
+        .with_state(Arc::new(Login {
+            access: access.clone(),
+            title,
+        }))
 }
 
 async fn show(State(app): State<Arc<Login>>) -> Response {
@@ -54,22 +59,34 @@ async fn logout(State(app): State<Arc<Login>>, request: Request) -> Response {
     let access = &app.access;
     match access.permit(&request, Role::Read) {
         Err(problem) if problem.status() != StatusCode::FORBIDDEN => problem.into_response(),
-        _ => with_cookie(access, redirect(&format!("{}/login", access.public_url().path())), ""),
+        _ => with_cookie(
+            access,
+            redirect(&format!("{}/login", access.public_url().path())),
+            "",
+        ),
     }
 }
 
 async fn login(State(app): State<Arc<Login>>, request: Request) -> Answer {
     const MOST: usize = 16 << 10;
+
     let access = &app.access;
     let client = access.client(&request);
     access.may_guess(client)?;
+
     let body = to_bytes(request.into_body(), MOST)
         .await
         .map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "a token has at most 16 KiB"))?;
+
     let token = field(&body, "token").unwrap_or_default();
     if access.knows(token.trim()) {
-        return Ok(with_cookie(access, redirect(&access.public_url().base()), token.trim()));
+        return Ok(with_cookie(
+            access,
+            redirect(&access.public_url().base()),
+            token.trim(),
+        ));
     }
+
     access.guessed(client);
     let mut response = form(access, app.title, "<p class=\"bad\">No owner has this token.</p>");
     *response.status_mut() = StatusCode::FORBIDDEN;
@@ -80,7 +97,11 @@ async fn login(State(app): State<Arc<Login>>, request: Request) -> Answer {
 pub(super) fn redirect(path: &str) -> Response {
     // The path of a parsed URL is always a valid header.
     let location = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static("/"));
-    (StatusCode::SEE_OTHER, [(header::LOCATION, location)], [(header::CACHE_CONTROL, "no-store")])
+    (
+        StatusCode::SEE_OTHER,
+        [(header::LOCATION, location)],
+        [(header::CACHE_CONTROL, "no-store")],
+    )
         .into_response()
 }
 
@@ -98,5 +119,6 @@ fn form(access: &Access, title: &str, note: &str) -> Response {
          <p><button>Log in</button></p>\n</form>",
         Text(title)
     );
+
     html(access.public_url(), POLICY, title, &body)
 }

@@ -10,11 +10,12 @@ mod live;
 
 pub use live::Live;
 
-/// The style of every page. It follows the light or dark setting of the system, and uses one column on a phone.
+/// The style of every page. It follows the light or dark setting of the system, and uses one column on a
+/// phone.
 pub const STYLE: &str = include_str!("page/style.css");
 
-/// A function for the scripts of pages: `follow(path, {state, change, connected})` follows the events of a [`Live`],
-/// and reconnects after the connection or the server was lost.
+/// A function for the scripts of pages: `follow(path, {state, change, connected})` follows the events of a
+/// [`Live`], and reconnects after the connection or the server was lost.
 pub const FOLLOW: &str = include_str!("page/follow.js");
 
 /// The button that ends a session of [`Access::login`](crate::Access::login).
@@ -27,8 +28,8 @@ pub fn document(title: &str, body: &str) -> String {
     write_document("", title, body)
 }
 
-/// The same for a service that may have a path in its public URL: relative links in `body` begin there, whatever the path
-/// of the page is.
+/// The same for a service that may have a path in its public URL: relative links in `body` begin there,
+/// whatever the path of the page is.
 #[must_use]
 pub fn document_at(public: &PublicUrl, title: &str, body: &str) -> String {
     write_document(&format!("<base href=\"{}\">\n", Text(public.base())), title, body)
@@ -47,6 +48,7 @@ fn write_document(base: &str, title: &str, body: &str) -> String {
 pub fn grouped(number: impl Into<i128>) -> String {
     let number = number.into();
     let digits = number.unsigned_abs().to_string();
+
     let mut text = if number < 0 { "-".to_owned() } else { String::new() };
     for (place, digit) in digits.chars().enumerate() {
         if place > 0 && (digits.len() - place).is_multiple_of(3) {
@@ -54,6 +56,7 @@ pub fn grouped(number: impl Into<i128>) -> String {
         }
         text.push(digit);
     }
+
     text
 }
 
@@ -74,6 +77,7 @@ impl Write for Escaping<'_, '_> {
         let mut rest = text;
         while let Some(at) = rest.find(['&', '<', '>', '"', '\'']) {
             self.0.write_str(&rest[..at])?;
+
             self.0.write_str(match rest.as_bytes()[at] {
                 b'&' => "&amp;",
                 b'<' => "&lt;",
@@ -81,8 +85,10 @@ impl Write for Escaping<'_, '_> {
                 b'"' => "&quot;",
                 _ => "&#39;",
             })?;
+
             rest = &rest[at + 1..];
         }
+
         self.0.write_str(rest)
     }
 }
@@ -94,7 +100,10 @@ mod tests {
     #[test]
     fn user_input_stays_text() {
         let text = Text("<b title=\"x\" id='y'>Müller & Söhne</b>").to_string();
-        assert_eq!(text, "&lt;b title=&quot;x&quot; id=&#39;y&#39;&gt;Müller &amp; Söhne&lt;/b&gt;");
+        assert_eq!(
+            text,
+            "&lt;b title=&quot;x&quot; id=&#39;y&#39;&gt;Müller &amp; Söhne&lt;/b&gt;"
+        );
         assert!(document("</title><script>", "").contains("<title>&lt;/title&gt;&lt;script&gt;</title>"));
     }
 }

@@ -11,7 +11,8 @@ use super::response::answer;
 
 /// An error response: `application/problem+json` (RFC 9457), or the reason on a page.
 ///
-/// If it was made of an [`Error`], the response has this as an extension, an `Arc<Error>`, which the service can log.
+/// If it was made of an [`Error`], the response has this as an extension, an `Arc<Error>`, which the service
+/// can log.
 #[derive(Clone, Debug)]
 pub struct Problem {
     status: StatusCode,
@@ -24,7 +25,12 @@ pub struct Problem {
 impl Problem {
     /// A response with this status, and a sentence that says what is wrong.
     pub fn new(status: StatusCode, detail: impl Into<Box<str>>) -> Self {
-        Self { status, detail: detail.into(), retry_after: None, cause: None }
+        Self {
+            status,
+            detail: detail.into(),
+            retry_after: None,
+            cause: None,
+        }
     }
 
     /// 400: the request is malformed.
@@ -53,7 +59,10 @@ impl Problem {
     /// Adds the header `Retry-After`, in seconds.
     #[must_use]
     pub fn retry_after(self, seconds: u64) -> Self {
-        Self { retry_after: Some(seconds), ..self }
+        Self {
+            retry_after: Some(seconds),
+            ..self
+        }
     }
 
     /// The status of the response.
@@ -81,12 +90,17 @@ impl Problem {
         if let Some(cause) = &self.cause {
             response.extensions_mut().insert(Arc::clone(cause));
         }
+
         if let Some(seconds) = self.retry_after {
             response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
         }
+
         if self.status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
+
         response
     }
 }
@@ -99,7 +113,13 @@ impl IntoResponse for Problem {
             status: u16,
             detail: &'a str,
         }
-        let body = Body { title: self.title(), status: self.status.as_u16(), detail: &self.detail };
+
+        let body = Body {
+            title: self.title(),
+            status: self.status.as_u16(),
+            detail: &self.detail,
+        };
+
         // Text and numbers can always be written as JSON.
         let body = serde_json::to_string(&body).unwrap_or_default();
         self.finish(answer(self.status, "application/problem+json", body.into()))
@@ -117,7 +137,11 @@ impl From<Error> for Problem {
             }
             _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "the store has failed"),
         };
-        Self { cause: Some(Arc::new(error)), ..problem }
+
+        Self {
+            cause: Some(Arc::new(error)),
+            ..problem
+        }
     }
 }
 

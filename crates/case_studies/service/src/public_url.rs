@@ -3,10 +3,11 @@ use std::net::IpAddr;
 use backends::{Error, ErrorKind, Result};
 use url::{Host, Url};
 
-/// The URL by which browsers and programs reach a service, such as `https://example.com` or `https://example.com/go`.
+/// The URL by which browsers and programs reach a service, such as `https://example.com` or
+/// `https://example.com/go`.
 ///
-/// Behind a proxy it differs from the address on which the service listens. It may have a path; pages then use relative
-/// links, below [`base`](Self::base).
+/// Behind a proxy it differs from the address on which the service listens. It may have a path; pages then
+/// use relative links, below [`base`](Self::base).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicUrl {
     /// Without a trailing slash.
@@ -28,15 +29,18 @@ impl PublicUrl {
             let text = format!("{text:?} {why}; write it like https://example.com or https://example.com/go");
             Error::new(ErrorKind::Config, "any", "public_url", text)
         };
+
         let url = Url::parse(text.trim()).map_err(|error| wrong(&format!("is not a URL: {error}")))?;
         let host = match (url.scheme(), url.host()) {
             ("http" | "https", Some(host)) => host,
             _ => return Err(wrong("begins neither with http:// nor with https://")),
         };
+
         let has_user = !url.username().is_empty() || url.password().is_some();
         if has_user || url.query().is_some() || url.fragment().is_some() {
             return Err(wrong("has more than a host and a path"));
         }
+
         let is_local = match &host {
             Host::Domain(name) => *name == "localhost" || name.ends_with(".localhost"),
             Host::Ipv4(address) => address.is_loopback() || address.is_unspecified(),
@@ -45,9 +49,16 @@ impl PublicUrl {
                 address.is_loopback() || address.is_unspecified()
             }
         };
+
         let origin = url.origin().ascii_serialization();
         let text = format!("{origin}{}", url.path().trim_end_matches('/')).into();
-        Ok(Self { text, origin: origin.len(), host: host.to_string().into(), is_local })
+
+        Ok(Self {
+            text,
+            origin: origin.len(),
+            host: host.to_string().into(),
+            is_local,
+        })
     }
 
     /// The URL without a trailing slash.
@@ -108,21 +119,36 @@ mod tests {
         for (text, origin, path, is_local) in [
             ("https://Example.com", "https://example.com", "", false),
             (" https://example.com:443/ ", "https://example.com", "", false),
-            ("http://example.com:8080/go/", "http://example.com:8080", "/go", false),
+            (
+                "http://example.com:8080/go/",
+                "http://example.com:8080",
+                "/go",
+                false,
+            ),
             ("http://127.0.0.1:8090", "http://127.0.0.1:8090", "", true),
             ("http://[::1]:8090/a/b", "http://[::1]:8090", "/a/b", true),
             ("http://localhost", "http://localhost", "", true),
         ] {
             let url = PublicUrl::parse(text).unwrap();
-            assert_eq!((url.origin(), url.path(), url.is_local()), (origin, path, is_local), "{text}");
+            assert_eq!(
+                (url.origin(), url.path(), url.is_local()),
+                (origin, path, is_local),
+                "{text}"
+            );
+
             assert_eq!(url.as_str(), format!("{origin}{path}"));
         }
     }
 
     #[test]
     fn other_urls_are_refused_with_an_example() {
-        for text in ["", "example.com", "ftp://example.com", "https://u:p@example.com", "https://e.com/?a=1"]
-        {
+        for text in [
+            "",
+            "example.com",
+            "ftp://example.com",
+            "https://u:p@example.com",
+            "https://e.com/?a=1",
+        ] {
             let error = PublicUrl::parse(text).unwrap_err();
             assert!(error.to_string().contains("https://example.com/go"), "{error}");
         }

@@ -19,7 +19,8 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Names<T
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let path = Path::from_request_parts(parts, state).await;
-        path.map(|Path(names)| Self(names)).map_err(|why| Problem::bad_request(why.body_text()))
+        path.map(|Path(names)| Self(names))
+            .map_err(|why| Problem::bad_request(why.body_text()))
     }
 }
 
@@ -49,9 +50,12 @@ pub fn wants_page(headers: &HeaderMap) -> bool {
 ///
 /// Returns a 400 if the header is not text.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
-    let Some(key) = headers.get("idempotency-key") else { return Ok(None) };
+    let Some(key) = headers.get("idempotency-key") else {
+        return Ok(None);
+    };
     let key = key.to_str().ok().filter(|key| (1..=255).contains(&key.len()));
-    key.map(Some).ok_or_else(|| Problem::bad_request("an Idempotency-Key has 1 to 255 characters"))
+    key.map(Some)
+        .ok_or_else(|| Problem::bad_request("an Idempotency-Key has 1 to 255 characters"))
 }
 
 /// The value of a query parameter.
@@ -62,7 +66,9 @@ pub fn parameter(uri: &Uri, name: &str) -> Option<String> {
 /// The first value of a field in a submitted form.
 pub fn field(form: &[u8], name: &str) -> Option<String> {
     let mut pairs = url::form_urlencoded::parse(form);
-    pairs.find(|(other, _)| other == name).map(|(_, value)| value.into_owned())
+    pairs
+        .find(|(other, _)| other == name)
+        .map(|(_, value)| value.into_owned())
 }
 
 /// The value of a query parameter that takes a number in `range`.
@@ -71,7 +77,9 @@ pub fn field(form: &[u8], name: &str) -> Option<String> {
 ///
 /// Returns a 400 if the value is not a number in the range.
 pub fn number(uri: &Uri, name: &str, default: u64, range: RangeInclusive<u64>) -> Result<u64, Problem> {
-    let Some(text) = parameter(uri, name) else { return Ok(default) };
+    let Some(text) = parameter(uri, name) else {
+        return Ok(default);
+    };
     let number = text.parse().ok().filter(|number| range.contains(number));
     let detail = || format!("{name} takes a number from {} to {}", range.start(), range.end());
     number.ok_or_else(|| Problem::bad_request(detail()))

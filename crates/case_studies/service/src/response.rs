@@ -26,14 +26,26 @@ pub fn answer(status: StatusCode, kind: &'static str, body: Body) -> Response {
 /// An [`answer`] in JSON.
 pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     // Text and numbers can always be written as JSON.
-    answer(status, "application/json", serde_json::to_string(value).unwrap_or_default().into())
+    answer(
+        status,
+        "application/json",
+        serde_json::to_string(value).unwrap_or_default().into(),
+    )
 }
 
 /// An [`answer`] with a page, and its content security policy. `title` is text, `body` is HTML.
 pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &str) -> Response {
-    let page = answer(StatusCode::OK, "text/html; charset=utf-8", document_at(public, title, body).into());
+    let page = answer(
+        StatusCode::OK,
+        "text/html; charset=utf-8",
+        document_at(public, title, body).into(),
+    );
+
     // Other sites get no referrer. Our own forms still send one, which shows where they come from.
-    let headers = [(header::CONTENT_SECURITY_POLICY, policy), (header::REFERRER_POLICY, "same-origin")];
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, policy),
+        (header::REFERRER_POLICY, "same-origin"),
+    ];
     (headers, page).into_response()
 }
 

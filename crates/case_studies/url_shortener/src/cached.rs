@@ -15,13 +15,14 @@ use super::{
 
 mod texts;
 
-/// Caches the most requested links in the memory of this process, so that most redirects need no look-up in the store.
+/// Caches the most requested links in the memory of this process, so that most redirects need no look-up in
+/// the store.
 ///
-/// What this process changes or removes takes effect at once; what another process does with the same store, within a minute.
-/// Unknown codes are not cached, so a new link works at once.
+/// What this process changes or removes takes effect at once; what another process does with the same store,
+/// within a minute. Unknown codes are not cached, so a new link works at once.
 ///
-/// Searches use a copy of the texts of an owner's links, about 150 bytes for each, which is read in the background. What another process has changed is
-/// found by its new text after some minutes at most.
+/// Searches use a copy of the texts of an owner's links, about 150 bytes for each, which is read in the
+/// background. What another process has changed is found by its new text after some minutes at most.
 #[derive(Debug)]
 pub struct Cached<S: Store>(Links<S>, Arc<Texts>);
 
@@ -50,7 +51,9 @@ impl<S: Store> Cached<S> {
     /// `Config` if `links` is zero.
     pub fn new(store: S, links: usize) -> Result<Self> {
         let memory = Memory::builder().capacity(links).build()?;
-        let cache = Cache::builder(Rows(store), memory).ttl(Duration::from_secs(60)).negative_ttl(None);
+        let cache = Cache::builder(Rows(store), memory)
+            .ttl(Duration::from_secs(60))
+            .negative_ttl(None);
         Ok(Self(cache.build()?, Arc::default()))
     }
 
@@ -93,18 +96,22 @@ impl<S: Store> Cached<S> {
     ) -> Result<Option<Vec<Arc<DetailedLink>>>> {
         /// The number of links that are read, since they may be new.
         const NEWEST: usize = 100;
+
         self.read_texts(owner);
         let newest = self.store().search(owner, "", None, NEWEST).await?;
         if !self.1.add(owner, &newest, NEWEST) {
             return Ok(None);
         }
-        let (mut last, mut found) = (after.copied(), Vec::new());
+
+        let mut last = after.copied();
+        let mut found = Vec::new();
         while found.len() < most {
             let codes = self.1.find(owner, pattern, last.as_ref(), most - found.len());
             let Some(codes) = codes else { return Ok(None) };
             if codes.is_empty() {
                 break;
             }
+
             last = codes.last().copied();
             // Another process may have changed or removed them.
             for link in self.0.get_many(&codes).await {
@@ -114,28 +121,37 @@ impl<S: Store> Cached<S> {
                 found.extend(link?.filter(is_found));
             }
         }
+
         Ok(Some(found))
     }
 
     /// Reads the texts of an owner's links in the background, unless they are fresh.
     fn read_texts(&self, owner: &str) {
         const PAGE: usize = 2_000;
+
         if !self.1.begin(owner) {
             return;
         }
-        let (links, texts, owner) = (self.0.clone(), Arc::clone(&self.1), owner.to_owned());
+
+        let links = self.0.clone();
+        let texts = Arc::clone(&self.1);
+        let owner = owner.to_owned();
+
         tokio::spawn(async move {
-            let (mut all, mut after) = (Vec::new(), None);
+            let mut all = Vec::new();
+            let mut after = None;
             let are_read = loop {
                 let page = links.source().0.search(&owner, "", after.as_ref(), PAGE).await;
                 let Ok(page) = page else { break false };
                 let Some(last) = page.last() else { break true };
                 after = Some(last.link.code);
                 all.extend(page.iter().map(|link| LinkText::new(link)));
+
                 if all.len() > texts::MOST {
                     break false;
                 }
             };
+
             texts.put(&owner, are_read.then_some(all));
         });
     }
@@ -224,6 +240,7 @@ impl<S: Store> Store for Cached<S> {
             }
             return Ok(links);
         }
+
         match self.search_texts(owner, &pattern, after, most).await? {
             Some(found) => Ok(found),
             None => self.store().search(owner, text, after, most).await,
@@ -232,18 +249,24 @@ impl<S: Store> Store for Cached<S> {
 
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         let link = self.store().find(code).await?;
-        let Some(link) = link.filter(|link| *link.owner == *owner) else { return Ok(false) };
+        let Some(link) = link.filter(|link| *link.owner == *owner) else {
+            return Ok(false);
+        };
+
         if link.is_removed {
             // An earlier removal may be incomplete: finish it.
             return self.store().remove(code, owner).await;
         }
+
         match self.0.write(code, Arc::new(link.into())).await {
             Ok(_) => Ok(true),
             Err(WriteError::Source(error) | WriteError::Closed(error)) => Err(error),
             Err(error) => {
                 let backend = self.store().capability().backend;
-                Err(Error::new(ErrorKind::Unavailable, backend, "remove", error.to_string())
-                    .with_source(error))
+                Err(
+                    Error::new(ErrorKind::Unavailable, backend, "remove", error.to_string())
+                        .with_source(error),
+                )
             }
         }
     }

@@ -26,8 +26,8 @@ pub struct Clicks {
 pub struct Referrer(Box<str>);
 
 impl Referrer {
-    /// The most referrers that are stored for each hour of a link. Further ones count as [`other`](Self::other), so
-    /// that made-up referrers cannot fill the store.
+    /// The most referrers that are stored for each hour of a link. Further ones count as
+    /// [`other`](Self::other), so that made-up referrers cannot fill the store.
     pub const MOST: usize = 50;
 
     /// No referring page: the link was typed or opened from a mail, or the browser sends no referrer.
@@ -68,6 +68,7 @@ impl Referrer {
         let is_web = header.starts_with("https://") || header.starts_with("http://");
         let host = super::target::host(header);
         let host = host.strip_prefix("www.").unwrap_or(host);
+
         let is_fit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
         if is_web && (1..=100).contains(&host.len()) && host.bytes().all(is_fit) {
             Self(host.to_ascii_lowercase().into())
@@ -151,8 +152,8 @@ pub struct ClickTotals {
     pub dropped: u64,
     /// Clicks on their way to the store.
     pub waiting: u64,
-    /// Processes that have not sent their last batch. They are still running, or were killed; a killed process loses up
-    /// to a second of clicks, which are missing in all of these figures.
+    /// Processes that have not sent their last batch. They are still running, or were killed; a killed
+    /// process loses up to a second of clicks, which are missing in all of these figures.
     pub open_writers: u64,
 }
 
@@ -200,6 +201,7 @@ impl ClickQueue {
     pub(super) fn offer(&self, click: Click) {
         let mut waiting = self.shards[lane(SHARDS)].0.lock();
         waiting.offered += 1;
+
         if waiting.clicks.len() < self.room {
             waiting.clicks.push(click);
         } else {
@@ -216,16 +218,18 @@ impl ClickQueue {
             totals.dropped += waiting.dropped;
             totals.waiting += waiting.clicks.len() as u64;
         }
+
         for batch in &*self.unsent.lock() {
             totals.offered += batch.offered;
             totals.dropped += batch.dropped;
             totals.waiting += batch.counted();
         }
+
         totals
     }
 
-    /// Returns the unconfirmed batches for repetition, or else a batch of the new clicks. It is empty if there is
-    /// nothing to report.
+    /// Returns the unconfirmed batches for repetition, or else a batch of the new clicks. It is empty if
+    /// there is nothing to report.
     pub(super) fn take(&self, is_last: bool) -> InFlight<'_> {
         let mut batches = mem::take(&mut *self.unsent.lock());
         if batches.is_empty() {
@@ -235,7 +239,9 @@ impl ClickQueue {
     }
 
     fn drain(&self, is_last: bool) -> Option<Batch> {
-        let (mut offered, mut dropped) = (0, 0);
+        let mut offered = 0;
+        let mut dropped = 0;
+
         let mut clicks: HashMap<Click, u64> = HashMap::new();
         for Shard(shard) in &self.shards {
             let waiting = mem::take(&mut *shard.lock());
@@ -245,14 +251,24 @@ impl ClickQueue {
                 *clicks.entry(click).or_default() += 1;
             }
         }
+
         // Send the first batch even if it is empty: it registers the writer.
         if offered == 0 && !is_last && self.next.load(Ordering::Relaxed) > 0 {
             return None;
         }
+
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let mut clicks: Vec<_> = clicks.into_iter().collect();
         clicks.sort_unstable();
-        Some(Batch { writer: self.writer, number, is_last, offered, dropped, clicks })
+
+        Some(Batch {
+            writer: self.writer,
+            number,
+            is_last,
+            offered,
+            dropped,
+            clicks,
+        })
     }
 }
 
@@ -263,7 +279,8 @@ pub(super) fn new_writer() -> u64 {
     (both as u64 ^ (both >> 64) as u64) >> 1
 }
 
-/// Batches in flight. Those that are not confirmed when this is dropped return to the queue and are sent again.
+/// Batches in flight. Those that are not confirmed when this is dropped return to the queue and are sent
+/// again.
 #[derive(Debug)]
 pub(super) struct InFlight<'a> {
     queue: &'a ClickQueue,
@@ -294,7 +311,11 @@ mod tests {
     use super::*;
 
     fn click(referrer: &str) -> Click {
-        Click { code: Code::new("0000000").unwrap(), hour: 7, referrer: Referrer::of(referrer) }
+        Click {
+            code: Code::new("0000000").unwrap(),
+            hour: 7,
+            referrer: Referrer::of(referrer),
+        }
     }
 
     #[test]
@@ -310,6 +331,7 @@ mod tests {
         ] {
             assert_eq!(Referrer::of(header).shown(), expected, "{header}");
         }
+
         assert_eq!(Referrer::direct().shown(), "(direct)");
     }
 
@@ -319,11 +341,21 @@ mod tests {
         for _ in 0..25 {
             queue.offer(click("https://a.example/"));
         }
+
         // One thread fills one shard.
-        let expected = ClickTotals { offered: 25, dropped: 15, waiting: 10, ..ClickTotals::default() };
+        let expected = ClickTotals {
+            offered: 25,
+            dropped: 15,
+            waiting: 10,
+            ..ClickTotals::default()
+        };
+
         assert_eq!(queue.waiting(), expected);
         let batch = queue.take(false).batches[0].clone();
-        assert_eq!((batch.offered, batch.dropped, batch.counted(), batch.clicks.len()), (25, 15, 10, 1));
+        assert_eq!(
+            (batch.offered, batch.dropped, batch.counted(), batch.clicks.len()),
+            (25, 15, 10, 1)
+        );
     }
 
     #[test]
@@ -333,6 +365,7 @@ mod tests {
         let first = queue.take(false).first().unwrap().clone();
         queue.offer(click("https://b.example/"));
         assert_eq!(queue.waiting().waiting, 2);
+
         let mut again = queue.take(false);
         assert_eq!(again.first(), Some(&first));
         again.confirm();

@@ -26,7 +26,10 @@ impl Code {
     pub(super) fn of(bytes: &[u8]) -> Self {
         let mut text = [0; Self::LONGEST];
         text[..bytes.len()].copy_from_slice(bytes);
-        Self { text, length: bytes.len() as u8 }
+        Self {
+            text,
+            length: bytes.len() as u8,
+        }
     }
 
     /// The text.

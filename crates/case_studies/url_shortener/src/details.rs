@@ -7,7 +7,8 @@ use super::{Code, Link, Target};
 pub struct Details {
     /// The title; empty if the link has none.
     pub title: Box<str>,
-    /// Whether the query of a request is added to the URL, so that `/CODE?utm_source=mail` leads to `URL?utm_source=mail`.
+    /// Whether the query of a request is added to the URL, so that `/CODE?utm_source=mail` leads to
+    /// `URL?utm_source=mail`.
     pub passes_query: bool,
 }
 
@@ -22,7 +23,10 @@ pub struct DetailedLink {
 
 impl From<Arc<Link>> for DetailedLink {
     fn from(link: Arc<Link>) -> Self {
-        Self { link, details: Details::default() }
+        Self {
+            link,
+            details: Details::default(),
+        }
     }
 }
 
@@ -55,6 +59,7 @@ impl Pattern {
             };
             lower.bytes().map(encode).collect()
         };
+
         let encoded = (!lower.is_ascii()).then(encode);
         Self { lower, encoded }
     }
@@ -62,7 +67,10 @@ impl Pattern {
     /// The texts that a link may contain, in lower case.
     #[cfg(feature = "disk")]
     pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
-        [Some(&self.lower), self.encoded.as_ref()].into_iter().flatten().map(String::as_str)
+        [Some(&self.lower), self.encoded.as_ref()]
+            .into_iter()
+            .flatten()
+            .map(String::as_str)
     }
 
     /// Whether a link contains the text.
@@ -96,9 +104,15 @@ impl Pattern {
 
 /// Whether a text contains another one, which is in lower case. Only ASCII letters match in both cases.
 fn has(text: &str, lower: &str) -> bool {
-    let Some((&first, rest)) = lower.as_bytes().split_first() else { return true };
+    let Some((&first, rest)) = lower.as_bytes().split_first() else {
+        return true;
+    };
+
     let text = text.as_bytes();
-    let Some(last) = text.len().checked_sub(lower.len()) else { return false };
+    let Some(last) = text.len().checked_sub(lower.len()) else {
+        return false;
+    };
+
     (0..=last).any(|at| {
         text[at].to_ascii_lowercase() == first && text[at + 1..=at + rest.len()].eq_ignore_ascii_case(rest)
     })
@@ -106,8 +120,10 @@ fn has(text: &str, lower: &str) -> bool {
 
 /// Makes a title one line of at most [`LONGEST_TITLE`] characters.
 pub(super) fn title(text: &str) -> String {
-    let words: Vec<&str> =
-        text.split(|c: char| c.is_control() || c.is_whitespace()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = text
+        .split(|c: char| c.is_control() || c.is_whitespace())
+        .filter(|word| !word.is_empty())
+        .collect();
     words.join(" ").chars().take(LONGEST_TITLE).collect()
 }
 
@@ -124,10 +140,22 @@ mod tests {
             pattern.is_in("https://example.com/Sale/%C3%84pfel?a=1", "Äpfel, Birnen")
                 || pattern.fits_code() && pattern.is_in_code(&Code::new("Summer-24").unwrap())
         };
-        for text in ["", "sale", "SALE/", "?a=1", "https://", "äpfel", " birnen ", "Ä", "mer-2", "SUMMER-24"]
-        {
+
+        for text in [
+            "",
+            "sale",
+            "SALE/",
+            "?a=1",
+            "https://",
+            "äpfel",
+            " birnen ",
+            "Ä",
+            "mer-2",
+            "SUMMER-24",
+        ] {
             assert!(is_in(text), "{text}");
         }
+
         for text in ["sales", "?a=11", "summer-244", "apfel", "öpfel"] {
             assert!(!is_in(text), "{text}");
         }

@@ -9,15 +9,15 @@
 //! | `/api/..` | the API; `/openapi.json` describes it |
 //! | `/health` | whether the store answers |
 //!
-//! The public URL of the service may have a path, such as `https://example.com/go`. Pages and redirects include it; a proxy removes it from the
-//! requests that [`Service::router`] gets.
+//! The public URL of the service may have a path, such as `https://example.com/go`. Pages and redirects
+//! include it; a proxy removes it from the requests that [`Service::router`] gets.
 //!
-//! Without [`Owners`], anyone who can reach the service may create, see and remove all links. With them, everything
-//! except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or entered once on a page,
-//! which keeps it in a cookie.
+//! Without [`Owners`], anyone who can reach the service may create, see and remove all links. With them,
+//! everything except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or
+//! entered once on a page, which keeps it in a cookie.
 //!
-//! [`Service::guesses`] limits how often an address may ask for unknown codes. Beyond the limit, all its requests are
-//! refused for a while, so it does not learn which codes exist.
+//! [`Service::guesses`] limits how often an address may ask for unknown codes. Beyond the limit, all its
+//! requests are refused for a while, so it does not learn which codes exist.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -68,7 +68,8 @@ pub enum Redirect {
     /// 302 Found. Browsers ask each time, so every click counts, and a removed link stops working at once.
     #[default]
     Found,
-    /// 301 Moved Permanently, for search engines that should credit the target. Browsers ask again after 90 s.
+    /// 301 Moved Permanently, for search engines that should credit the target. Browsers ask again after 90
+    /// s.
     Moved,
     /// 307 Temporary Redirect. Like 302, but a submitted form is sent on.
     Temporary,
@@ -82,16 +83,20 @@ type App = Arc<Service>;
 pub const COOKIE: &str = "short-token";
 
 impl Service {
-    /// Serves `shortener`, whose short URLs begin with `base_url`, such as `https://sho.rt` or `https://example.com/go`.
+    /// Serves `shortener`, whose short URLs begin with `base_url`, such as `https://sho.rt` or
+    /// `https://example.com/go`.
     ///
-    /// By default, an owner may create 600 links a minute, and an address may ask for 60 unknown codes a minute. Links
-    /// to `base_url` itself are refused, since they could form a loop.
+    /// By default, an owner may create 600 links a minute, and an address may ask for 60 unknown codes a
+    /// minute. Links to `base_url` itself are refused, since they could form a loop.
     ///
     /// # Errors
     ///
     /// `Config` if `base_url` is not a URL of `http` or `https`, or has more than a host and a path.
     pub fn new(shortener: Shortener, base_url: &str) -> Result<Self> {
-        Ok(Self::with_access(shortener, Access::new(PublicUrl::parse(base_url)?, COOKIE)))
+        Ok(Self::with_access(
+            shortener,
+            Access::new(PublicUrl::parse(base_url)?, COOKIE),
+        ))
     }
 
     /// Serves `shortener` to those whom `access` lets in. Its public URL is the beginning of the short URLs.
@@ -99,11 +104,16 @@ impl Service {
     #[expect(clippy::unwrap_used, reason = "the quota is valid")]
     pub fn with_access(shortener: Shortener, access: Access) -> Self {
         let limit = Limit::token_bucket(Quota::per_minute(600).unwrap()).unwrap();
-        Self { shortener, access, creates: RateLimiter::in_memory(limit), redirect: Redirect::default() }
+        Self {
+            shortener,
+            access,
+            creates: RateLimiter::in_memory(limit),
+            redirect: Redirect::default(),
+        }
     }
 
-    /// The host of a base URL. Pass it to [`Builder::refuse`](super::Builder::refuse) to refuse links to its subdomains
-    /// as well.
+    /// The host of a base URL. Pass it to [`Builder::refuse`](super::Builder::refuse) to refuse links to its
+    /// subdomains as well.
     ///
     /// # Errors
     ///
@@ -114,7 +124,10 @@ impl Service {
 
     /// Restricts the service to these owners, who see and remove only their own links.
     pub fn owners(self, owners: Owners) -> Self {
-        Self { access: self.access.tokens(owners), ..self }
+        Self {
+            access: self.access.tokens(owners),
+            ..self
+        }
     }
 
     /// Limits how many links an owner may create. Without owners, the limit applies to each address.
@@ -123,7 +136,10 @@ impl Service {
     ///
     /// `Config` for a quota that the rate limiter cannot represent.
     pub fn creates(self, quota: Quota) -> Result<Self> {
-        Ok(Self { creates: RateLimiter::in_memory(Limit::token_bucket(quota)?), ..self })
+        Ok(Self {
+            creates: RateLimiter::in_memory(Limit::token_bucket(quota)?),
+            ..self
+        })
     }
 
     /// Limits how many unknown codes and wrong tokens an address may try.
@@ -132,23 +148,33 @@ impl Service {
     ///
     /// `Config` for a quota that the rate limiter cannot represent.
     pub fn guesses(self, quota: Quota) -> Result<Self> {
-        Ok(Self { access: self.access.guesses(quota)?, ..self })
+        Ok(Self {
+            access: self.access.guesses(quota)?,
+            ..self
+        })
     }
 
-    /// Trusts the header `X-Forwarded-For` of these proxies, given as blocks like `10.0.0.0/8` or as addresses.
+    /// Trusts the header `X-Forwarded-For` of these proxies, given as blocks like `10.0.0.0/8` or as
+    /// addresses.
     ///
     /// # Errors
     ///
     /// `Config` for an invalid block.
     pub fn proxies(self, proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
-        Ok(Self { access: self.access.proxies(proxies)?, ..self })
+        Ok(Self {
+            access: self.access.proxies(proxies)?,
+            ..self
+        })
     }
 
     /// Calls `tell` once with the address of each client that sends `X-Forwarded-For` and is not among the
-    /// [`proxies`](Self::proxies), for at most 16 addresses. If such a client is a proxy, everyone behind it shares one
-    /// quota until it is listed.
+    /// [`proxies`](Self::proxies), for at most 16 addresses. If such a client is a proxy, everyone behind it
+    /// shares one quota until it is listed.
     pub fn on_unlisted_proxy(self, tell: impl Fn(IpAddr) + Send + Sync + 'static) -> Self {
-        Self { access: self.access.on_unlisted_proxy(tell), ..self }
+        Self {
+            access: self.access.on_unlisted_proxy(tell),
+            ..self
+        }
     }
 
     /// Sets the status code of redirects.
@@ -164,10 +190,17 @@ impl Service {
         let router = routes.fold(Router::new(), |router, (path, route)| match path {
             "/" => router.route(path, route),
             // People may type a trailing slash.
-            _ => router.route(&format!("{path}/"), route.clone()).route(path, route),
+            _ => router
+                .route(&format!("{path}/"), route.clone())
+                .route(path, route),
         });
-        let router = router.fallback(visit::visit).merge(app.access.login("Short URLs"));
-        router.layer(map_response_with_state(Arc::clone(&app), pages::show_problem)).with_state(app)
+
+        let router = router
+            .fallback(visit::visit)
+            .merge(app.access.login("Short URLs"));
+        router
+            .layer(map_response_with_state(Arc::clone(&app), pages::show_problem))
+            .with_state(app)
     }
 
     fn public_url(&self) -> &PublicUrl {
@@ -185,15 +218,17 @@ impl Service {
         url.split_once("://").map_or("", |(_, rest)| rest).to_owned()
     }
 
-    /// Whether a link would lead back to this service: to the port of the public URL or, if that has none, to the default
-    /// port of `http` or `https`, and to its path.
+    /// Whether a link would lead back to this service: to the port of the public URL or, if that has none, to
+    /// the default port of `http` or `https`, and to its path.
     fn is_own(&self, target: &Target<'_>) -> bool {
         let own = self.public_url();
         let host = target.host();
         let port = |url: &Url| url.port().filter(|port| ![80, 443].contains(port));
+
         let (Ok(target), Ok(base)) = (Url::parse(target.as_str()), Url::parse(own.as_str())) else {
             return false;
         };
+
         let below = target.path().strip_prefix(own.path());
         host.strip_suffix('.').unwrap_or(host) == own.host()
             && port(&target) == port(&base)
@@ -233,6 +268,7 @@ impl From<CreateError> for Problem {
             CreateError::AliasTaken => StatusCode::CONFLICT,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
+
         Self::new(status, error.to_string())
     }
 }
@@ -245,7 +281,10 @@ async fn body(request: Request) -> Result<Bytes, Problem> {
 async fn body_up_to(request: Request, most: usize) -> Result<Bytes, Problem> {
     let body = to_bytes(request.into_body(), most).await;
     body.map_err(|_| {
-        let detail = format!("a request has at most {} KiB, and must arrive completely", most >> 10);
+        let detail = format!(
+            "a request has at most {} KiB, and must arrive completely",
+            most >> 10
+        );
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
     })
 }

@@ -1,9 +1,10 @@
-//! A URL shortener: codes of seven digits, one for each owner and URL, and click statistics by hour and referrer.
+//! A URL shortener: codes of seven digits, one for each owner and URL, and click statistics by hour and
+//! referrer.
 //!
-//! [`Shortener::create`] checks a URL and passes it to the [`Store`], which takes the next number; [`Numbering`] turns
-//! the number into a code. A redirect looks the code up with [`Shortener::find`], and reports the visit to
-//! [`Shortener::clicked`], which puts it into a bounded queue. [`Shortener::flush`] moves the queue to the
-//! [`ClickStore`] in batches, each of which counts once.
+//! [`Shortener::create`] checks a URL and passes it to the [`Store`], which takes the next number;
+//! [`Numbering`] turns the number into a code. A redirect looks the code up with [`Shortener::find`], and
+//! reports the visit to [`Shortener::clicked`], which puts it into a bounded queue. [`Shortener::flush`]
+//! moves the queue to the [`ClickStore`] in batches, each of which counts once.
 //!
 //! ```
 //! use url_shortener::{Key, Memory, Numbering, Shortener, Wish};
@@ -41,14 +42,15 @@
 //!
 //! # Guarantees
 //!
-//! - A code is assigned once, and is not reused after its link expires or is removed. An alias is available again only if its owner asks for
-//!   that. Codes are numbers in base 62, so they cannot collide. With a key, they are permuted, so a code does not reveal the next one.
-//! - An owner has one code for a URL, even if many requests ask for it at once. `unique`, an alias or a lifetime create
-//!   a separate link.
+//! - A code is assigned once, and is not reused after its link expires or is removed. An alias is available
+//!   again only if its owner asks for that. Codes are numbers in base 62, so they cannot collide. With a key,
+//!   they are permuted, so a code does not reveal the next one.
+//! - An owner has one code for a URL, even if many requests ask for it at once. `unique`, an alias or a
+//!   lifetime create a separate link.
 //! - Owners never share a code, so the clicks on a link are visible to its owner only.
-//! - For clicks, `offered = counted + dropped + waiting` holds exactly, also after a restart. A killed process loses
-//!   the clicks of its last second; they are missing in all of these figures, and [`ClickTotals::open_writers`] reveals
-//!   that there was such a process.
+//! - For clicks, `offered = counted + dropped + waiting` holds exactly, also after a restart. A killed
+//!   process loses the clicks of its last second; they are missing in all of these figures, and
+//!   [`ClickTotals::open_writers`] reveals that there was such a process.
 //! - A URL is stored in the form that a browser gives it. The service never fetches it.
 
 #[cfg(feature = "cache")]

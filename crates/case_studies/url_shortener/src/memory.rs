@@ -45,8 +45,8 @@ const BACKEND: &str = "memory";
 /// A code is a number, and the number is the index of the link, so resolving a code needs no search, lock or
 /// allocation. A hash table of numbers finds the code of an owner's URL.
 ///
-/// The synchronous methods are the fast ones; [`Store`] gives the same answers. There is room for 2^32 links. A link
-/// that was removed or has expired keeps its memory, and so does an earlier URL of a link.
+/// The synchronous methods are the fast ones; [`Store`] gives the same answers. There is room for 2^32 links.
+/// A link that was removed or has expired keeps its memory, and so does an earlier URL of a link.
 #[derive(Debug)]
 pub struct Memory {
     numbering: Numbering,
@@ -139,16 +139,21 @@ impl Memory {
         }
     }
 
-    /// The URL that `code` leads to at the time `now`. Takes no lock except for an alias, and allocates nothing.
+    /// The URL that `code` leads to at the time `now`. Takes no lock except for an alias, and allocates
+    /// nothing.
     #[inline]
     #[must_use]
     pub fn resolve(&self, code: &Code, now: Time) -> Option<&str> {
         let (number, place) = self.place(code)?;
-        if is_live(place, now) { self.url(number, place) } else { None }
+        if is_live(place, now) {
+            self.url(number, place)
+        } else {
+            None
+        }
     }
 
-    /// Resolves `codes` at the time `now`; calls `on_url` with the index of each code and its URL. For random links, this
-    /// is several times as fast as single calls, since it fetches their memory in parallel.
+    /// Resolves `codes` at the time `now`; calls `on_url` with the index of each code and its URL. For random
+    /// links, this is several times as fast as single calls, since it fetches their memory in parallel.
     pub fn resolve_each<'a>(
         &'a self,
         codes: &[Code],
@@ -156,24 +161,39 @@ impl Memory {
         mut on_url: impl FnMut(usize, Option<&'a str>),
     ) {
         const AT_ONCE: usize = 64;
+
         for (part, codes) in codes.chunks(AT_ONCE).enumerate() {
             let mut numbers = [None; AT_ONCE];
             self.numbering.number_each(codes, &mut numbers[..codes.len()]);
+
             let mut places = [None; AT_ONCE];
             for (place, number) in places.iter_mut().zip(numbers) {
                 *place = number.and_then(|number| self.links.get(u32::try_from(number).ok()?));
             }
-            // Touch the memory of all links without waiting for any: first the links, then the first and the last byte
-            // of each URL.
-            black_box(places.iter().flatten().fold(0, |all, place| all ^ place.owner.load(Relaxed)));
+
+            // Touch the memory of all links without waiting for any: first the links, then the first and the
+            // last byte of each URL.
+            black_box(
+                places
+                    .iter()
+                    .flatten()
+                    .fold(0, |all, place| all ^ place.owner.load(Relaxed)),
+            );
+
             let mut urls = [None; AT_ONCE];
             for (url, place) in urls.iter_mut().zip(places) {
                 let plain =
                     place.filter(|place| is_numbered(place) && place.owner.load(Relaxed) & MOVED == 0);
                 *url = plain.and_then(|place| live(place, now));
             }
-            let ends =
-                |url: &str| url.as_bytes().first().zip(url.as_bytes().last()).map_or(0, |(a, z)| a ^ z);
+
+            let ends = |url: &str| {
+                url.as_bytes()
+                    .first()
+                    .zip(url.as_bytes().last())
+                    .map_or(0, |(a, z)| a ^ z)
+            };
+
             black_box(urls.iter().flatten().fold(0, |all, url| all ^ ends(url)));
             for (place, (url, code)) in urls.into_iter().zip(codes).enumerate() {
                 on_url(AT_ONCE * part + place, url.or_else(|| self.resolve(code, now)));
@@ -188,8 +208,13 @@ impl Memory {
     /// `Overloaded` if there are 2^32 links or 2^31 owners.
     pub fn create_now(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
         let owner = self.owners.number(new.owner).ok_or_else(|| full(BACKEND))?;
-        let Some(request) = new.request else { return self.create_for(owner, new, now) };
-        self.requests.lock().answer(owner, request, now, || self.create_for(owner, new, now))
+        let Some(request) = new.request else {
+            return self.create_for(owner, new, now);
+        };
+
+        self.requests
+            .lock()
+            .answer(owner, request, now, || self.create_for(owner, new, now))
     }
 
     /// An upper bound for the numbers of links: all are below it, and a few numbers below it have no link.
@@ -203,15 +228,21 @@ impl Memory {
         if let Some(alias) = &new.alias {
             return self.create_named(owner, alias, new, now);
         }
+
         if !new.is_shared() {
             let (number, code) = self.issue()?;
             self.put(number, owner, 0, new, now);
             self.owners.add(owner, number, &self.notes);
             return Ok(Created::New(code));
         }
+
         let url = new.target.as_str();
         let hash = self.hasher.hash_one((owner, url));
-        let shared = UrlEntry { hash: (hash >> 32) as u32, number: 0 };
+        let shared = UrlEntry {
+            hash: (hash >> 32) as u32,
+            number: 0,
+        };
+
         let mut shard = self.shared[hash as usize % Self::SHARDS].0.lock();
         let entry = shard.entry(
             UrlEntry::spread(shared.hash),
@@ -221,6 +252,7 @@ impl Memory {
             },
             |other| UrlEntry::spread(other.hash),
         );
+
         if let Entry::Occupied(entry) = &entry {
             let number = entry.get().number;
             // A shared link never expires, so it is live unless it was removed.
@@ -229,15 +261,18 @@ impl Memory {
                 return code.map(Created::Same).ok_or_else(|| full(BACKEND));
             }
         }
+
         let (number, code) = self.issue()?;
         self.put(number, owner, 0, new, now);
         let shared = UrlEntry { number, ..shared };
+
         match entry {
             Entry::Occupied(mut entry) => *entry.get_mut() = shared,
             Entry::Vacant(entry) => {
                 entry.insert(shared);
             }
         }
+
         drop(shard);
         self.owners.add(owner, number, &self.notes);
         Ok(Created::New(code))
@@ -252,19 +287,28 @@ impl Memory {
                     && place.expires.load(Relaxed) == 0
                     && new.expires.is_none()
             });
-            if is_same { Created::Same(*alias) } else { Created::AliasTaken }
+
+            if is_same {
+                Created::Same(*alias)
+            } else {
+                Created::AliasTaken
+            }
         };
+
         if let Some(number) = self.names.find(alias) {
             return Ok(taken(number));
         }
+
         // The alias may be the code of a number that was assigned or skipped before.
         let number = self.numbering.number(alias);
         let is_used = || number.is_some_and(|number| number < self.numbers.end());
         if is_used() {
             return Ok(Created::AliasTaken);
         }
+
         let (number, _) = self.issue()?;
         self.put(number, owner, NAMED, new, now);
+
         match self.names.claim(alias, number, is_used) {
             Ok(()) => {
                 self.owners.add(owner, number, &self.notes);
@@ -290,11 +334,16 @@ impl Memory {
     /// Stores a link under a new number, whose code has not been returned to any caller yet.
     #[inline]
     fn put(&self, number: u32, owner: u32, kind: u32, new: &NewLink<'_>, now: Time) {
-        let (place, note) = (self.links.make(number), self.notes.make(number));
+        let place = self.links.make(number);
+        let note = self.notes.make(number);
         note.created.store(to_u32(seconds(now)), Relaxed);
         place.owner.store(owner | kind, Relaxed);
-        let expires = new.expires.map_or(0, |expires| to_u32(seconds(expires)).max(REMOVED));
+
+        let expires = new
+            .expires
+            .map_or(0, |expires| to_u32(seconds(expires)).max(REMOVED));
         place.expires.store(expires, Relaxed);
+
         // Set the URL last: a reader that sees it sees the other fields too.
         let _ = place.url.set(new.target.as_str().into());
     }
@@ -302,10 +351,13 @@ impl Memory {
     /// The number and the slot of the link that `code` leads to.
     #[inline]
     fn place(&self, code: &Code) -> Option<(u32, &LinkTarget)> {
-        self.numbering.number(code).and_then(|number| self.numbered(number)).or_else(|| {
-            let number = self.names.find(code)?;
-            Some((number, self.links.get(number)?))
-        })
+        self.numbering
+            .number(code)
+            .and_then(|number| self.numbered(number))
+            .or_else(|| {
+                let number = self.names.find(code)?;
+                Some((number, self.links.get(number)?))
+            })
     }
 
     /// The number and the slot of a link that is reachable by the code of its number.
@@ -328,15 +380,23 @@ impl Memory {
 
     #[cold]
     fn moved(&self, number: u32) -> Option<&str> {
-        self.links.get(self.changes.target(number)?)?.url.get().map(|url| &**url)
+        self.links
+            .get(self.changes.target(number)?)?
+            .url
+            .get()
+            .map(|url| &**url)
     }
 
     fn link(&self, number: u32, place: &LinkTarget, code: Code) -> Option<Arc<Link>> {
         let url = self.url(number, place)?;
         let expires = place.expires.load(Acquire);
         let is_removed = expires == REMOVED;
-        let created = self.notes.get(number).map_or(0, |note| note.created.load(Relaxed));
+        let created = self
+            .notes
+            .get(number)
+            .map_or(0, |note| note.created.load(Relaxed));
         let owner = self.owner(place);
+
         Some(Arc::new(Link {
             code,
             url: if is_removed { "" } else { url }.into(),
@@ -349,7 +409,12 @@ impl Memory {
 
     fn detailed(&self, number: u32, place: &LinkTarget, code: Code) -> Option<Arc<DetailedLink>> {
         let link = self.link(number, place, code)?;
-        let details = if link.is_removed { Details::default() } else { self.changes.details(number) };
+        let details = if link.is_removed {
+            Details::default()
+        } else {
+            self.changes.details(number)
+        };
+
         Some(Arc::new(DetailedLink { link, details }))
     }
 
@@ -361,6 +426,7 @@ impl Memory {
     fn owned(&self, owner: &str, after: Option<&Code>) -> impl Iterator<Item = (u32, &LinkTarget)> {
         let owner = self.owners.find(owner);
         let before = |number| self.notes.get(number).map_or(0, |note| note.before.load(Acquire));
+
         let mut next = match (owner, after) {
             (None, _) => 0,
             (Some(owner), None) => self.owners.newest(owner),
@@ -369,6 +435,7 @@ impl Memory {
                 _ => 0,
             },
         };
+
         std::iter::from_fn(move || {
             let number = next.checked_sub(1)?;
             next = before(number);
@@ -439,15 +506,23 @@ impl CreateRequests {
         now: Time,
         create: impl FnOnce() -> Result<Created>,
     ) -> Result<Created> {
-        let (now, key) = (seconds(now), (owner, request.key.into()));
+        let now = seconds(now);
+        let key = (owner, request.key.into());
+
         let is_known = |at: u64| now < at.saturating_add(Request::KEPT);
         if let Some(&(digest, created, _)) = self.known.get(&key).filter(|(_, _, at)| is_known(*at)) {
-            return Ok(if digest == request.digest { created } else { Created::RequestDiffers });
+            return Ok(if digest == request.digest {
+                created
+            } else {
+                Created::RequestDiffers
+            });
         }
+
         if self.known.len() >= self.room {
             self.known.retain(|_, (_, _, at)| is_known(*at));
             self.room = 2 * self.known.len() + 1_024;
         }
+
         let created = create()?;
         if created.code().is_some() {
             self.known.insert(key, (request.digest, created, now));
@@ -468,12 +543,17 @@ impl Store for Memory {
 
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         self.check_open("find")?;
-        Ok(self.place(code).and_then(|(number, place)| self.link(number, place, *code)))
+        Ok(self
+            .place(code)
+            .and_then(|(number, place)| self.link(number, place, *code)))
     }
 
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         self.check_open("remove")?;
-        let Some((_, place)) = self.place(code) else { return Ok(false) };
+        let Some((_, place)) = self.place(code) else {
+            return Ok(false);
+        };
+
         let removed = self.owner(place) == owner && place.expires.swap(REMOVED, Release) != REMOVED;
         if removed {
             self.tally.lock().forget(code);
@@ -492,7 +572,9 @@ impl Store for Memory {
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         self.check_open("find")?;
-        Ok(self.place(code).and_then(|(number, place)| self.detailed(number, place, *code)))
+        Ok(self
+            .place(code)
+            .and_then(|(number, place)| self.detailed(number, place, *code)))
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
@@ -500,10 +582,16 @@ impl Store for Memory {
         let Some((number, place)) = self.place(code).filter(|(_, place)| self.owner(place) == owner) else {
             return Ok(false);
         };
-        let url = change.target.map(Target::as_str).filter(|url| self.url(number, place) != Some(url));
+
+        let url = change
+            .target
+            .map(Target::as_str)
+            .filter(|url| self.url(number, place) != Some(url));
         let target = url.map(|url| self.keep(url)).transpose()?;
-        let is_changed =
-            self.changes.change(number, change, target, || place.expires.load(Acquire) != REMOVED);
+        let is_changed = self
+            .changes
+            .change(number, change, target, || place.expires.load(Acquire) != REMOVED);
+
         if is_changed && target.is_some() {
             place.owner.fetch_or(MOVED, Release);
         }
@@ -512,11 +600,15 @@ impl Store for Memory {
 
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         self.check_open("free")?;
-        let Some(number) = self.names.find(alias) else { return Ok(false) };
+        let Some(number) = self.names.find(alias) else {
+            return Ok(false);
+        };
+
         let is_removed = self
             .links
             .get(number)
             .is_some_and(|place| self.owner(place) == owner && place.expires.load(Acquire) == REMOVED);
+
         if is_removed {
             // Clicks may have arrived after the link was removed.
             self.tally.lock().forget(alias);
@@ -534,15 +626,20 @@ impl Store for Memory {
         self.check_open("search")?;
         let pattern = Pattern::new(text);
         let fits_code = pattern.fits_code();
+
         let found = self.owned(owner, after).filter_map(|(number, place)| {
             let url = self.url(number, place)?;
             let is_found = self.changes.with_title(number, |title| pattern.is_in(url, title));
             if !is_found && !fits_code {
                 return None;
             }
-            let code = self.code(number, place).filter(|code| is_found || pattern.is_in_code(code))?;
+
+            let code = self
+                .code(number, place)
+                .filter(|code| is_found || pattern.is_in_code(code))?;
             self.detailed(number, place, code)
         });
+
         Ok(found.take(most).collect())
     }
 

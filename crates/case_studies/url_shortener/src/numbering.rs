@@ -1,5 +1,5 @@
-//! Converts numbers to codes of seven digits in base 62, and back. The conversion is one-to-one, so no two numbers
-//! share a code.
+//! Converts numbers to codes of seven digits in base 62, and back. The conversion is one-to-one, so no two
+//! numbers share a code.
 
 use std::{array, fmt};
 
@@ -27,6 +27,7 @@ const VALUES: [u8; 256] = {
         values[DIGITS[value] as usize] = value as u8;
         value += 1;
     }
+
     values
 };
 
@@ -46,13 +47,17 @@ impl Numbering {
         if number >= Self::CODES {
             return None;
         }
+
         let halves = (number / LOW, number % LOW);
         let (high, low) = match self {
             Self::Sequential => halves,
             Self::Scattered(key) => key.scatter(halves),
         };
-        let (high, low) = (high as u32, low as u32);
+
+        let high = high as u32;
+        let low = low as u32;
         let digit = |value: u32| DIGITS[value as usize];
+
         Some(Code::of(&[
             digit(high / 3_844),
             digit(high / 62 % 62),
@@ -82,8 +87,8 @@ impl Numbering {
         }
     }
 
-    /// Converts `codes` to `numbers`, which must have the same length. This is faster than single calls: a hash is a
-    /// long chain of dependent steps, and the processor can run several chains in parallel.
+    /// Converts `codes` to `numbers`, which must have the same length. This is faster than single calls: a
+    /// hash is a long chain of dependent steps, and the processor can run several chains in parallel.
     #[inline]
     pub(super) fn number_each(&self, codes: &[Code], numbers: &mut [Option<u64>]) {
         let (fours, rest) = codes.as_chunks::<4>();
@@ -91,6 +96,7 @@ impl Numbering {
         for (numbers, codes) in of_fours.iter_mut().zip(fours) {
             *numbers = self.together(codes);
         }
+
         for (number, code) in of_rest.iter_mut().zip(rest) {
             *number = self.number(code);
         }
@@ -99,16 +105,21 @@ impl Numbering {
     /// Uses plain loops, since `map` and `zip` are not inlined in every build.
     #[inline]
     fn together<const N: usize>(&self, codes: &[Code; N]) -> [Option<u64>; N] {
-        let (mut high, mut low, mut numbers) = ([0; N], [0; N], [None; N]);
+        let mut high = [0; N];
+        let mut low = [0; N];
+
+        let mut numbers = [None; N];
         for (place, code) in codes.iter().enumerate() {
             if let Some(halves) = halves(code) {
                 (high[place], low[place]) = halves;
                 numbers[place] = Some(0);
             }
         }
+
         if let Self::Scattered(key) = self {
             key.gather(&mut high, &mut low);
         }
+
         for (place, number) in numbers.iter_mut().enumerate() {
             *number = number.map(|_| high[place] * LOW + low[place]);
         }
@@ -119,15 +130,26 @@ impl Numbering {
 /// The first three and the last four digits of a code, as numbers; `None` if the text is not seven digits.
 #[inline]
 fn halves(code: &Code) -> Option<(u64, u64)> {
-    let &[a, b, c, d, e, f, g] = code.as_bytes() else { return None };
+    let &[a, b, c, d, e, f, g] = code.as_bytes() else {
+        return None;
+    };
+
     let value = |digit: u8| u64::from(VALUES[usize::from(digit)]);
-    let (a, b, c, d, e, f, g) = (value(a), value(b), value(c), value(d), value(e), value(f), value(g));
+    let a = value(a);
+    let b = value(b);
+    let c = value(c);
+    let d = value(d);
+    let e = value(e);
+    let f = value(f);
+    let g = value(g);
     let is_code = (a | b | c | d | e | f | g) < 64;
+
     is_code.then_some(((a * 62 + b) * 62 + c, ((d * 62 + e) * 62 + f) * 62 + g))
 }
 
-/// A Feistel network over the first three and the last four digits, like FF1 of NIST SP 800-38G: each round adds a
-/// keyed hash of one half to the other. It works in the ranges of the digits, so it needs no cycle walking.
+/// A Feistel network over the first three and the last four digits, like FF1 of NIST SP 800-38G: each round
+/// adds a keyed hash of one half to the other. It works in the ranges of the digits, so it needs no cycle
+/// walking.
 impl Key {
     /// The first round of each pair.
     const ROUNDS: [u64; 3] = [0, 2, 4];
@@ -161,6 +183,7 @@ impl Key {
                 *half = plus(*half, bound - hashes[place], bound);
             }
         };
+
         for round in Self::ROUNDS.into_iter().rev() {
             minus(low, self.hash(round + 1, *high, LOW), LOW);
             minus(high, self.hash(round, *low, HIGH), HIGH);
@@ -173,6 +196,7 @@ impl Key {
         for half in &mut halves {
             *half |= round << 32;
         }
+
         let mut hashes = self.sip(halves);
         for hash in &mut hashes {
             *hash = ((u128::from(*hash) * u128::from(bound)) >> 64) as u64;
@@ -184,6 +208,7 @@ impl Key {
     #[inline]
     fn sip<const N: usize>(self, mut words: [u64; N]) -> [u64; N] {
         const END: u64 = 8 << 56;
+
         let [k0, k1] = self.0;
         let state = [
             k0 ^ 0x736f_6d65_7073_6575,
@@ -191,6 +216,7 @@ impl Key {
             k0 ^ 0x6c79_6765_6e65_7261,
             k1 ^ 0x7465_6462_7974_6573,
         ];
+
         let mut states = [state; N];
         for (place, state) in states.iter_mut().enumerate() {
             state[3] ^= words[place];
@@ -198,16 +224,19 @@ impl Key {
             state[0] ^= words[place];
             state[3] ^= END;
         }
+
         for state in &mut states {
             *state = mix(*state);
             state[0] ^= END;
             state[2] ^= 0xff;
         }
+
         for _ in 0..3 {
             for state in &mut states {
                 *state = mix(*state);
             }
         }
+
         for (place, [a, b, c, d]) in states.iter().enumerate() {
             words[place] = a ^ b ^ c ^ d;
         }
@@ -270,6 +299,7 @@ mod tests {
                 assert_eq!(numbering.number(&code), Some(number), "{code}");
                 seen.insert(code);
             }
+
             assert_eq!(seen.len(), 59_999, "zero is there twice");
             assert_eq!(numbering.code(Numbering::CODES), None);
 
@@ -277,7 +307,10 @@ mod tests {
             codes[5] = Code::new("an-alias").unwrap();
             let mut numbers = [None; 11];
             numbering.number_each(&codes, &mut numbers);
-            assert!(codes.iter().map(|code| numbering.number(code)).eq(numbers), "{numbers:?}");
+            assert!(
+                codes.iter().map(|code| numbering.number(code)).eq(numbers),
+                "{numbers:?}"
+            );
             assert_eq!((numbers[5], numbers[10]), (None, Some(10)));
         }
     }
@@ -289,18 +322,27 @@ mod tests {
             [code(0), code(61), code(62), code(Numbering::CODES - 1)],
             ["0000000", "000000z", "0000010", "zzzzzzz"]
         );
+
         for text in ["000000", "00000000", "abc-def", "abc_def"] {
-            assert_eq!(Numbering::Sequential.number(&Code::new(text).unwrap()), None, "{text}");
+            assert_eq!(
+                Numbering::Sequential.number(&Code::new(text).unwrap()),
+                None,
+                "{text}"
+            );
         }
     }
 
     /// Consecutive codes share digits as often as random ones: about once in 62 for each of the seven places.
     #[test]
     fn scattered_codes_tell_nothing_of_their_neighbours() {
-        let codes: Vec<_> =
-            (0..62_001).map(|number| Numbering::Scattered(KEY).code(number).unwrap()).collect();
+        let codes: Vec<_> = (0..62_001)
+            .map(|number| Numbering::Scattered(KEY).code(number).unwrap())
+            .collect();
+
         for place in 0..7 {
-            let same = codes.windows(2).filter(|pair| pair[0].as_bytes()[place] == pair[1].as_bytes()[place]);
+            let same = codes
+                .windows(2)
+                .filter(|pair| pair[0].as_bytes()[place] == pair[1].as_bytes()[place]);
             let same = same.count();
             assert!((800..1_200).contains(&same), "{same} of 1,000 at place {place}");
         }

@@ -12,10 +12,12 @@ use super::RedisStore;
 use super::{Cached, DiskStore};
 use super::{DynStore, Key, Memory, Numbering};
 
-/// Opens the links `name` where `backend` says: in memory, in a folder, on Redis, ScyllaDB, Cassandra or PostgreSQL.
+/// Opens the links `name` where `backend` says: in memory, in a folder, on Redis, ScyllaDB, Cassandra or
+/// PostgreSQL.
 ///
-/// They are the links that `RedisStore::open` and the others open under this name. A folder has one set of links, whatever
-/// the name is; the most used 100,000 are also in memory. For links on a server, `Cached` does the same.
+/// They are the links that `RedisStore::open` and the others open under this name. A folder has one set of
+/// links, whatever the name is; the most used 100,000 are also in memory. For links on a server, `Cached`
+/// does the same.
 ///
 /// ```
 /// use url_shortener::{Shortener, Wish};
@@ -33,8 +35,8 @@ use super::{DynStore, Key, Memory, Numbering};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold links, or its feature of this crate is not enabled; `Invalid` for a name that the
-/// storage refuses; the errors of the storage.
+/// `Unsupported` if no storage can hold links, or its feature of this crate is not enabled; `Invalid` for a
+/// name that the storage refuses; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -49,20 +51,23 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    Ok(match backend.choose("links", &["memory", "disk", "redis", "scylla", "postgres"])? {
-        Storage::Memory => {
-            let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            let make = || Ok(Arc::new(Memory::new(Numbering::Scattered(Key::random()))) as Arc<dyn DynStore>);
-            backend.in_memory(name, health, make).await?
-        }
-        #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(Cached::new(DiskStore::open(disk.clone()).await?, 100_000)?),
-        #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), name).await?),
-        #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => Arc::new(CqlStore::open(cql.clone(), name).await?),
-        #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => Arc::new(PostgresStore::open(postgres.clone(), name).await?),
-        other => return Err(other.not_compiled("case_studies")),
-    })
+    Ok(
+        match backend.choose("links", &["memory", "disk", "redis", "scylla", "postgres"])? {
+            Storage::Memory => {
+                let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
+                let make =
+                    || Ok(Arc::new(Memory::new(Numbering::Scattered(Key::random()))) as Arc<dyn DynStore>);
+                backend.in_memory(name, health, make).await?
+            }
+            #[cfg(feature = "disk")]
+            Storage::Disk(disk) => Arc::new(Cached::new(DiskStore::open(disk.clone()).await?, 100_000)?),
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), name).await?),
+            #[cfg(feature = "scylla")]
+            Storage::Cql(cql) => Arc::new(CqlStore::open(cql.clone(), name).await?),
+            #[cfg(feature = "postgres")]
+            Storage::Postgres(postgres) => Arc::new(PostgresStore::open(postgres.clone(), name).await?),
+            other => return Err(other.not_compiled("case_studies")),
+        },
+    )
 }

@@ -31,8 +31,8 @@ const STEPS: &[&str] = &[include_str!("postgres/links1.sql")];
 
 /// Stores links in PostgreSQL, for any number of processes.
 ///
-/// Codes are scattered by a key that is created with the store. Every look-up is a round trip; put a `Cached` in front of it, with the
-/// feature `disk`.
+/// Codes are scattered by a key that is created with the store. Every look-up is a round trip; put a `Cached`
+/// in front of it, with the feature `disk`.
 #[derive(Clone, Debug)]
 pub struct PostgresStore {
     postgres: Postgres,
@@ -49,18 +49,26 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores; the errors of the connection.
+    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores;
+    /// the errors of the connection.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a store", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         postgres.migrate("url_shortener", STEPS).await?;
         let insert = "INSERT INTO patterns.short_stores1 (name, key) VALUES ($1, $2) ON CONFLICT DO NOTHING";
         let key = &Key::random().to_bytes()[..];
-        postgres.query("open", insert, &[(&name, Type::TEXT), (&key, Type::BYTEA)]).await?;
+        postgres
+            .query("open", insert, &[(&name, Type::TEXT), (&key, Type::BYTEA)])
+            .await?;
+
         let select = "SELECT store, key FROM patterns.short_stores1 WHERE name = $1";
-        let rows = postgres.query("open", select, &[(&name, Type::TEXT)]).await.map_err(Error::of_read)?;
+        let rows = postgres
+            .query("open", select, &[(&name, Type::TEXT)])
+            .await
+            .map_err(Error::of_read)?;
         let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
         let key = column::<&[u8]>("open", row, 1)?.try_into();
         let key = key.map_err(|_| Error::unlike(BACKEND, "open"))?;
+
         Ok(Self {
             store: column("open", row, 0)?,
             postgres,
@@ -69,7 +77,8 @@ impl PostgresStore {
         })
     }
 
-    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own migrations.
+    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own
+    /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "url_shortener", STEPS)
@@ -95,12 +104,16 @@ impl PostgresStore {
             let Some(number) = numbers.next() else {
                 let update =
                     "UPDATE patterns.short_stores1 SET next = next + $2 WHERE store = $1 RETURNING next";
-                let rows = self.query("create", update, &[(&RANGE.cast_signed(), Type::INT8)]).await?;
+                let rows = self
+                    .query("create", update, &[(&RANGE.cast_signed(), Type::INT8)])
+                    .await?;
                 let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "create"))?;
                 let end = column::<i64>("create", row, 0)?.unsigned_abs();
+
                 *numbers = end.saturating_sub(RANGE)..end;
                 continue;
             };
+
             match self.numbering.code(number) {
                 Some(code) if is_barred(&code) => {}
                 code => return Ok(code),
@@ -117,12 +130,18 @@ impl PostgresStore {
         let most = i64::try_from(most).unwrap_or(i64::MAX);
         let values: [Value<'_>; 3] = [(&owner, Type::TEXT), (&before, Type::INT8), (&most, Type::INT8)];
         let rows = self.query("list", &sql, &values).await.map_err(Error::of_read)?;
-        rows.iter().map(|row| Ok((column("list", row, 8)?, detailed("list", row)?))).collect()
+
+        rows.iter()
+            .map(|row| Ok((column("list", row, 8)?, detailed("list", row)?)))
+            .collect()
     }
 
     /// The place behind which a list continues; `None` if there is no such link.
     async fn start(&self, owner: &str, after: Option<&Code>) -> Result<Option<i64>> {
-        let Some(code) = after else { return Ok(Some(i64::MAX)) };
+        let Some(code) = after else {
+            return Ok(Some(i64::MAX));
+        };
+
         let sql = "SELECT place FROM patterns.short_links1 WHERE store = $1 AND code = $2 AND owner = $3";
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
         let rows = self.query("list", sql, &values).await.map_err(Error::of_read)?;
@@ -143,7 +162,11 @@ fn detailed(op: &'static str, row: &Row) -> Result<Arc<DetailedLink>> {
         expires: column::<Option<i64>>(op, row, 4)?.map(time),
         is_removed: column(op, row, 5)?,
     });
-    let details = Details { title: column::<&str>(op, row, 6)?.into(), passes_query: column(op, row, 7)? };
+
+    let details = Details {
+        title: column::<&str>(op, row, 6)?.into(),
+        passes_query: column(op, row, 7)?,
+    };
     Ok(Arc::new(DetailedLink { link, details }))
 }
 
@@ -162,22 +185,29 @@ impl Store for PostgresStore {
                 Some(alias) => alias,
                 None => self.next_code().await?.ok_or_else(|| full(BACKEND))?,
             };
+
             let request = new.request.map(|request| request.key);
             let digest = new.request.map_or(0, |request| request.digest.cast_signed());
+
             let values: [Value<'_>; 10] = [
                 (&code.as_str(), Type::TEXT),
                 (&new.alias.is_some(), Type::BOOL),
                 (&new.owner, Type::TEXT),
                 (&new.target.as_str(), Type::TEXT),
-                (&new.expires.map(|expires| seconds(expires).cast_signed()), Type::INT8),
+                (
+                    &new.expires.map(|expires| seconds(expires).cast_signed()),
+                    Type::INT8,
+                ),
                 (&new.is_shared(), Type::BOOL),
                 (&seconds(now).cast_signed(), Type::INT8),
                 (&request, Type::TEXT),
                 (&digest, Type::INT8),
                 (&Request::KEPT.cast_signed(), Type::INT8),
             ];
+
             let sql = "SELECT outcome, code FROM patterns.short_create1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
             let rows = self.query("create", sql, &values).await?;
+
             let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "create"))?;
             return Ok(match column::<i32>("create", row, 0)? {
                 0 => Created::New(self::code("create", row, 1)?),
@@ -191,7 +221,10 @@ impl Store for PostgresStore {
     }
 
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
-        Ok(self.find_detailed(code).await?.map(|found| Arc::clone(&found.link)))
+        Ok(self
+            .find_detailed(code)
+            .await?
+            .map(|found| Arc::clone(&found.link)))
     }
 
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
@@ -200,19 +233,29 @@ impl Store for PostgresStore {
                 WHERE store = $1 AND code = $2 AND owner = $3 AND NOT is_removed RETURNING code
             ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code IN (SELECT code FROM gone))
             SELECT code FROM gone";
+
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
         Ok(!self.query("remove", sql, &values).await?.is_empty())
     }
 
     async fn list(&self, owner: &str, after: Option<&Code>, most: usize) -> Result<Vec<Arc<Link>>> {
-        let Some(before) = self.start(owner, after).await? else { return Ok(Vec::new()) };
+        let Some(before) = self.start(owner, after).await? else {
+            return Ok(Vec::new());
+        };
+
         let page = self.page(owner, before, most).await?;
-        Ok(page.into_iter().map(|(_, found)| Arc::clone(&found.link)).collect())
+        Ok(page
+            .into_iter()
+            .map(|(_, found)| Arc::clone(&found.link))
+            .collect())
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         let sql = format!("{LINK} FROM patterns.short_links1 WHERE store = $1 AND code = $2");
-        let rows = self.query("find", &sql, &[(&code.as_str(), Type::TEXT)]).await.map_err(Error::of_read)?;
+        let rows = self
+            .query("find", &sql, &[(&code.as_str(), Type::TEXT)])
+            .await
+            .map_err(Error::of_read)?;
         rows.first().map(|row| detailed("find", row)).transpose()
     }
 
@@ -220,6 +263,7 @@ impl Store for PostgresStore {
         let sql = "UPDATE patterns.short_links1 SET is_shared = is_shared AND url = coalesce($4, url), url = coalesce($4, url),
                 title = coalesce($5, title), passes_query = coalesce($6, passes_query)
              WHERE store = $1 AND code = $2 AND owner = $3 AND NOT is_removed RETURNING 1";
+
         let values: [Value<'_>; 5] = [
             (&code.as_str(), Type::TEXT),
             (&owner, Type::TEXT),
@@ -246,14 +290,21 @@ impl Store for PostgresStore {
         after: Option<&Code>,
         most: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
-        let (pattern, mut found) = (Pattern::new(text), Vec::new());
+        let pattern = Pattern::new(text);
+        let mut found = Vec::new();
+
         let mut before = self.start(owner, after).await?;
         while let Some(start) = before.filter(|_| found.len() < most) {
             let page = self.page(owner, start, 1_000).await?;
             before = page.last().map(|(place, _)| *place);
-            let matching = page.into_iter().map(|(_, link)| link).filter(|link| pattern.matches(link));
+            let matching = page
+                .into_iter()
+                .map(|(_, link)| link)
+                .filter(|link| pattern.matches(link));
+
             found.extend(matching.take(most - found.len()));
         }
+
         Ok(found)
     }
 
@@ -281,6 +332,7 @@ impl ClickStore for PostgresStore {
         let limited: Vec<bool> = clicks().map(|(click, _)| click.referrer.is_limited()).collect();
         let counts: Vec<i64> = clicks().map(|(_, count)| count.cast_signed()).collect();
         let other = Referrer::other();
+
         let values: [Value<'_>; 12] = [
             (&batch.writer.cast_signed(), Type::INT8),
             (&batch.number.cast_signed(), Type::INT8),
@@ -295,6 +347,7 @@ impl ClickStore for PostgresStore {
             (&other.as_str(), Type::TEXT),
             (&(Referrer::MOST as i32), Type::INT4),
         ];
+
         let sql = "SELECT patterns.short_add1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
         self.query("add clicks", sql, &values).await.map(drop)
     }
@@ -304,6 +357,7 @@ impl ClickStore for PostgresStore {
              WHERE store = $1 AND code = $2 AND hour >= $3 ORDER BY hour, referrer";
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&i64::from(hour), Type::INT8)];
         let rows = self.query("clicks", sql, &values).await.map_err(Error::of_read)?;
+
         let clicks = |row: &Row| {
             Ok(Clicks {
                 hour: column::<i64>("clicks", row, 0)? as u32,
@@ -311,6 +365,7 @@ impl ClickStore for PostgresStore {
                 clicks: column::<i64>("clicks", row, 2)?.unsigned_abs(),
             })
         };
+
         rows.iter().map(clicks).collect()
     }
 
@@ -318,8 +373,12 @@ impl ClickStore for PostgresStore {
         let sql = "SELECT offered, counted, dropped,
                 (SELECT count(DISTINCT writer) FROM patterns.short_batches1 WHERE store = $1 AND NOT is_last)
              FROM patterns.short_totals1 WHERE store = $1";
+
         let rows = self.query("totals", sql, &[]).await.map_err(Error::of_read)?;
-        let Some(row) = rows.first() else { return Ok(ClickTotals::default()) };
+        let Some(row) = rows.first() else {
+            return Ok(ClickTotals::default());
+        };
+
         let number = |place| column::<i64>("totals", row, place).map(i64::unsigned_abs);
         Ok(ClickTotals {
             offered: number(0)?,

@@ -39,11 +39,12 @@ use super::{
     words::is_barred,
 };
 
-/// Stores links on Redis or Valkey, single or cluster, for any number of processes. Clones share the connection.
+/// Stores links on Redis or Valkey, single or cluster, for any number of processes. Clones share the
+/// connection.
 ///
-/// Creating a link takes three to five round trips. A process that dies in between may leave a code that was never
-/// returned to a caller. Acknowledged writes are as durable as the server makes them: with `appendfsync always` they
-/// survive a power cut, and replicas receive them a little later.
+/// Creating a link takes three to five round trips. A process that dies in between may leave a code that was
+/// never returned to a caller. Acknowledged writes are as durable as the server makes them: with
+/// `appendfsync always` they survive a power cut, and replicas receive them a little later.
 #[derive(Clone)]
 pub struct RedisStore(Arc<Inner>);
 
@@ -65,19 +66,20 @@ struct Inner {
 const ROWS: usize = 1_000;
 
 impl RedisStore {
-    /// Opens the links with this name. Codes are scattered by a key that is created with the first link and stays on
-    /// the server.
+    /// Opens the links with this name. Codes are scattered by a key that is created with the first link and
+    /// stays on the server.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores; otherwise
-    /// the errors of the connection.
+    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores;
+    /// otherwise the errors of the connection.
     pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         let redis = redis.into();
         check_name("links", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, redis.backend(), "open", text))?;
+
         let mut inner = Inner {
             name: name.into(),
             numbering: Numbering::Sequential,
@@ -91,7 +93,9 @@ impl RedisStore {
             is_closed: AtomicBool::new(false),
             redis,
         };
-        let (all, new) = (inner.all(), Key::random().to_bytes());
+
+        let all = inner.all();
+        let new = Key::random().to_bytes();
         let commands = [
             cmd("HSETNX").arg(&all).arg("key").arg(&new[..]).take(),
             cmd("HGET").arg(&all).arg("key").take(),
@@ -99,6 +103,7 @@ impl RedisStore {
         let [_, key] = inner.ask("open", commands).await?;
         let key: Vec<u8> = inner.read("open", key)?;
         let key = key.try_into().map_err(|_| inner.unlike("open"))?;
+
         inner.numbering = Numbering::Scattered(Key::from_bytes(key));
         Ok(Self(Arc::new(inner)))
     }
@@ -138,8 +143,14 @@ impl Inner {
 
     fn check(&self, op: &'static str) -> Result<()> {
         if self.is_closed.load(Ordering::Relaxed) {
-            return Err(Error::new(ErrorKind::Closed, self.redis.backend(), op, "the store was closed"));
+            return Err(Error::new(
+                ErrorKind::Closed,
+                self.redis.backend(),
+                op,
+                "the store was closed",
+            ));
         }
+
         Ok(())
     }
 
@@ -164,8 +175,12 @@ impl Inner {
         self.check(op)?;
         let mut batch = Commands::with_capacity(commands.len());
         commands.iter().for_each(|command| _ = batch.push(command));
+
         let replies = self.redis.connection()?.send(op, &batch).await;
-        replies.into_iter().map(|reply| reply.map(Reply::into_value)).collect()
+        replies
+            .into_iter()
+            .map(|reply| reply.map(Reply::into_value))
+            .collect()
     }
 
     async fn run(&self, script: &Script, key: String, arguments: &[String]) -> Result<Value> {
@@ -193,8 +208,10 @@ impl Inner {
 
     /// A link and its number.
     async fn find(&self, op: &'static str, code: &Code) -> Result<Option<(DetailedLink, u64)>> {
-        let [link] =
-            self.ask(op, [cmd("HGETALL").arg(self.link(code)).take()]).await.map_err(Error::of_read)?;
+        let [link] = self
+            .ask(op, [cmd("HGETALL").arg(self.link(code)).take()])
+            .await
+            .map_err(Error::of_read)?;
         self.parse(*code, link)
     }
 
@@ -213,9 +230,16 @@ impl Inner {
             let is_new = u8::from(matches!(answer, Created::New(_)));
             arguments.extend([request.digest.to_string(), code.to_string(), is_new.to_string()]);
         }
-        let found = self.run(&self.request, self.of('q', owner, request.key), &arguments).await?;
+
+        let found = self
+            .run(&self.request, self.of('q', owner, request.key), &arguments)
+            .await?;
+
         let found: Vec<String> = self.read("create", found)?;
-        let [digest, code, is_new] = &found[..] else { return Ok(None) };
+        let [digest, code, is_new] = &found[..] else {
+            return Ok(None);
+        };
+
         let code = Code::new(code).ok_or_else(|| self.unlike("create"))?;
         Ok(Some(match (*digest == request.digest.to_string(), &is_new[..]) {
             (false, _) => Created::RequestDiffers,
@@ -224,30 +248,47 @@ impl Inner {
         }))
     }
 
-    /// Creates a link under the first number, starting with `number`, whose code is neither taken nor offensive.
+    /// Creates a link under the first number, starting with `number`, whose code is neither taken nor
+    /// offensive.
     async fn put(&self, new: &NewLink<'_>, now: Time, mut number: u64) -> Result<(Created, u64)> {
         loop {
             let code = match new.alias {
                 Some(alias) => alias,
-                None => self.numbering.code(number).ok_or_else(|| full(self.redis.backend()))?,
+                None => self
+                    .numbering
+                    .code(number)
+                    .ok_or_else(|| full(self.redis.backend()))?,
             };
+
             if new.alias.is_some() || !is_barred(&code) {
                 let arguments = [
                     new.owner.to_owned(),
                     new.target.as_str().to_owned(),
                     seconds(now).to_string(),
-                    new.expires.map(|expires| seconds(expires).to_string()).unwrap_or_default(),
+                    new.expires
+                        .map(|expires| seconds(expires).to_string())
+                        .unwrap_or_default(),
                     number.to_string(),
                 ];
+
                 let found = self.run(&self.put, self.link(&code), &arguments).await?;
                 let Some((found, other)) = self.parse(code, found)? else {
                     return Ok((Created::New(code), number));
                 };
+
                 if new.alias.is_some() {
                     let is_same = new.is_made(&found.link, now);
-                    return Ok((if is_same { Created::Same(code) } else { Created::AliasTaken }, other));
+                    return Ok((
+                        if is_same {
+                            Created::Same(code)
+                        } else {
+                            Created::AliasTaken
+                        },
+                        other,
+                    ));
                 }
             }
+
             number = self.next().await?;
         }
     }
@@ -256,52 +297,77 @@ impl Inner {
         if !new.is_shared() {
             return self.put(new, now, self.next().await?).await;
         }
+
         let claim = self.of('u', new.owner, new.target.as_str());
         // Unused numbers are fine.
-        let [number, claimed] = self.ask("create", [self.increment(), cmd("GET").arg(&claim).take()]).await?;
+        let [number, claimed] = self
+            .ask("create", [self.increment(), cmd("GET").arg(&claim).take()])
+            .await?;
+
         if let Some(same) = self.claimed(claimed)? {
             return Ok(same);
         }
+
         let (created, number) = self.put(new, now, self.read("create", number)?).await?;
-        let Created::New(code) = created else { return Ok((created, number)) };
-        let commands =
-            [cmd("SETNX").arg(&claim).arg(format!("{code} {number}")).take(), cmd("GET").arg(&claim).take()];
+        let Created::New(code) = created else {
+            return Ok((created, number));
+        };
+
+        let commands = [
+            cmd("SETNX").arg(&claim).arg(format!("{code} {number}")).take(),
+            cmd("GET").arg(&claim).take(),
+        ];
+
         let [is_first, claimed] = self.ask("create", commands).await?;
         if self.read("create", is_first)? {
             return Ok((created, number));
         }
+
         // Another request claimed the URL first.
         self.undo(&code).await;
         self.claimed(claimed)?.ok_or_else(|| self.unlike("create"))
     }
 
-    /// Deletes a link whose code was not returned to any caller. If that fails, the link works, but its code remains
-    /// unknown.
+    /// Deletes a link whose code was not returned to any caller. If that fails, the link works, but its code
+    /// remains unknown.
     async fn undo(&self, code: &Code) {
         let _ = self.ask("create", [cmd("DEL").arg(self.link(code)).take()]).await;
     }
 
     /// Lists a link among those of its owner.
     async fn show(&self, owner: &str, code: &Code, number: u64) -> Result<()> {
-        let add = cmd("ZADD").arg(self.owned(owner)).arg("NX").arg(number).arg(code.as_str()).take();
+        let add = cmd("ZADD")
+            .arg(self.owned(owner))
+            .arg("NX")
+            .arg(number)
+            .arg(code.as_str())
+            .take();
         self.ask("create", [add]).await.map(drop)
     }
 
-    /// Lists the link from the answer to a request: the process that created it may have died before it did so.
+    /// Lists the link from the answer to a request: the process that created it may have died before it did
+    /// so.
     async fn show_again(&self, owner: &str, answer: Created) -> Result<Created> {
-        let Some(code) = answer.code() else { return Ok(answer) };
+        let Some(code) = answer.code() else {
+            return Ok(answer);
+        };
+
         if let Some((found, number)) = self.find("create", &code).await?
             && !found.link.is_removed
             && *found.link.owner == *owner
         {
             self.show(owner, &code, number).await?;
         }
+
         Ok(answer)
     }
 
     /// Parses the code that an owner has for a URL, and its number.
     fn claimed(&self, value: Value) -> Result<Option<(Created, u64)>> {
-        let Some(text) = self.read::<Option<String>>("create", value)? else { return Ok(None) };
+        let Some(text) = self.read::<Option<String>>("create", value)? else {
+            return Ok(None);
+        };
+
         let same = text
             .split_once(' ')
             .and_then(|(code, number)| Some((Created::Same(Code::new(code)?), number.parse().ok()?)));
@@ -314,13 +380,17 @@ impl Inner {
         if fields.is_empty() {
             return Ok(None);
         }
+
         let mut text = |name: &str| fields.remove(name);
         let time = |text: String| text.parse().map(from_seconds).map_err(|_| self.unlike("find"));
-        let number = text("n").and_then(|number| number.parse().ok()).ok_or_else(|| self.unlike("find"))?;
+        let number = text("n")
+            .and_then(|number| number.parse().ok())
+            .ok_or_else(|| self.unlike("find"))?;
         let details = Details {
             title: text("t").unwrap_or_default().into(),
             passes_query: text("q").is_some_and(|value| value == "1"),
         };
+
         let link = Link {
             code,
             url: text("u").unwrap_or_default().into(),
@@ -329,63 +399,111 @@ impl Inner {
             expires: text("e").map(time).transpose()?,
             is_removed: text("r").is_some(),
         };
-        Ok(Some((DetailedLink { link: Arc::new(link), details }, number)))
+
+        Ok(Some((
+            DetailedLink {
+                link: Arc::new(link),
+                details,
+            },
+            number,
+        )))
     }
 
     async fn links(&self, codes: Vec<Code>) -> Result<Vec<Option<DetailedLink>>> {
-        let commands: Vec<Cmd> =
-            codes.iter().map(|code| cmd("HGETALL").arg(self.link(code)).take()).collect();
+        let commands: Vec<Cmd> = codes
+            .iter()
+            .map(|code| cmd("HGETALL").arg(self.link(code)).take())
+            .collect();
         let replies = self.ask_all("find", &commands).await.map_err(Error::of_read)?;
         let links = codes.into_iter().zip(replies);
-        links.map(|(code, reply)| Ok(self.parse(code, reply)?.map(|(link, _)| link))).collect()
+        links
+            .map(|(code, reply)| Ok(self.parse(code, reply)?.map(|(link, _)| link)))
+            .collect()
     }
 
     /// The owner, the URL and the number of a link, and whether it was removed.
     async fn state(&self, op: &'static str, code: &Code) -> Result<Option<(String, String, u64, bool)>> {
-        let fields: [Option<String>; 4] =
-            self.look(op, cmd("HMGET").arg(self.link(code)).arg(&["o", "u", "n", "r"])).await?;
+        let fields: [Option<String>; 4] = self
+            .look(op, cmd("HMGET").arg(self.link(code)).arg(&["o", "u", "n", "r"]))
+            .await?;
+
         let [Some(owner), Some(url), Some(number), removed] = fields else {
             return Ok(None);
         };
+
         let number = number.parse().map_err(|_| self.unlike(op))?;
         Ok(Some((owner, url, number, removed.is_some())))
     }
 
     /// Releases the claim of a link to its URL, so that no request for the URL gets the code.
     async fn release(&self, code: &Code, owner: &str, url: &str, number: u64) -> Result<()> {
-        self.run(&self.release, self.of('u', owner, url), &[format!("{code} {number}")]).await.map(drop)
+        self.run(
+            &self.release,
+            self.of('u', owner, url),
+            &[format!("{code} {number}")],
+        )
+        .await
+        .map(drop)
     }
 
     /// Deletes the clicks on a link.
     async fn forget(&self, code: &Code) -> Result<()> {
         let days = self.clicked(code, 0).await?;
-        let clicks = days.into_iter().map(|day| cmd("DEL").arg(self.day(code, day)).take());
+        let clicks = days
+            .into_iter()
+            .map(|day| cmd("DEL").arg(self.day(code, day)).take());
         let commands: Vec<_> = clicks.chain([cmd("DEL").arg(self.days(code)).take()]).collect();
         self.ask_all("remove", &commands).await.map(drop)
     }
 
-    /// The links of an owner in a page of up to `most`, without removed ones, and the code that the next page begins behind.
+    /// The links of an owner in a page of up to `most`, without removed ones, and the code that the next page
+    /// begins behind.
     async fn page(&self, owner: &str, last: &mut String, most: usize) -> Result<Option<Vec<DetailedLink>>> {
         let mut range = cmd("ZREVRANGEBYSCORE");
-        range.arg(self.owned(owner)).arg(&*last).arg("-inf").arg("WITHSCORES").arg("LIMIT").arg(0).arg(most);
+        range
+            .arg(self.owned(owner))
+            .arg(&*last)
+            .arg("-inf")
+            .arg("WITHSCORES")
+            .arg("LIMIT")
+            .arg(0)
+            .arg(most);
+
         let page: Vec<(String, u64)> = self.look("list", &mut range).await?;
-        let Some((_, number)) = page.last() else { return Ok(None) };
+        let Some((_, number)) = page.last() else {
+            return Ok(None);
+        };
+
         *last = format!("({number}");
         let codes = page.iter().filter_map(|(code, _)| Code::new(code)).collect();
         let links = self.links(codes).await?.into_iter().flatten();
-        Ok(Some(links.filter(|found| !found.link.is_removed && *found.link.owner == *owner).collect()))
+
+        Ok(Some(
+            links
+                .filter(|found| !found.link.is_removed && *found.link.owner == *owner)
+                .collect(),
+        ))
     }
 
     /// The score behind which the list of an owner continues; `None` if there is no such link.
     async fn start(&self, after: Option<&Code>) -> Result<Option<String>> {
-        let Some(after) = after else { return Ok(Some("+inf".to_owned())) };
-        let number: Option<u64> = self.look("list", cmd("HGET").arg(self.link(after)).arg("n")).await?;
+        let Some(after) = after else {
+            return Ok(Some("+inf".to_owned()));
+        };
+
+        let number: Option<u64> = self
+            .look("list", cmd("HGET").arg(self.link(after)).arg("n"))
+            .await?;
         Ok(number.map(|number| format!("({number}")))
     }
 
     /// The days since 1970, from `first` on, on which a link was clicked.
     async fn clicked(&self, code: &Code, first: u32) -> Result<Vec<u32>> {
-        self.look("clicks", cmd("ZRANGEBYSCORE").arg(self.days(code)).arg(first).arg("+inf")).await
+        self.look(
+            "clicks",
+            cmd("ZRANGEBYSCORE").arg(self.days(code)).arg(first).arg("+inf"),
+        )
+        .await
     }
 }
 
@@ -401,8 +519,12 @@ impl Store for RedisStore {
         {
             return inner.show_again(new.owner, before).await;
         }
+
         let (mut created, number) = inner.create(new, now).await?;
-        let Some(code) = created.code() else { return Ok(created) };
+        let Some(code) = created.code() else {
+            return Ok(created);
+        };
+
         if let Some(request) = &new.request
             && let Some(before) = inner.request(new.owner, request, now, Some(created)).await?
         {
@@ -413,7 +535,9 @@ impl Store for RedisStore {
             }
             created = before;
         }
-        // This applies to an existing link too: the process that created it may have died before it listed it.
+
+        // This applies to an existing link too: the process that created it may have died before it listed
+        // it.
         inner.show(new.owner, &code, number).await?;
         Ok(created)
     }
@@ -428,20 +552,32 @@ impl Store for RedisStore {
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
         let inner = &*self.0;
-        let Some((found, url, number, false)) = inner.state("change", code).await? else { return Ok(false) };
+        let Some((found, url, number, false)) = inner.state("change", code).await? else {
+            return Ok(false);
+        };
+
         if found != owner {
             return Ok(false);
         }
+
         let target = change.target.map(Target::as_str).filter(|target| *target != url);
         if target.is_some() {
             inner.release(code, owner, &url, number).await?;
         }
+
         let passes_query = change.passes_query.map(|passes| if passes { "1" } else { "0" });
         let fields = [("u", target), ("t", change.title), ("q", passes_query)];
-        let fields =
-            fields.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?.to_owned()]));
-        let arguments: Vec<String> = std::iter::once(owner.to_owned()).chain(fields.flatten()).collect();
-        inner.read("change", inner.run(&inner.change, inner.link(code), &arguments).await?)
+        let fields = fields
+            .into_iter()
+            .filter_map(|(name, value)| Some([name.to_owned(), value?.to_owned()]));
+        let arguments: Vec<String> = std::iter::once(owner.to_owned())
+            .chain(fields.flatten())
+            .collect();
+
+        inner.read(
+            "change",
+            inner.run(&inner.change, inner.link(code), &arguments).await?,
+        )
     }
 
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
@@ -449,16 +585,21 @@ impl Store for RedisStore {
         let Some((found, url, number, was_removed)) = inner.state("remove", code).await? else {
             return Ok(false);
         };
+
         if found != owner {
             return Ok(false);
         }
+
         let mut is_removed = false;
         if !was_removed {
             // Release the claim first. Otherwise, a request for the URL could get a code that leads nowhere.
             inner.release(code, owner, &url, number).await?;
-            let removed = inner.run(&inner.remove, inner.link(code), &[owner.to_owned()]).await?;
+            let removed = inner
+                .run(&inner.remove, inner.link(code), &[owner.to_owned()])
+                .await?;
             is_removed = inner.read("remove", removed)?;
         }
+
         // This applies to a removed link too: the process that removed it may have died before this step.
         inner.forget(code).await?;
         let hide = cmd("ZREM").arg(inner.owned(owner)).arg(code.as_str()).take();
@@ -468,17 +609,30 @@ impl Store for RedisStore {
 
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         let inner = &*self.0;
-        let Some((found, _, number, true)) = inner.state("free", alias).await? else { return Ok(false) };
+        let Some((found, _, number, true)) = inner.state("free", alias).await? else {
+            return Ok(false);
+        };
+
         if found != owner || inner.numbering.code(number) == Some(*alias) {
             return Ok(false);
         }
+
         // The process that removed the link may have died before it did so.
         self.remove(alias, owner).await?;
-        inner.read("free", inner.run(&inner.free, inner.link(alias), &[owner.to_owned()]).await?)
+
+        inner.read(
+            "free",
+            inner
+                .run(&inner.free, inner.link(alias), &[owner.to_owned()])
+                .await?,
+        )
     }
 
     async fn list(&self, owner: &str, after: Option<&Code>, most: usize) -> Result<Vec<Arc<Link>>> {
-        let Some(mut last) = self.0.start(after).await? else { return Ok(Vec::new()) };
+        let Some(mut last) = self.0.start(after).await? else {
+            return Ok(Vec::new());
+        };
+
         loop {
             match self.0.page(owner, &mut last, most).await? {
                 None => return Ok(Vec::new()),
@@ -496,16 +650,31 @@ impl Store for RedisStore {
         after: Option<&Code>,
         most: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
-        let (pattern, mut found) = (Pattern::new(text), Vec::new());
-        let Some(mut last) = self.0.start(after).await? else { return Ok(found) };
+        let pattern = Pattern::new(text);
+        let mut found = Vec::new();
+        let Some(mut last) = self.0.start(after).await? else {
+            return Ok(found);
+        };
+
         // Few links of a page may match.
-        let size = if text.trim().is_empty() { most } else { ROWS.max(most) };
+        let size = if text.trim().is_empty() {
+            most
+        } else {
+            ROWS.max(most)
+        };
+
         while found.len() < most
             && let Some(page) = self.0.page(owner, &mut last, size).await?
         {
             let left = most - found.len();
-            found.extend(page.into_iter().filter(|one| pattern.matches(one)).take(left).map(Arc::new));
+            found.extend(
+                page.into_iter()
+                    .filter(|one| pattern.matches(one))
+                    .take(left)
+                    .map(Arc::new),
+            );
         }
+
         Ok(found)
     }
 
@@ -529,11 +698,18 @@ impl ClickStore for RedisStore {
     async fn add(&self, batch: &Batch) -> Result<()> {
         let inner = &*self.0;
         let all = inner.all();
+
         let parts = batch.clicks.len().div_ceil(ROWS).max(1);
         for part in 0..parts {
             inner.check("add clicks")?;
             let rows = batch.clicks.iter().skip(part * ROWS).take(ROWS);
-            let mut keys = vec![format!("{all}:b:{}", batch.writer), format!("{all}:t"), format!("{all}:w")];
+
+            let mut keys = vec![
+                format!("{all}:b:{}", batch.writer),
+                format!("{all}:t"),
+                format!("{all}:w"),
+            ];
+
             let mut arguments = vec![
                 batch.writer.to_string(),
                 batch.number.to_string(),
@@ -546,31 +722,49 @@ impl ClickStore for RedisStore {
                 batch.counted().to_string(),
                 batch.dropped.to_string(),
             ];
+
             for (click, count) in rows {
                 let day = click.hour / 24;
                 keys.extend([inner.days(&click.code), inner.day(&click.code, day)]);
                 let referrer = click.referrer.as_str().to_owned();
-                arguments.extend([day.to_string(), click.hour.to_string(), referrer, count.to_string()]);
+
+                arguments.extend([
+                    day.to_string(),
+                    click.hour.to_string(),
+                    referrer,
+                    count.to_string(),
+                ]);
             }
+
             inner.clicks.run(&inner.redis, &keys, &arguments).await?;
         }
+
         Ok(())
     }
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         let inner = &*self.0;
         let days = inner.clicked(code, hour / 24).await?;
-        let commands: Vec<Cmd> =
-            days.into_iter().map(|day| cmd("HGETALL").arg(inner.day(code, day)).take()).collect();
+        let commands: Vec<Cmd> = days
+            .into_iter()
+            .map(|day| cmd("HGETALL").arg(inner.day(code, day)).take())
+            .collect();
+
         let mut clicks = Vec::new();
         for day in inner.ask_all("clicks", &commands).await.map_err(Error::of_read)? {
             let fields: BTreeMap<String, u64> = inner.read("clicks", day)?;
             clicks.extend(fields.into_iter().filter_map(|(field, clicks)| {
                 let (hour, referrer) = field.split_once(' ')?;
                 let referrer = Referrer::from_stored(referrer.to_owned());
-                Some(Clicks { hour: hour.parse().ok()?, referrer, clicks })
+
+                Some(Clicks {
+                    hour: hour.parse().ok()?,
+                    referrer,
+                    clicks,
+                })
             }));
         }
+
         clicks.retain(|clicks| clicks.hour >= hour);
         clicks.sort_unstable();
         Ok(clicks)
@@ -584,11 +778,23 @@ impl ClickStore for RedisStore {
             cmd("SCARD").arg(format!("{all}:w")).take(),
         ];
         let [totals, writers] = self.0.ask("totals", commands).await.map_err(Error::of_read)?;
-        let [offered, counted, dropped] =
-            self.0.read::<[Option<u64>; 3]>("totals", totals)?.map(Option::unwrap_or_default);
+        let [offered, counted, dropped] = self
+            .0
+            .read::<[Option<u64>; 3]>("totals", totals)?
+            .map(Option::unwrap_or_default);
+
         let open_writers = self.0.read("totals", writers)?;
-        Ok(ClickTotals { offered, counted, dropped, waiting: 0, open_writers })
+        Ok(ClickTotals {
+            offered,
+            counted,
+            dropped,
+            waiting: 0,
+            open_writers,
+        })
     }
 }
 
-backends::impl_debug!(RedisStore { redis: 0.redis, name: 0.name });
+backends::impl_debug!(RedisStore {
+    redis: 0.redis,
+    name: 0.name
+});

@@ -1,14 +1,14 @@
 //! Clicks over a bus, so that the redirects of many services do not depend on one store.
 //!
-//! A [`Relay`] wraps the store of a service: it sends batches of clicks to a topic, and everything else to the store. A
-//! [`ClickWorker`], which runs as a task in any service, moves the batches to the store, which counts each batch once,
-//! however often it arrives. Services, workers and brokers may therefore fail at any time; a batch that was sent in
-//! part is sent again.
+//! A [`Relay`] wraps the store of a service: it sends batches of clicks to a topic, and everything else to
+//! the store. A [`ClickWorker`], which runs as a task in any service, moves the batches to the store, which
+//! counts each batch once, however often it arrives. Services, workers and brokers may therefore fail at any
+//! time; a batch that was sent in part is sent again.
 //!
-//! The bus must keep messages until they are acknowledged, as `KafkaBus` does, and must keep messages with the same key
-//! in order: add partitions to the topic only while no clicks wait in it. The topic must keep clicks for longer than
-//! the store may be down, and for a month at most, since stores do not remember batches for longer. Clicks that are in
-//! the topic and not yet in the store are missing in all figures.
+//! The bus must keep messages until they are acknowledged, as `KafkaBus` does, and must keep messages with
+//! the same key in order: add partitions to the topic only while no clicks wait in it. The topic must keep
+//! clicks for longer than the store may be down, and for a month at most, since stores do not remember
+//! batches for longer. Clicks that are in the topic and not yet in the store are missing in all figures.
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
@@ -53,14 +53,21 @@ const PART: u32 = 16;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 
 impl<S, B: Bus> Relay<S, B> {
-    /// Sends the clicks of this process to `topic`, which must be used for clicks only, and keeps links in `store`.
+    /// Sends the clicks of this process to `topic`, which must be used for clicks only, and keeps links in
+    /// `store`.
     ///
     /// # Errors
     ///
     /// `Unsupported` on a bus that does not keep messages until they are received.
     pub fn new(store: S, bus: B, topic: Topic) -> Result<Self> {
         check(&bus)?;
-        Ok(Self { store, bus, topic, sent: Mutex::default() })
+
+        Ok(Self {
+            store,
+            bus,
+            topic,
+            sent: Mutex::default(),
+        })
     }
 }
 
@@ -69,8 +76,14 @@ fn check(bus: &impl Bus) -> Result<()> {
     if capability.groups && capability.acks && capability.replay {
         return Ok(());
     }
+
     let text = "clicks need a bus that keeps them until they are counted; this one does not";
-    Err(Error::new(ErrorKind::Unsupported, capability.backend, "open", text))
+    Err(Error::new(
+        ErrorKind::Unsupported,
+        capability.backend,
+        "open",
+        text,
+    ))
 }
 
 impl<S: ClickStore> ClickWorker<S> {
@@ -85,21 +98,29 @@ impl<S: ClickStore> ClickWorker<S> {
     pub async fn join(bus: &impl Bus, topic: &Topic, store: S) -> Result<Self> {
         check(bus)?;
         // Include the clicks from before the first worker joined.
-        let options = Options::new().group(GROUP).start(Start::Beginning).capacity(WAITING);
+        let options = Options::new()
+            .group(GROUP)
+            .start(Start::Beginning)
+            .capacity(WAITING);
         let batches = bus.subscribe(&topic.clone().into(), options).await?;
-        Ok(Self { batches, store, backend: bus.capability().backend })
+
+        Ok(Self {
+            batches,
+            store,
+            backend: bus.capability().backend,
+        })
     }
 
-    /// Runs until the bus is closed. Reports the errors that it recovers from to `on_error`: a store that does not answer,
-    /// which is reported once and retried until it does; a message that is not a batch of clicks, which is skipped; and
-    /// a topic that may not be read yet.
+    /// Runs until the bus is closed. Reports the errors that it recovers from to `on_error`: a store that
+    /// does not answer, which is reported once and retried until it does; a message that is not a batch of
+    /// clicks, which is skipped; and a topic that may not be read yet.
     ///
     /// Cancel safe: the next worker receives an interrupted batch again, and it counts once.
     ///
     /// # Errors
     ///
-    /// Permanent errors of the store, and `Unsupported` for a batch of a newer release. The next worker receives that
-    /// batch again.
+    /// Permanent errors of the store, and `Unsupported` for a batch of a newer release. The next worker
+    /// receives that batch again.
     pub async fn run(mut self, mut on_error: impl FnMut(Error) + Send) -> Result<()> {
         // The request for the next event acknowledges the previous one.
         while let Some(event) = self.batches.next().await {
@@ -112,25 +133,30 @@ impl<S: ClickStore> ClickWorker<S> {
                     }
                     // Skip it: otherwise it would block all later messages for ever.
                     None => {
-                        on_error(
-                            self.error(ErrorKind::Corrupt, "skipped a message that is not a batch of clicks"),
-                        );
+                        on_error(self.error(
+                            ErrorKind::Corrupt,
+                            "skipped a message that is not a batch of clicks",
+                        ));
                     }
                 },
                 Event::Gap(cause) => {
-                    let kind =
-                        if cause == Cause::Forbidden { ErrorKind::Config } else { ErrorKind::Unavailable };
+                    let kind = if cause == Cause::Forbidden {
+                        ErrorKind::Config
+                    } else {
+                        ErrorKind::Unavailable
+                    };
                     on_error(self.error(kind, &cause.to_string()));
                 }
                 Event::Lagged(_) => {}
                 Event::Closed => break,
             }
         }
+
         Ok(())
     }
 
-    /// Adds a batch, and retries while the store does not answer. Later batches must wait, since a store receives the
-    /// batches of a writer in order.
+    /// Adds a batch, and retries while the store does not answer. Later batches must wait, since a store
+    /// receives the batches of a writer in order.
     async fn add(&self, batch: &Batch, on_error: &mut (impl FnMut(Error) + Send)) -> Result<()> {
         let mut backoff = BACKOFF;
         loop {
@@ -203,8 +229,8 @@ impl<S: Store, B: Bus + 'static> Store for Relay<S, B> {
         self.store.health().await
     }
 
-    /// Closes the bus first, and then the store. The workers on this bus thus end while their store still accepts their
-    /// clicks.
+    /// Closes the bus first, and then the store. The workers on this bus thus end while their store still
+    /// accepts their clicks.
     async fn close(&self) -> Result<()> {
         // All clicks are sent. Those whose acknowledgement failed are received again.
         let _ = self.bus.close().await;
@@ -213,11 +239,13 @@ impl<S: Store, B: Bus + 'static> Store for Relay<S, B> {
 }
 
 impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
-    /// Returns once the bus has accepted the batch. A repetition after an error continues at the part that failed.
+    /// Returns once the bus has accepted the batch. A repetition after an error continues at the part that
+    /// failed.
     async fn add(&self, batch: &Batch) -> Result<()> {
         let has = |part: &Batch| {
             (*self.sent.lock()).is_some_and(|(writer, last)| writer == part.writer && last >= part.number)
         };
+
         for part in parts(batch).skip_while(has) {
             let message = Message::new(&self.topic, encode(&part))
                 .with_key(part.writer.to_string())
@@ -225,6 +253,7 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
             self.bus.publish(message).await?;
             *self.sent.lock() = Some((part.writer, part.number));
         }
+
         Ok(())
     }
 
@@ -237,12 +266,19 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
     }
 }
 
-/// Splits a batch into parts that fit in a message. In each part, `offered = counted + dropped` holds, and its number
-/// is the same when it is sent again.
+/// Splits a batch into parts that fit in a message. In each part, `offered = counted + dropped` holds, and
+/// its number is the same when it is sent again.
 fn parts(batch: &Batch) -> impl Iterator<Item = Batch> {
     let count = batch.clicks.len().div_ceil(MOST).max(1);
     (0..count).map(move |part| {
-        let clicks: Vec<_> = batch.clicks.iter().skip(part * MOST).take(MOST).cloned().collect();
+        let clicks: Vec<_> = batch
+            .clicks
+            .iter()
+            .skip(part * MOST)
+            .take(MOST)
+            .cloned()
+            .collect();
+
         let is_last = part + 1 == count;
         let part = Batch {
             number: (batch.number << PART) + part as u64,
@@ -251,20 +287,41 @@ fn parts(batch: &Batch) -> impl Iterator<Item = Batch> {
             clicks,
             ..*batch
         };
-        Batch { offered: part.counted() + part.dropped, ..part }
+
+        Batch {
+            offered: part.counted() + part.dropped,
+            ..part
+        }
     })
 }
 
-/// Format version 1: `clicks1 writer number is_last offered dropped`, and for each distinct click a line `code hour
-/// clicks referrer`.
+/// Format version 1: `clicks1 writer number is_last offered dropped`, and for each distinct click a line
+/// `code hour clicks referrer`.
 fn encode(batch: &Batch) -> String {
-    let Batch { writer, number, offered, dropped, .. } = batch;
-    let mut text = format!("clicks1 {writer} {number} {} {offered} {dropped}", u8::from(batch.is_last));
+    let Batch {
+        writer,
+        number,
+        offered,
+        dropped,
+        ..
+    } = batch;
+
+    let mut text = format!(
+        "clicks1 {writer} {number} {} {offered} {dropped}",
+        u8::from(batch.is_last)
+    );
+
     for (Click { code, hour, referrer }, clicks) in &batch.clicks {
         let referrer = referrer.as_str();
-        let referrer = if referrer.contains(char::is_control) { "*" } else { referrer };
+        let referrer = if referrer.contains(char::is_control) {
+            "*"
+        } else {
+            referrer
+        };
+
         let _ = write!(text, "\n{code} {hour} {clicks} {referrer}");
     }
+
     text
 }
 
@@ -275,16 +332,33 @@ fn decode(bytes: &[u8]) -> Option<Batch> {
     let mut lines = str::from_utf8(bytes).ok()?.strip_prefix("clicks1 ")?.split('\n');
     let mut head = lines.next()?.split(' ');
     let writer = head.next()?.parse().ok()?;
+
     let numbers: Vec<u64> = head.map(count).collect::<Option<_>>()?;
-    let &[number, is_last @ (0 | 1), offered, dropped] = &numbers[..] else { return None };
+    let &[number, is_last @ (0 | 1), offered, dropped] = &numbers[..] else {
+        return None;
+    };
+
     let clicks = lines.map(|line| {
         let mut parts = line.splitn(4, ' ');
-        let (code, hour) = (Code::new(parts.next()?)?, parts.next()?.parse().ok()?);
+        let code = Code::new(parts.next()?)?;
+        let hour = parts.next()?.parse().ok()?;
         let clicks = count(parts.next()?)?;
-        Some((Click { code, hour, referrer: Referrer::from_stored(parts.next()?.to_owned()) }, clicks))
+
+        Some((
+            Click {
+                code,
+                hour,
+                referrer: Referrer::from_stored(parts.next()?.to_owned()),
+            },
+            clicks,
+        ))
     });
+
     let clicks = clicks.collect::<Option<Vec<_>>>()?;
-    let sum = clicks.iter().try_fold(dropped, |sum, (_, clicks)| sum.checked_add(*clicks));
+    let sum = clicks
+        .iter()
+        .try_fold(dropped, |sum, (_, clicks)| sum.checked_add(*clicks));
+
     (sum == Some(offered)).then_some(Batch {
         writer,
         number,
@@ -310,9 +384,18 @@ mod tests {
             hour: hour as u32,
             referrer: Referrer::of("https://news.example/"),
         };
+
         let clicks = (0..kinds).map(|hour| (click(hour), hour + 1)).collect();
         let offered = 3 + kinds * (kinds + 1) / 2;
-        Batch { writer: u64::MAX, number: 7, is_last: true, offered, dropped: 3, clicks }
+
+        Batch {
+            writer: u64::MAX,
+            number: 7,
+            is_last: true,
+            offered,
+            dropped: 3,
+            clicks,
+        }
     }
 
     #[test]
@@ -320,6 +403,7 @@ mod tests {
         let mut batch = batch(3);
         batch.clicks[1].0.referrer = Referrer::direct();
         assert_eq!(decode(encode(&batch).as_bytes()), Some(batch));
+
         for text in [
             "",
             "clicks1",
@@ -334,6 +418,7 @@ mod tests {
             assert_eq!(decode(text.as_bytes()), None, "{text}");
             assert!(!is_newer(text.as_bytes()), "{text}");
         }
+
         assert!(is_newer(b"clicks2 1"));
     }
 
@@ -342,18 +427,33 @@ mod tests {
         let large = batch(2 * MOST as u64 + 1);
         let all: Vec<_> = parts(&large).collect();
         assert_eq!(all.iter().map(|part| part.offered).sum::<u64>(), large.offered);
-        assert_eq!(all.iter().map(|part| part.is_last).collect::<Vec<_>>(), [false, false, true]);
+        assert_eq!(
+            all.iter().map(|part| part.is_last).collect::<Vec<_>>(),
+            [false, false, true]
+        );
+
         for part in &all {
             let text = encode(part);
             assert!(text.len() < 900_000);
-            assert_eq!(decode(text.as_bytes()).as_ref(), Some(part), "its account is sound");
+
+            assert_eq!(
+                decode(text.as_bytes()).as_ref(),
+                Some(part),
+                "its account is sound"
+            );
         }
-        let next = Batch { number: large.number + 1, ..large.clone() };
+
+        let next = Batch {
+            number: large.number + 1,
+            ..large.clone()
+        };
+
         assert!(
             all.iter()
                 .chain(&parts(&next).collect::<Vec<_>>())
                 .is_sorted_by(|one, other| one.number < other.number)
         );
+
         assert!(all.into_iter().flat_map(|part| part.clicks).eq(large.clicks));
     }
 }

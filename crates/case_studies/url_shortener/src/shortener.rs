@@ -75,7 +75,8 @@ pub struct Edit<'a> {
 pub enum CreateError {
     /// The URL is not allowed as a target.
     Unfit(Unfit),
-    /// The URL leads to another shortener or to this one. That would form a chain, which hides the target, or a loop.
+    /// The URL leads to another shortener or to this one. That would form a chain, which hides the target, or
+    /// a loop.
     RefusedHost(String),
     /// The alias does not consist of 1 to 31 letters, digits, `-` and `_`.
     BadAlias,
@@ -118,8 +119,8 @@ const SHORTENERS: [&str; 24] = [
 ];
 
 impl Shortener {
-    /// Configures a shortener on `store`. By default, it refuses links to well-known shorteners, and lets about a
-    /// million clicks wait.
+    /// Configures a shortener on `store`. By default, it refuses links to well-known shorteners, and lets
+    /// about a million clicks wait.
     pub fn builder(store: impl DynStore) -> Builder {
         Builder {
             store: Box::new(store),
@@ -129,10 +130,11 @@ impl Shortener {
         }
     }
 
-    /// Creates a short URL, or finds the one that the owner has for this URL. The URL itself is never fetched.
+    /// Creates a short URL, or finds the one that the owner has for this URL. The URL itself is never
+    /// fetched.
     ///
-    /// Not cancel safe: a dropped call may have created the link. Repeating a request gives the same code. With
-    /// `unique` or `lifetime`, that requires a `request`.
+    /// Not cancel safe: a dropped call may have created the link. Repeating a request gives the same code.
+    /// With `unique` or `lifetime`, that requires a `request`.
     ///
     /// # Errors
     ///
@@ -141,9 +143,26 @@ impl Shortener {
         let target = self.target(wish.url)?;
         let alias = wish.alias.map(alias).transpose()?;
         let now = self.now();
-        let expires = wish.lifetime.map(|lifetime| now + lifetime.max(Duration::from_secs(1)));
-        let Wish { owner, unique, request, .. } = wish;
-        let new = NewLink { owner, target: &target, alias, expires, unique, request };
+        let expires = wish
+            .lifetime
+            .map(|lifetime| now + lifetime.max(Duration::from_secs(1)));
+
+        let Wish {
+            owner,
+            unique,
+            request,
+            ..
+        } = wish;
+
+        let new = NewLink {
+            owner,
+            target: &target,
+            alias,
+            expires,
+            unique,
+            request,
+        };
+
         match self.0.store.create(&new, now).await.map_err(CreateError::Store)? {
             Created::AliasTaken => Err(CreateError::AliasTaken),
             Created::RequestDiffers => Err(CreateError::RequestDiffers),
@@ -151,39 +170,49 @@ impl Shortener {
         }
     }
 
-    /// Creates a short URL like [`create`](Self::create), and sets these details. An existing link of the owner gets them, too, unless
-    /// they are empty.
+    /// Creates a short URL like [`create`](Self::create), and sets these details. An existing link of the
+    /// owner gets them, too, unless they are empty.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
     /// # Errors
     ///
-    /// Returns the reason if no short URL was created. If only the details could not be stored, the link exists without them.
+    /// Returns the reason if no short URL was created. If only the details could not be stored, the link
+    /// exists without them.
     pub async fn create_detailed(&self, wish: Wish<'_>, details: &Details) -> Result<Created, CreateError> {
         let created = self.create(wish).await?;
         if *details == Details::default() {
             return Ok(created);
         }
+
         if let Some(code) = created.code() {
             let edit = Edit {
                 title: Some(&details.title),
                 passes_query: Some(details.passes_query),
                 ..Edit::default()
             };
+
             // A repeated request must not undo later changes.
             let is_unchanged = || async {
-                let found = self.0.store.find_detailed(&code).await.map_err(CreateError::Store)?;
+                let found = self
+                    .0
+                    .store
+                    .find_detailed(&code)
+                    .await
+                    .map_err(CreateError::Store)?;
                 Ok(found.is_some_and(|found| found.details == Details::default()))
             };
+
             if wish.request.is_none() || is_unchanged().await? {
                 self.change(&code, wish.owner, edit).await?;
             }
         }
+
         Ok(created)
     }
 
-    /// Changes a link; returns `false` if `owner` has no link with this code. A link with another URL is separate from then on: a request for
-    /// the old or the new URL gets another code.
+    /// Changes a link; returns `false` if `owner` has no link with this code. A link with another URL is
+    /// separate from then on: a request for the old or the new URL gets another code.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -193,12 +222,22 @@ impl Shortener {
     pub async fn change(&self, code: &Code, owner: &str, edit: Edit<'_>) -> Result<bool, CreateError> {
         let target = edit.url.map(|url| self.target(url)).transpose()?;
         let title = edit.title.map(title);
-        let change =
-            Change { target: target.as_ref(), title: title.as_deref(), passes_query: edit.passes_query };
-        self.0.store.change(code, owner, &change).await.map_err(CreateError::Store)
+
+        let change = Change {
+            target: target.as_ref(),
+            title: title.as_deref(),
+            passes_query: edit.passes_query,
+        };
+
+        self.0
+            .store
+            .change(code, owner, &change)
+            .await
+            .map_err(CreateError::Store)
     }
 
-    /// Creates a link that another service had, with the time at which it was created there, and the one at which it ends.
+    /// Creates a link that another service had, with the time at which it was created there, and the one at
+    /// which it ends.
     #[cfg(feature = "http")]
     pub(super) async fn restore(
         &self,
@@ -210,15 +249,36 @@ impl Shortener {
     ) -> Result<Created, CreateError> {
         let target = self.target(url)?;
         let now = self.now();
-        let new = NewLink { owner, target: &target, alias, expires, unique: false, request: None };
-        let made =
-            self.0.store.create(&new, created.unwrap_or(now).min(now)).await.map_err(CreateError::Store)?;
-        let Some(code) = made.code() else { return Err(CreateError::AliasTaken) };
+
+        let new = NewLink {
+            owner,
+            target: &target,
+            alias,
+            expires,
+            unique: false,
+            request: None,
+        };
+
+        let made = self
+            .0
+            .store
+            .create(&new, created.unwrap_or(now).min(now))
+            .await
+            .map_err(CreateError::Store)?;
+
+        let Some(code) = made.code() else {
+            return Err(CreateError::AliasTaken);
+        };
+
         if *details != Details::default() {
-            let edit =
-                Edit { title: Some(&details.title), passes_query: Some(details.passes_query), url: None };
+            let edit = Edit {
+                title: Some(&details.title),
+                passes_query: Some(details.passes_query),
+                url: None,
+            };
             self.change(&code, owner, edit).await?;
         }
+
         Ok(made)
     }
 
@@ -226,17 +286,38 @@ impl Shortener {
     #[cfg(feature = "http")]
     pub(super) async fn add_imported(&self, clicks: &[(Code, u64)]) -> Result<()> {
         const MOST: usize = 1_000;
+
         let hour = self.hour();
-        let (writer, count) = (new_writer(), clicks.len().div_ceil(MOST) as u64);
+        let writer = new_writer();
+        let count = clicks.len().div_ceil(MOST) as u64;
+
         for (number, clicks) in (0..).zip(clicks.chunks(MOST)) {
             let click = |(code, clicks): &(Code, u64)| {
-                (Click { code: *code, hour, referrer: Referrer::imported() }, *clicks)
+                (
+                    Click {
+                        code: *code,
+                        hour,
+                        referrer: Referrer::imported(),
+                    },
+                    *clicks,
+                )
             };
+
             let clicks: Vec<_> = clicks.iter().map(click).collect();
             let offered = clicks.iter().map(|(_, clicks)| clicks).sum();
-            let batch = Batch { writer, number, is_last: number + 1 == count, offered, dropped: 0, clicks };
+
+            let batch = Batch {
+                writer,
+                number,
+                is_last: number + 1 == count,
+                offered,
+                dropped: 0,
+                clicks,
+            };
+
             self.0.store.add(&batch).await?;
         }
+
         Ok(())
     }
 
@@ -264,8 +345,8 @@ impl Shortener {
         self.0.store.find_detailed(code).await
     }
 
-    /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the newest first. With `after`,
-    /// the list continues behind that code. Cancel safe.
+    /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the newest
+    /// first. With `after`, the list continues behind that code. Cancel safe.
     ///
     /// # Errors
     ///
@@ -293,16 +374,26 @@ impl Shortener {
     pub fn clicked(&self, code: &Code, referrer: Option<&str>) {
         let hour = self.hour();
         let referrer = referrer.map_or_else(Referrer::direct, Referrer::of);
-        self.0.clicks.offer(Click { code: *code, hour, referrer });
+
+        self.0.clicks.offer(Click {
+            code: *code,
+            hour,
+            referrer,
+        });
     }
 
-    /// Counts a request by a search engine, the preview of a messenger, or another program: apart from those of people. Never waits.
+    /// Counts a request by a search engine, the preview of a messenger, or another program: apart from those
+    /// of people. Never waits.
     pub fn fetched_by_bot(&self, code: &Code) {
-        self.0.clicks.offer(Click { code: *code, hour: self.hour(), referrer: Referrer::bot() });
+        self.0.clicks.offer(Click {
+            code: *code,
+            hour: self.hour(),
+            referrer: Referrer::bot(),
+        });
     }
 
-    /// Makes the alias of a removed link available again, for any owner; returns `false` if `owner` has removed no link with this alias.
-    /// Codes stay assigned for ever.
+    /// Makes the alias of a removed link available again, for any owner; returns `false` if `owner` has
+    /// removed no link with this alias. Codes stay assigned for ever.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -315,8 +406,8 @@ impl Shortener {
         self.0.store.free(alias, owner).await
     }
 
-    /// Removes a link; returns `false` if `owner` has no link with this code. The code is never reused, unless it is an alias that
-    /// [`free`](Self::free) makes available again.
+    /// Removes a link; returns `false` if `owner` has no link with this code. The code is never reused,
+    /// unless it is an alias that [`free`](Self::free) makes available again.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -327,8 +418,8 @@ impl Shortener {
         self.0.store.remove(code, owner).await
     }
 
-    /// Lists up to `most` links of `owner`, the newest first. With `after`, the list continues behind that code. Cancel
-    /// safe.
+    /// Lists up to `most` links of `owner`, the newest first. With `after`, the list continues behind that
+    /// code. Cancel safe.
     ///
     /// # Errors
     ///
@@ -337,14 +428,17 @@ impl Shortener {
         self.0.store.list(owner, after, most).await
     }
 
-    /// The clicks on a link in the last `hours` hours, including the current one. Clicks of the last second may be
-    /// missing. Cancel safe.
+    /// The clicks on a link in the last `hours` hours, including the current one. Clicks of the last second
+    /// may be missing. Cancel safe.
     ///
     /// # Errors
     ///
     /// The errors of the store.
     pub async fn clicks(&self, code: &Code, hours: u32) -> Result<Vec<Clicks>> {
-        self.0.store.clicks(code, (self.hour() + 1).saturating_sub(hours)).await
+        self.0
+            .store
+            .clicks(code, (self.hour() + 1).saturating_sub(hours))
+            .await
     }
 
     /// The totals of all clicks. Cancel safe.
@@ -356,6 +450,7 @@ impl Shortener {
         let _turn = self.0.clicks.turn.lock().await;
         let waiting = self.0.clicks.waiting();
         let stored = self.0.store.totals().await?;
+
         Ok(ClickTotals {
             offered: stored.offered + waiting.offered,
             dropped: stored.dropped + waiting.dropped,
@@ -364,7 +459,8 @@ impl Shortener {
         })
     }
 
-    /// Moves waiting clicks to the store. Call it about every second: a killed process loses the clicks that wait.
+    /// Moves waiting clicks to the store. Call it about every second: a killed process loses the clicks that
+    /// wait.
     ///
     /// Cancel safe: interrupted batches are sent again, and count once.
     ///
@@ -393,6 +489,7 @@ impl Shortener {
             self.0.store.add(batch).await?;
             sending.confirm();
         }
+
         Ok(())
     }
 
@@ -435,8 +532,8 @@ impl Builder {
         self
     }
 
-    /// Limits how many clicks may wait for the store. The queue has eight shards with an equal part of the limit;
-    /// clicks that do not fit are dropped and counted.
+    /// Limits how many clicks may wait for the store. The queue has eight shards with an equal part of the
+    /// limit; clicks that do not fit are dropped and counted.
     pub const fn waiting_clicks(mut self, clicks: usize) -> Self {
         self.room = clicks;
         self
@@ -451,14 +548,29 @@ impl Builder {
     /// Builds the shortener.
     #[must_use]
     pub fn build(self) -> Shortener {
-        let Self { store, room, refused, clock } = self;
-        Shortener(Arc::new(Inner { store, clicks: ClickQueue::new(room), refused: refused.into(), clock }))
+        let Self {
+            store,
+            room,
+            refused,
+            clock,
+        } = self;
+
+        Shortener(Arc::new(Inner {
+            store,
+            clicks: ClickQueue::new(room),
+            refused: refused.into(),
+            clock,
+        }))
     }
 }
 
 fn alias(text: &str) -> Result<Code, CreateError> {
     let alias = Code::new(text).ok_or(CreateError::BadAlias)?;
-    if is_reserved(text) { Err(CreateError::ReservedAlias) } else { Ok(alias) }
+    if is_reserved(text) {
+        Err(CreateError::ReservedAlias)
+    } else {
+        Ok(alias)
+    }
 }
 
 impl fmt::Display for CreateError {
@@ -466,7 +578,10 @@ impl fmt::Display for CreateError {
         match self {
             Self::Unfit(unfit) => unfit.fmt(f),
             Self::RefusedHost(host) => {
-                write!(f, "links to {host} are refused: a short URL cannot lead to another one")
+                write!(
+                    f,
+                    "links to {host} are refused: a short URL cannot lead to another one"
+                )
             }
             Self::BadAlias => f.write_str("an alias has 1 to 31 letters, digits, - and _"),
             Self::ReservedAlias => f.write_str("this alias is the name of a page here"),

@@ -55,15 +55,16 @@ pub struct NewLink<'a> {
 }
 
 impl NewLink<'_> {
-    /// Whether the link is shared: an owner has at most one link for a URL that has no alias and no expiry, and is not
-    /// `unique`.
+    /// Whether the link is shared: an owner has at most one link for a URL that has no alias and no expiry,
+    /// and is not `unique`.
     #[must_use]
     pub const fn is_shared(&self) -> bool {
         self.alias.is_none() && self.expires.is_none() && !self.unique
     }
 
-    /// Whether `link`, which has the alias, is what this request asks for. An earlier attempt may have created it
-    /// without storing its answer. A link with an expiry therefore matches too, if it has the same lifetime.
+    /// Whether `link`, which has the alias, is what this request asks for. An earlier attempt may have
+    /// created it without storing its answer. A link with an expiry therefore matches too, if it has the same
+    /// lifetime.
     #[cfg(any(feature = "redis", feature = "scylla"))]
     pub(super) fn is_made(&self, link: &Link, now: Time) -> bool {
         let lasts = |from, to: Time| seconds(to).saturating_sub(seconds(from));
@@ -74,6 +75,7 @@ impl NewLink<'_> {
             }
             _ => false,
         };
+
         *link.owner == *self.owner && *link.url == *self.target.as_str() && link.is_live(now) && lasts_as_long
     }
 }
@@ -129,16 +131,16 @@ backends::capability! {
 backends::contract! {
     /// Stores links.
     ///
-    /// A backend needs three things: unique numbers, from which [`Numbering`](super::Numbering) makes codes (gaps are
-    /// fine); an entry for each code that can be claimed once; and an entry for each owner and URL that can be claimed
-    /// once. If the backend cannot change these in one step, it takes a number, claims the entry for owner and URL, and
-    /// leaves a gap if another request was faster.
+    /// A backend needs three things: unique numbers, from which [`Numbering`](super::Numbering) makes codes
+    /// (gaps are fine); an entry for each code that can be claimed once; and an entry for each owner and URL
+    /// that can be claimed once. If the backend cannot change these in one step, it takes a number, claims
+    /// the entry for owner and URL, and leaves a gap if another request was faster.
     pub trait Store: fmt::Debug + Send + Sync + 'static {
         /// Describes how the backend differs from others.
         fn capability(&self) -> Capability;
 
-        /// Creates a link, or finds the one that the owner has. If several callers ask for the same link at once, one gets
-        /// [`Created::New`], and all get the same code.
+        /// Creates a link, or finds the one that the owner has. If several callers ask for the same link at
+        /// once, one gets [`Created::New`], and all get the same code.
         ///
         /// Not cancel safe: a dropped call may have created the link.
         ///
@@ -163,8 +165,8 @@ backends::contract! {
         /// The errors of the backend.
         fn remove(&self, code: &Code, owner: &str) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Lists up to `most` links of `owner`, the newest first, without removed ones. With `after`, the list continues
-        /// behind that code. Cancel safe.
+        /// Lists up to `most` links of `owner`, the newest first, without removed ones. With `after`, the
+        /// list continues behind that code. Cancel safe.
         ///
         /// # Errors
         ///
@@ -187,8 +189,8 @@ backends::contract! {
             async move { Ok(self.find(code).await?.map(|link| Arc::new(link.into()))) }
         }
 
-        /// Changes a link; returns `false` if `owner` has no link with this code. From then on, a link with another URL is separate: a
-        /// request for the old or the new URL gets another code.
+        /// Changes a link; returns `false` if `owner` has no link with this code. From then on, a link with
+        /// another URL is separate: a request for the old or the new URL gets another code.
         ///
         /// Not cancel safe, but safe to repeat.
         ///
@@ -207,8 +209,8 @@ backends::contract! {
             }
         }
 
-        /// Makes the alias of a removed link available again; returns `false` if `owner` has removed no link with this alias. Codes stay
-        /// assigned for ever.
+        /// Makes the alias of a removed link available again; returns `false` if `owner` has removed no link
+        /// with this alias. Codes stay assigned for ever.
         ///
         /// Not cancel safe, but safe to repeat.
         ///
@@ -222,8 +224,9 @@ backends::contract! {
             }
         }
 
-        /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the newest first, without
-        /// removed ones. With `after`, the list continues behind that code. Cancel safe.
+        /// Lists up to `most` links of `owner` whose code, URL or title contains `text` ignoring case, the
+        /// newest first, without removed ones. With `after`, the list continues behind that code. Cancel
+        /// safe.
         ///
         /// By default, this reads all links from [`list`](Self::list).
         ///
@@ -250,8 +253,8 @@ backends::contract! {
             }
         }
 
-        /// Identifies these links among all others, including those with the same name on another server; `None` if they are not on a
-        /// server.
+        /// Identifies these links among all others, including those with the same name on another server;
+        /// `None` if they are not on a server.
         fn identity(&self) -> Option<u32> {
             None
         }
@@ -275,9 +278,9 @@ backends::contract! {
 backends::contract! {
     /// Stores the clicks on links.
     pub trait ClickStore: fmt::Debug + Send + Sync + 'static {
-        /// Adds a batch of clicks and its totals. A batch that was added before is ignored, however late it arrives and
-        /// whichever process sends it. The caller sends the batches of a writer in order: the next one only after this call
-        /// has succeeded.
+        /// Adds a batch of clicks and its totals. A batch that was added before is ignored, however late it
+        /// arrives and whichever process sends it. The caller sends the batches of a writer in order: the
+        /// next one only after this call has succeeded.
         ///
         /// Not cancel safe, but safe to repeat.
         ///
@@ -302,8 +305,8 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`Store`] and [`ClickStore`], for a backend that is chosen at run time. Every type that
-/// implements both also implements it.
+/// The object-safe twin of [`Store`] and [`ClickStore`], for a backend that is chosen at run time. Every type
+/// that implements both also implements it.
 pub trait DynStore: fmt::Debug + Send + Sync + 'static {
     Store!(declared);
     ClickStore!(declared);
@@ -324,7 +327,12 @@ impl ClickStore for Arc<dyn DynStore> {
 
 #[cold]
 fn unsupported(capability: Capability, op: &'static str) -> Error {
-    Error::new(ErrorKind::Unsupported, capability.backend, op, "this store does not support the operation")
+    Error::new(
+        ErrorKind::Unsupported,
+        capability.backend,
+        op,
+        "this store does not support the operation",
+    )
 }
 
 /// The error for a store without room for another link.

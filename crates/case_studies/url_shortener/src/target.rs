@@ -4,8 +4,9 @@ use std::{borrow::Cow, error, fmt};
 
 use url::{ParseError, Url};
 
-/// A URL that a link may lead to, in the form that browsers give it: `http` or `https`, the host in lower case and
-/// ASCII, without a default port, dot segments and control characters. The query and the fragment are unchanged.
+/// A URL that a link may lead to, in the form that browsers give it: `http` or `https`, the host in lower
+/// case and ASCII, without a default port, dot segments and control characters. The query and the fragment
+/// are unchanged.
 ///
 /// This form is ASCII without white space, so it can be used in a header as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +20,8 @@ pub enum Unfit {
     Malformed(String),
     /// A scheme other than `http` and `https`, such as `javascript:`, `data:` or `file:`.
     Scheme(String),
-    /// A user name or password before the host, which makes `https://bank.example@evil.example` look like a bank.
+    /// A user name or password before the host, which makes `https://bank.example@evil.example` look like a
+    /// bank.
     Credentials,
     /// Longer than [`Target::LONGEST`] bytes.
     TooLong,
@@ -29,8 +31,8 @@ impl<'a> Target<'a> {
     /// The maximum length in bytes, both as written and in the normalized form.
     pub const LONGEST: usize = 8_192;
 
-    /// Parses a URL like the address bar of a browser: `example.com/page` becomes `https://example.com/page`. A URL
-    /// that is already normalized is not copied.
+    /// Parses a URL like the address bar of a browser: `example.com/page` becomes `https://example.com/page`.
+    /// A URL that is already normalized is not copied.
     ///
     /// # Errors
     ///
@@ -39,18 +41,26 @@ impl<'a> Target<'a> {
         if text.len() > Self::LONGEST {
             return Err(Unfit::TooLong);
         }
+
         if is_final(text.as_bytes()) {
             return Ok(Self(Cow::Borrowed(text)));
         }
+
         let url = parse(text).map_err(|error| Unfit::Malformed(error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(Unfit::Scheme(url.scheme().to_owned()));
         }
+
         if !url.username().is_empty() || url.password().is_some() {
             return Err(Unfit::Credentials);
         }
+
         let text = String::from(url);
-        if text.len() > Self::LONGEST { Err(Unfit::TooLong) } else { Ok(Self(Cow::Owned(text))) }
+        if text.len() > Self::LONGEST {
+            Err(Unfit::TooLong)
+        } else {
+            Ok(Self(Cow::Owned(text)))
+        }
     }
 
     /// The URL.
@@ -71,7 +81,8 @@ impl<'a> Target<'a> {
 fn parse(text: &str) -> Result<Url, ParseError> {
     let parsed = Url::parse(text);
     let has_host = match &parsed {
-        // `example.com:8080` looks like a scheme. The schemes of apps may have dots too, but no port behind them.
+        // `example.com:8080` looks like a scheme. The schemes of apps may have dots too, but no port behind
+        // them.
         Ok(url) => {
             let is_host = url.scheme().contains('.') || url.scheme() == "localhost";
             let port = url.path().split('/').next().unwrap_or_default();
@@ -80,13 +91,19 @@ fn parse(text: &str) -> Result<Url, ParseError> {
         Err(ParseError::RelativeUrlWithoutBase) => true,
         Err(_) => false,
     };
+
     let text = text.trim_matches(|c: char| c <= ' ');
     if !has_host || !text.starts_with(|c: char| c.is_alphanumeric() || c == '[') {
         return parsed;
     }
+
     match Url::parse(&format!("https://{text}")) {
         // A single word is not a host, except `localhost`.
-        Ok(url) if url.host_str().is_some_and(|host| host.contains(['.', ':']) || host == "localhost") => {
+        Ok(url)
+            if url
+                .host_str()
+                .is_some_and(|host| host.contains(['.', ':']) || host == "localhost") =>
+        {
             Ok(url)
         }
         _ => parsed,
@@ -115,22 +132,32 @@ const PLAIN: [u8; 256] = {
         if c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-' {
             table[byte] = HOST | REST;
         } else if c.is_ascii_uppercase()
-            || matches!(c, b'_' | b'~' | b'=' | b'&' | b'+' | b',' | b';' | b':' | b'@' | b'!')
+            || matches!(
+                c,
+                b'_' | b'~' | b'=' | b'&' | b'+' | b',' | b';' | b':' | b'@' | b'!'
+            )
         {
             table[byte] = REST;
         }
+
         byte += 1;
     }
+
     table
 };
 
-/// Whether the parser would return the URL unchanged. This is true for most URLs, and takes a tenth of the time. In
-/// doubt, it returns `false`, and the parser decides.
+/// Whether the parser would return the URL unchanged. This is true for most URLs, and takes a tenth of the
+/// time. In doubt, it returns `false`, and the parser decides.
 fn is_final(text: &[u8]) -> bool {
-    let Some(rest) = text.strip_prefix(b"https://").or_else(|| text.strip_prefix(b"http://")) else {
+    let Some(rest) = text
+        .strip_prefix(b"https://")
+        .or_else(|| text.strip_prefix(b"http://"))
+    else {
         return false;
     };
-    // Accept labels of plain letters. The last one must begin with a letter, so the host is not an IP address.
+
+    // Accept labels of plain letters. The last one must begin with a letter, so the host is not an IP
+    // address.
     let mut label = 0;
     let mut at = 0;
     loop {
@@ -145,11 +172,14 @@ fn is_final(text: &[u8]) -> bool {
             }
             _ => return false,
         }
+
         at += 1;
     }
+
     if at > 253 {
         return false;
     }
+
     // A dot after a slash may be a dot segment.
     let mut before = b'/';
     let mut is_query = false;
@@ -163,11 +193,13 @@ fn is_final(text: &[u8]) -> bool {
             }
             _ => PLAIN[usize::from(byte)] & REST != 0,
         };
+
         if !is_plain {
             return false;
         }
         before = byte;
     }
+
     true
 }
 
@@ -219,15 +251,24 @@ mod tests {
     #[test]
     fn what_stands_in_a_header_is_one_line_of_ascii() {
         for (text, expected) in [
-            ("https://example.com/a\r\nSet-Cookie: x=1", "https://example.com/aSet-Cookie:%20x=1"),
+            (
+                "https://example.com/a\r\nSet-Cookie: x=1",
+                "https://example.com/aSet-Cookie:%20x=1",
+            ),
             ("https://example.com/?q=a\nb", "https://example.com/?q=ab"),
-            ("https://example.com/ä ö?ü#ß", "https://example.com/%C3%A4%20%C3%B6?%C3%BC#%C3%9F"),
+            (
+                "https://example.com/ä ö?ü#ß",
+                "https://example.com/%C3%A4%20%C3%B6?%C3%BC#%C3%9F",
+            ),
             ("  HTTPS://EXAMPLE.com:443/a/../b  ", "https://example.com/b"),
             ("http://münchen.example", "http://xn--mnchen-3ya.example/"),
             // A Cyrillic a.
             ("https://аpple.com/", "https://xn--pple-43d.com/"),
             ("http://0x7f.1/", "http://127.0.0.1/"),
-            ("https://example.com?b=2&a=1#top", "https://example.com/?b=2&a=1#top"),
+            (
+                "https://example.com?b=2&a=1#top",
+                "https://example.com/?b=2&a=1#top",
+            ),
         ] {
             assert_eq!(check(text), expected);
             assert!(check(text).bytes().all(|byte| byte.is_ascii_graphic()));
@@ -236,11 +277,14 @@ mod tests {
 
     #[test]
     fn what_deceives_or_is_no_url_is_refused() {
-        for text in
-            ["https://bank.example@evil.example/", "https://a:b@example.com/", "https://:b@example.com/"]
-        {
+        for text in [
+            "https://bank.example@evil.example/",
+            "https://a:b@example.com/",
+            "https://:b@example.com/",
+        ] {
             assert_eq!(check(text), "Credentials", "{text}");
         }
+
         for text in [
             "",
             "example",
@@ -255,9 +299,11 @@ mod tests {
         ] {
             assert!(check(text).starts_with("Malformed("), "{text:?}: {}", check(text));
         }
+
         let of = |length: usize| format!("https://example.com/{}", "a".repeat(length - 20));
         assert_eq!(check(&of(8_192)), of(8_192));
         assert_eq!(check(&of(8_193)), "TooLong");
+
         assert_eq!(
             check(&format!("https://example.com/{}", "ä".repeat(1_600))),
             "TooLong",
@@ -279,6 +325,7 @@ mod tests {
         ] {
             assert_eq!(check(text), expected);
         }
+
         for (text, expected) in [
             ("ann@example.com", "Credentials"),
             ("javascript:1", "Scheme(\"javascript\")"),
@@ -317,9 +364,11 @@ mod tests {
 
     #[test]
     fn the_short_cut_takes_what_is_usual() {
-        for text in
-            ["https://example.com/", "http://a.example.co/path/x.html?a=1&b=2", "https://x-y.example/A_b~c"]
-        {
+        for text in [
+            "https://example.com/",
+            "http://a.example.co/path/x.html?a=1&b=2",
+            "https://x-y.example/A_b~c",
+        ] {
             assert!(is_final(text.as_bytes()), "{text}");
         }
     }

@@ -64,8 +64,10 @@ const LETTERS: [u8; 256] = {
             b'5' => b's',
             byte => byte.to_ascii_lowercase(),
         };
+
         byte += 1;
     }
+
     letters
 };
 

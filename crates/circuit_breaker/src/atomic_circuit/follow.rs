@@ -34,12 +34,15 @@ impl<C: Clock> AtomicCircuit<C> {
             if locked.mode != Mode::Automatic {
                 return;
             }
-            let (from, now) = (locked.state(), self.clock.now());
+
+            let from = locked.state();
+            let now = self.clock.now();
             let is_change = change(&mut locked.circuit, now.as_micros(), &self.settings.timing);
             let event = is_change.then(|| self.note(&mut locked, from, Cause::Fleet, now));
             self.publish(&locked);
             event
         };
+
         self.emit(event);
     }
 }

@@ -1,7 +1,7 @@
 //! The recorded calls: pure functions, whose cost does not depend on the number of calls.
 //!
-//! Successes are only counted, by the threads that make the calls. This module records failures and slow calls, with the number of the
-//! call or a bucket of time.
+//! Successes are only counted, by the threads that make the calls. This module records failures and slow
+//! calls, with the number of the call or a bucket of time.
 
 use std::collections::VecDeque;
 
@@ -56,6 +56,7 @@ impl TripThresholds {
         if self.consecutive > 0 && streak >= self.consecutive {
             return Some(Cause::ConsecutiveFailures(streak));
         }
+
         let is_over = |count: u64, percent: u64| percent > 0 && count * 100 >= counts.calls * percent;
         if counts.calls < self.min_calls {
             None
@@ -87,7 +88,11 @@ impl Streak {
 
     /// The number of failures since the last success.
     pub(crate) const fn after(&self, successes: u64) -> u32 {
-        if self.successes == successes { self.length } else { 0 }
+        if self.successes == successes {
+            self.length
+        } else {
+            0
+        }
     }
 }
 
@@ -105,7 +110,13 @@ pub(crate) struct CountWindow {
 
 impl CountWindow {
     pub(crate) const fn new(size: u64) -> Self {
-        Self { size, bad_calls: VecDeque::new(), count: 0, failures: 0, slow: 0 }
+        Self {
+            size,
+            bad_calls: VecDeque::new(),
+            count: 0,
+            failures: 0,
+            slow: 0,
+        }
     }
 
     /// Records a call after this many successes in total.
@@ -125,7 +136,12 @@ impl CountWindow {
             self.slow -= u64::from(bad_call.slow);
             self.bad_calls.pop_front();
         }
-        Counts { calls: calls.min(self.size), failures: self.failures, slow: self.slow }
+
+        Counts {
+            calls: calls.min(self.size),
+            failures: self.failures,
+            slow: self.slow,
+        }
     }
 }
 
@@ -150,8 +166,12 @@ impl TimeWindow {
     pub(crate) fn record(&mut self, number: u64, bad_call: BadCall) {
         let bucket = &mut self.buckets[(number % BUCKETS) as usize];
         if bucket.number != number {
-            *bucket = Bucket { number, ..Bucket::default() };
+            *bucket = Bucket {
+                number,
+                ..Bucket::default()
+            };
         }
+
         bucket.calls += 1;
         bucket.failures += u64::from(bad_call.failed);
         bucket.slow += u64::from(bad_call.slow);
@@ -161,7 +181,11 @@ impl TimeWindow {
     pub(crate) fn counts(&self, number: u64, successes: u64) -> Counts {
         let is_inside = |bucket: &&Bucket| bucket.number <= number && bucket.number + BUCKETS > number;
         self.buckets.iter().filter(is_inside).fold(
-            Counts { calls: successes, failures: 0, slow: 0 },
+            Counts {
+                calls: successes,
+                failures: 0,
+                slow: 0,
+            },
             |sum, bucket| Counts {
                 calls: sum.calls + bucket.calls,
                 failures: sum.failures + bucket.failures,
@@ -173,7 +197,10 @@ impl TimeWindow {
 
 /// The window from which the rates of a circuit are computed.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "each circuit has one window, which is never moved")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "each circuit has one window, which is never moved"
+)]
 pub(crate) enum Window {
     Calls(CountWindow),
     Time(TimeWindow),

@@ -5,8 +5,9 @@ use std::sync::{
 
 /// Limits retries to a percentage of the calls. Clones share the budget.
 ///
-/// Each call adds a fraction of a retry to the balance, and each retry takes a whole one. The additional load on a failing service is
-/// therefore limited to that percentage, however many attempts each caller would make.
+/// Each call adds a fraction of a retry to the balance, and each retry takes a whole one. The additional load
+/// on a failing service is therefore limited to that percentage, however many attempts each caller would
+/// make.
 #[derive(Clone, Debug)]
 pub struct Budget {
     shared: Arc<Inner>,
@@ -23,12 +24,18 @@ struct Inner {
 const WHOLE: u64 = 100;
 
 impl Budget {
-    /// Allows `percent` retries for 100 calls. Up to `reserve` retries can accumulate. They are available from the start, which helps
-    /// clients with few calls.
+    /// Allows `percent` retries for 100 calls. Up to `reserve` retries can accumulate. They are available
+    /// from the start, which helps clients with few calls.
     #[must_use]
     pub fn new(percent: u32, reserve: u32) -> Self {
         let most = u64::from(reserve) * WHOLE;
-        Self { shared: Arc::new(Inner { balance: AtomicU64::new(most), most, each: percent.into() }) }
+        Self {
+            shared: Arc::new(Inner {
+                balance: AtomicU64::new(most),
+                most,
+                each: percent.into(),
+            }),
+        }
     }
 
     /// Number of retries that are available now.
@@ -48,7 +55,10 @@ impl Budget {
     /// Takes a retry from the balance, if there is one.
     pub(super) fn take(&self) -> bool {
         let less = |now: u64| now.checked_sub(WHOLE);
-        self.shared.balance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.shared
+            .balance
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            .is_ok()
     }
 }
 

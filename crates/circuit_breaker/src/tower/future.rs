@@ -34,11 +34,20 @@ pin_project! {
 
 impl<F, R, J, O, E, C: Clock> ResponseFuture<F, R, J, O, E, C> {
     pub(super) const fn calling(future: F, permit: OwnedPermit<C>, judge: J, on_open: O) -> Self {
-        Self { state: State::Calling { future, permit: Some(permit), judge, on_open } }
+        Self {
+            state: State::Calling {
+                future,
+                permit: Some(permit),
+                judge,
+                on_open,
+            },
+        }
     }
 
     pub(super) const fn rejected(answer: Result<R, E>) -> Self {
-        Self { state: State::Rejected { answer: Some(answer) } }
+        Self {
+            state: State::Rejected { answer: Some(answer) },
+        }
     }
 }
 
@@ -53,13 +62,19 @@ where
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.project().state.project() {
-            StateProjection::Calling { future, permit, judge, on_open } => {
+            StateProjection::Calling {
+                future,
+                permit,
+                judge,
+                on_open,
+            } => {
                 // Moved out, so that it is dropped during the panic if there is one.
                 let held = permit.take();
                 let Poll::Ready(result) = future.poll(context) else {
                     *permit = held;
                     return Poll::Pending;
                 };
+
                 if let Some(held) = held {
                     held.record(judge.judge(result.as_ref()));
                 }

@@ -46,7 +46,9 @@ impl<B: Default, E> OnOpen<Response<B>, E> for Unavailable {
     fn reject(&self, rejection: Rejection) -> Result<Response<B>, E> {
         let mut response = Response::new(B::default());
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-        response.headers_mut().insert(RETRY_AFTER, whole_seconds(rejection.retry_after).into());
+        response
+            .headers_mut()
+            .insert(RETRY_AFTER, whole_seconds(rejection.retry_after).into());
         Ok(response)
     }
 
@@ -70,5 +72,8 @@ impl<R, E, F: Fn(Rejection) -> R> OnOpen<R, E> for F {
 
 /// Rounded up, and at least 1: a client that comes back at once would be rejected again.
 fn whole_seconds(duration: Duration) -> u64 {
-    duration.as_secs().saturating_add(u64::from(duration.subsec_nanos() > 0)).max(1)
+    duration
+        .as_secs()
+        .saturating_add(u64::from(duration.subsec_nanos() > 0))
+        .max(1)
 }

@@ -17,8 +17,9 @@ use super::{
 };
 use crate::{Outcome, atomic_circuit::seed};
 
-/// Repeats failed calls as long as the [`Budget`] allows. Put it outside of a [`CircuitBreakerLayer`](super::CircuitBreakerLayer): each
-/// attempt asks the circuit, and a rejection ends the call at once.
+/// Repeats failed calls as long as the [`Budget`] allows. Put it outside of a
+/// [`CircuitBreakerLayer`](super::CircuitBreakerLayer): each attempt asks the circuit, and a rejection ends
+/// the call at once.
 ///
 /// ```
 /// use circuit_breaker::{CircuitBreaker, tower::{Budget, CircuitBreakerLayer, RetryLayer}};
@@ -31,8 +32,8 @@ use crate::{Outcome, atomic_circuit::seed};
 /// let service = retry.layer(breaker.layer(Client));
 /// ```
 ///
-/// Requests are cloned before each attempt except the last. A call must be safe to repeat: it may have taken effect even if it returned an
-/// error.
+/// Requests are cloned before each attempt except the last. A call must be safe to repeat: it may have taken
+/// effect even if it returned an error.
 #[derive(Clone, Debug)]
 pub struct RetryLayer<J = MadeCalls<ByResult>> {
     plan: Arc<Plan>,
@@ -49,12 +50,25 @@ struct Plan {
 }
 
 impl RetryLayer {
-    /// Up to 3 attempts, with a pause of up to 100 ms before the second one. It doubles with each further one, up to 5 s.
+    /// Up to 3 attempts, with a pause of up to 100 ms before the second one. It doubles with each further
+    /// one, up to 5 s.
     #[must_use]
     pub fn new(budget: Budget) -> Self {
-        let (first_pause, longest_pause) = (Duration::from_millis(100), Duration::from_secs(5));
-        let plan = Plan { budget, attempts: 3, first_pause, longest_pause, seed: seed() };
-        Self { plan: Arc::new(plan), judge: MadeCalls(ByResult) }
+        let first_pause = Duration::from_millis(100);
+        let longest_pause = Duration::from_secs(5);
+
+        let plan = Plan {
+            budget,
+            attempts: 3,
+            first_pause,
+            longest_pause,
+            seed: seed(),
+        };
+
+        Self {
+            plan: Arc::new(plan),
+            judge: MadeCalls(ByResult),
+        }
     }
 }
 
@@ -66,20 +80,24 @@ impl<J> RetryLayer<J> {
         self
     }
 
-    /// Sets the pause before the second attempt: a random time between half of `first` and all of it. It doubles with each further
-    /// attempt, up to `longest`.
+    /// Sets the pause before the second attempt: a random time between half of `first` and all of it. It
+    /// doubles with each further attempt, up to `longest`.
     #[must_use]
     pub fn pauses(mut self, first: Duration, longest: Duration) -> Self {
         let plan = Arc::make_mut(&mut self.plan);
-        (plan.first_pause, plan.longest_pause) = (first, longest);
+        plan.first_pause = first;
+        plan.longest_pause = longest;
         self
     }
 
-    /// Repeats calls whose results `judge` classifies as failures: `MadeCalls(ByStatus)` for HTTP clients behind a circuit, `ByResult` for
-    /// services without one.
+    /// Repeats calls whose results `judge` classifies as failures: `MadeCalls(ByStatus)` for HTTP clients
+    /// behind a circuit, `ByResult` for services without one.
     #[must_use]
     pub fn judged_by<K>(self, judge: K) -> RetryLayer<K> {
-        RetryLayer { plan: self.plan, judge }
+        RetryLayer {
+            plan: self.plan,
+            judge,
+        }
     }
 }
 
@@ -87,7 +105,11 @@ impl<S, J: Clone> Layer<S> for RetryLayer<J> {
     type Service = Retry<S, J>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        Retry { inner, plan: Arc::clone(&self.plan), judge: self.judge.clone() }
+        Retry {
+            inner,
+            plan: Arc::clone(&self.plan),
+            judge: self.judge.clone(),
+        }
     }
 }
 
@@ -116,8 +138,11 @@ where
     fn call(&mut self, request: Request) -> Self::Future {
         self.plan.budget.pay_in();
         let again = (self.plan.attempts > 1).then(|| request.clone());
+
         RetryFuture {
-            step: Step::Calling { future: self.inner.call(request) },
+            step: Step::Calling {
+                future: self.inner.call(request),
+            },
             service: self.inner.clone(),
             request: again,
             made: 1,
@@ -175,7 +200,10 @@ where
                     if !has_failed || this.request.is_none() || !this.plan.budget.take() {
                         return Poll::Ready(result);
                     }
-                    Step::Pausing { pause: sleep(this.plan.pause(*this.made)) }
+
+                    Step::Pausing {
+                        pause: sleep(this.plan.pause(*this.made)),
+                    }
                 }
                 StepProjection::Pausing { pause } => {
                     ready!(pause.poll(context));
@@ -185,14 +213,26 @@ where
                     if let Err(error) = ready!(this.service.poll_ready(context)) {
                         return Poll::Ready(Err(error));
                     }
+
                     *this.made += 1;
                     let is_last = *this.made >= this.plan.attempts;
-                    let request = if is_last { this.request.take() } else { this.request.clone() };
+                    let request = if is_last {
+                        this.request.take()
+                    } else {
+                        this.request.clone()
+                    };
+
                     // There is always a request, otherwise there would have been no pause.
-                    let Some(request) = request else { return Poll::Pending };
-                    Step::Calling { future: this.service.call(request) }
+                    let Some(request) = request else {
+                        return Poll::Pending;
+                    };
+
+                    Step::Calling {
+                        future: this.service.call(request),
+                    }
                 }
             };
+
             this.step.set(next);
         }
     }
@@ -203,8 +243,11 @@ backends::impl_debug!(<S: Service<Request>, J, Request> RetryFuture { made });
 impl Plan {
     /// The pause after `made` attempts.
     fn pause(&self, made: u32) -> Duration {
-        let doubled = self.first_pause.saturating_mul(1 << made.saturating_sub(1).min(30));
+        let doubled = self
+            .first_pause
+            .saturating_mul(1 << made.saturating_sub(1).min(30));
         let most = doubled.min(self.longest_pause);
+
         // The remaining budget differs from call to call, and so adds randomness.
         let luck = (self.seed ^ self.budget.left()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54;
         most / 2 + (most / 2).mul_f64(luck as f64 / 1_024.0)

@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{CircuitBreaker, Dropped, Outcome};
 
-/// A service with a circuit breaker, created by [`CircuitBreakerLayer`](super::CircuitBreakerLayer). Clones share the circuit.
+/// A service with a circuit breaker, created by [`CircuitBreakerLayer`](super::CircuitBreakerLayer). Clones
+/// share the circuit.
 pub struct Guarded<S, J = ByResult, O = AsError, C: Clock = PreciseClock> {
     inner: S,
     breaker: CircuitBreaker<C>,
@@ -45,7 +46,14 @@ impl<S, J, O, C: Clock> Guarded<S, J, O, C> {
         on_open: O,
         on_drop: Dropped,
     ) -> Self {
-        Self { inner, breaker, judge, on_open, on_drop, readiness: Readiness::Unknown }
+        Self {
+            inner,
+            breaker,
+            judge,
+            on_open,
+            on_drop,
+            readiness: Readiness::Unknown,
+        }
     }
 
     /// The circuit breaker.
@@ -85,6 +93,7 @@ where
             self.set_readiness(Readiness::Spared);
             return Poll::Ready(Ok(()));
         }
+
         match self.inner.poll_ready(context) {
             Poll::Ready(Ok(())) => {
                 self.set_readiness(Readiness::Ready);
@@ -100,8 +109,10 @@ where
                     Readiness::Awaited(number) => number,
                     _ => ReadinessWaiters::number(),
                 };
+
                 self.readiness = Readiness::Awaited(number);
                 self.breaker.circuit.waiting.enter(number, context.waker());
+
                 // The circuit may have opened before this caller was registered for wake-ups.
                 if self.breaker.circuit.is_open() {
                     self.set_readiness(Readiness::Spared);
@@ -115,11 +126,14 @@ where
     fn call(&mut self, request: Request) -> Self::Future {
         let was_spared = self.readiness == Readiness::Spared;
         self.set_readiness(Readiness::Unknown);
+
         if was_spared && !self.breaker.circuit.is_open() {
-            // The open interval has just ended, but a service that was not polled for readiness must not be called.
+            // The open interval has just ended, but a service that was not polled for readiness must not be
+            // called.
             let rejection = self.breaker.circuit.just_open();
             return ResponseFuture::rejected(self.on_open.reject(rejection));
         }
+
         match self.breaker.try_acquire_owned() {
             Ok(permit) => {
                 let permit = permit.dropped_as(self.on_drop);
@@ -134,8 +148,16 @@ where
 /// A clone starts without readiness, which belongs to the instance that was polled.
 impl<S: Clone, J: Clone, O: Clone, C: Clock> Clone for Guarded<S, J, O, C> {
     fn clone(&self) -> Self {
-        let (judge, on_open) = (self.judge.clone(), self.on_open.clone());
-        Self::new(self.inner.clone(), self.breaker.clone(), judge, on_open, self.on_drop)
+        let judge = self.judge.clone();
+        let on_open = self.on_open.clone();
+
+        Self::new(
+            self.inner.clone(),
+            self.breaker.clone(),
+            judge,
+            on_open,
+            self.on_drop,
+        )
     }
 }
 
@@ -144,7 +166,11 @@ impl<S, J, O, C: Clock> Drop for Guarded<S, J, O, C> {
         if matches!(self.readiness, Readiness::Awaited(_)) {
             self.set_readiness(Readiness::Unknown);
             let is_failure = self.on_drop == Dropped::Failure;
-            self.count_not_ready(if is_failure { Outcome::Failure } else { Outcome::Ignored });
+            self.count_not_ready(if is_failure {
+                Outcome::Failure
+            } else {
+                Outcome::Ignored
+            });
         }
     }
 }

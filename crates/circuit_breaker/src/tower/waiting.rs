@@ -6,7 +6,8 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Callers that wait for a service to become ready, and have to be woken when its circuit opens. Each has one entry.
+/// Callers that wait for a service to become ready, and have to be woken when its circuit opens. Each has one
+/// entry.
 #[derive(Debug, Default)]
 pub(crate) struct ReadinessWaiters {
     wakers: Mutex<HashMap<u64, Waker>>,

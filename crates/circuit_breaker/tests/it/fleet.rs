@@ -27,9 +27,11 @@ fn join(store: &Memory, count: usize, rules: FleetRules) -> Vec<Process> {
             .probe_lease(PATIENCE)
             .build()
             .unwrap();
+
         let member = FleetMember::join(&breaker, store.clone(), "payments", rules);
         (breaker, member)
     };
+
     (0..count).map(join).collect()
 }
 
@@ -44,42 +46,69 @@ async fn what_enough_processes_have_found_out_others_know() {
     let (third, _) = &processes[2];
     fail(&processes[0]);
     fail(&processes[1]);
-    eventually(PATIENCE, "the third one makes no calls", || third.call(|| Ok::<_, ()>(())).is_err());
+    eventually(PATIENCE, "the third one makes no calls", || {
+        third.call(|| Ok::<_, ()>(())).is_err()
+    });
+
     let last = third.events(0).pop().unwrap();
-    assert_eq!((last.to, last.cause, third.stats().failures), (State::Open, Cause::Fleet, 0));
+    assert_eq!(
+        (last.to, last.cause, third.stats().failures),
+        (State::Open, Cause::Fleet, 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_with_a_bad_network_does_not_stop_others() {
-    let (store, rules) = (Memory::new(), FleetRules::new(3, PATIENCE));
+    let store = Memory::new();
+    let rules = FleetRules::new(3, PATIENCE);
     let processes = join(&store, 2, rules);
     fail(&processes[0]);
-    // Another process has voted before, and a third vote is enough. It counts once the vote of the first process has arrived.
-    let open = |process| store.ask_now("payments", &rules, process, Ask::Open { epoch: 0 }).unwrap().state;
+
+    // Another process has voted before, and a third vote is enough. It counts once the vote of the first
+    // process has arrived.
+    let open = |process| {
+        store
+            .ask_now("payments", &rules, process, Ask::Open { epoch: 0 })
+            .unwrap()
+            .state
+    };
+
     assert_eq!(open(98), State::Closed);
     let (breaker, _) = &processes[1];
     assert_eq!(breaker.call(|| Ok::<_, ()>(7)), Ok(7));
-    eventually(PATIENCE, "the store knows of the first", || open(99) == State::Open);
+    eventually(PATIENCE, "the store knows of the first", || {
+        open(99) == State::Open
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_call_of_the_whole_fleet_is_the_probe() {
-    let processes = join(&Memory::new(), 8, FleetRules::new(1, Duration::from_secs(4)).probes(1, PATIENCE));
+    let processes = join(
+        &Memory::new(),
+        8,
+        FleetRules::new(1, Duration::from_secs(4)).probes(1, PATIENCE),
+    );
+
     fail(&processes[0]);
     let is_open = |(breaker, _): &Process| breaker.call(|| Ok::<_, ()>(())).is_err();
     let open = || processes.iter().filter(|process| is_open(process)).count();
     eventually(PATIENCE, "all circuits are open", || open() == 8);
+
     // The probe hangs, and no other process may send one.
-    let (probes, mut permit) = (AtomicU32::new(0), None);
+    let probes = AtomicU32::new(0);
+    let mut permit = None;
+
     let ask = |(breaker, _): &Process| {
         let granted = breaker.try_acquire_owned().ok();
         probes.fetch_add(u32::from(granted.is_some()), Ordering::Relaxed);
         granted
     };
+
     eventually(PATIENCE, "a member probes", || {
         permit = processes.iter().filter_map(ask).last();
         permit.is_some()
     });
+
     let rejected = |(breaker, _): &Process| breaker.stats().rejected;
     let before: u64 = processes.iter().map(rejected).sum();
     eventually(PATIENCE, "all others are refused for a while", || {
@@ -122,11 +151,15 @@ impl Store for Dead {
 async fn without_the_store_a_circuit_goes_on_alone() {
     let breaker = Arc::new(CircuitBreaker::new(3, OPEN));
     let member = FleetMember::join(&breaker, Dead, "payments", FleetRules::new(2, PATIENCE));
+
     for _ in 0..3 {
         let _ = breaker.call(|| Err::<(), _>("refused"));
     }
+
     assert_eq!(breaker.state(), State::Open);
     eventually(PATIENCE, "it says so", || !member.is_in_touch());
-    eventually(PATIENCE, "it probes and closes", || breaker.call(|| Ok::<_, ()>(())).is_ok());
+    eventually(PATIENCE, "it probes and closes", || {
+        breaker.call(|| Ok::<_, ()>(())).is_ok()
+    });
     assert_eq!(breaker.state(), State::Closed);
 }

@@ -1,4 +1,5 @@
-//! Compares a circuit with a model that stores every call and searches all of them each time, on random histories.
+//! Compares a circuit with a model that stores every call and searches all of them each time, on random
+//! histories.
 //!
 //! `BREAKER_HISTORIES=1000000 cargo test --release -p circuit_breaker --test it model` runs a million.
 
@@ -30,7 +31,12 @@ struct Plan {
 impl Plan {
     fn random(random: &mut SplitMix64) -> Self {
         let is_time = random.below(2) == 0;
-        let window = if is_time { 10 * (1 + random.below(40)) + 10 } else { 1 + random.below(12) };
+        let window = if is_time {
+            10 * (1 + random.below(40)) + 10
+        } else {
+            1 + random.below(12)
+        };
+
         let open = 1 + random.below(100);
         Self {
             consecutive: random.of(&[0, 1, 2, 3, 5]),
@@ -55,17 +61,21 @@ impl Plan {
             .open_at_most(micros(self.open_most))
             .probes(self.probes)
             .probe_lease(micros(self.lease));
+
         builder = if self.is_time {
             builder.over_time(micros(self.window))
         } else {
             builder.over_calls(self.window)
         };
+
         if self.consecutive > 0 {
             builder = builder.consecutive_failures(self.consecutive);
         }
+
         if self.failure_percent > 0 {
             builder = builder.failure_percent(self.failure_percent);
         }
+
         if self.slow_percent > 0 {
             builder = builder.slow_calls(micros(self.slow_after), self.slow_percent);
         }
@@ -117,10 +127,12 @@ impl Model {
     fn open(&mut self, now: u64) {
         let has_recovered =
             self.state == State::Closed && self.interval.is_some_and(|last| now - self.closed_at >= last);
+
         let interval = match self.interval {
             Some(last) if !has_recovered => (last * 2).min(self.plan.open_most),
             _ => self.plan.open,
         };
+
         self.interval = Some(interval);
         self.until = now + interval;
         self.change(State::Open);
@@ -128,20 +140,31 @@ impl Model {
 
     /// Admits a call, or returns how long to wait.
     fn begin(&mut self, now: u64) -> Result<Leave, u64> {
-        let leave = |round, is_probe, is_counted| Ok(Leave { round, began: now, is_probe, is_counted });
+        let leave = |round, is_probe, is_counted| {
+            Ok(Leave {
+                round,
+                began: now,
+                is_probe,
+                is_counted,
+            })
+        };
+
         match self.mode {
             Mode::ForcedOpen => return Err(self.plan.open),
             Mode::Disabled => return leave(self.round, false, false),
             Mode::MetricsOnly => return leave(self.round, false, true),
             _ => {}
         }
+
         if self.state == State::Closed {
             return leave(self.round, false, true);
         }
+
         let is_full = self.state == State::Open || self.under_way + self.passed == self.plan.probes;
         if is_full && now < self.until {
             return Err(self.until - now);
         }
+
         if is_full {
             if self.state == State::Open {
                 self.passed = 0;
@@ -149,6 +172,7 @@ impl Model {
             self.under_way = 0;
             self.change(State::HalfOpen);
         }
+
         self.under_way += 1;
         self.until = now + self.plan.lease;
         leave(self.round, true, true)
@@ -158,10 +182,13 @@ impl Model {
         if !leave.is_counted || leave.round != self.round {
             return;
         }
+
         let slow = self.plan.slow_percent > 0 && now - leave.began > self.plan.slow_after;
         let failed = outcome == Outcome::Failure;
+
         if leave.is_probe {
             self.under_way -= 1;
+
             if outcome == Outcome::Ignored {
             } else if failed || slow {
                 self.open(now);
@@ -173,7 +200,12 @@ impl Model {
                 }
             }
         } else if outcome != Outcome::Ignored {
-            self.calls.push(Call { at: now, failed, slow });
+            self.calls.push(Call {
+                at: now,
+                failed,
+                slow,
+            });
+
             if (failed || slow) && self.is_too_much(failed, now) && self.mode == Mode::Automatic {
                 self.open(now);
             }
@@ -184,6 +216,7 @@ impl Model {
         let plan = &self.plan;
         let in_a_row = self.calls.iter().rev().take_while(|call| call.failed).count() as u32;
         let rules = [plan.consecutive, plan.failure_percent, plan.slow_percent];
+
         // Without a rule, the default is 5 failures in a row.
         let consecutive = if rules == [0; 3] { 5 } else { plan.consecutive };
         let (calls, failures, slow) = self.counts(now);
@@ -202,15 +235,28 @@ impl Model {
                 (self.calls.len() - place) as u64 <= self.plan.window
             }
         };
-        let inside: Vec<_> = self.calls.iter().enumerate().filter(is_inside).map(|(_, call)| call).collect();
+
+        let inside: Vec<_> = self
+            .calls
+            .iter()
+            .enumerate()
+            .filter(is_inside)
+            .map(|(_, call)| call)
+            .collect();
+
         let count = |is: fn(&Call) -> bool| inside.iter().filter(|call| is(call)).count() as u64;
-        (count(|_| true), count(|call| call.failed), count(|call| call.slow))
+        (
+            count(|_| true),
+            count(|call| call.failed),
+            count(|call| call.slow),
+        )
     }
 
     fn set(&mut self, mode: Option<Mode>, now: u64) {
         if mode == Some(self.mode) {
             return;
         }
+
         self.mode = mode.unwrap_or(self.mode);
         self.interval = None;
         self.closed_at = now;
@@ -232,6 +278,7 @@ fn history(seed: u64) -> Result<(), String> {
     let plan = Plan::random(random);
     let clock = ManualClock::new();
     let breaker = plan.build(clock.clone());
+
     let mut model = Model {
         plan,
         mode: Mode::Automatic,
@@ -244,9 +291,11 @@ fn history(seed: u64) -> Result<(), String> {
         passed: 0,
         calls: Vec::new(),
     };
+
     let mut under_way: Vec<(OwnedPermit<ManualClock>, Leave)> = Vec::new();
     // The dependencies fail with different frequencies.
     let health = random.below(100);
+
     for step in 0..STEPS {
         let now = clock.now().as_micros();
         let action = random.below(100);
@@ -257,7 +306,9 @@ fn history(seed: u64) -> Result<(), String> {
                 }
                 (Err(rejection), Err(rest)) if rejection.retry_after == Duration::from_micros(rest) => {}
                 (got, expected) => {
-                    return Err(format!("step {step} at {now}: {got:?}, expected {expected:?}: {model:#?}"));
+                    return Err(format!(
+                        "step {step} at {now}: {got:?}, expected {expected:?}: {model:#?}"
+                    ));
                 }
             },
             40..=79 if !under_way.is_empty() => {
@@ -267,16 +318,24 @@ fn history(seed: u64) -> Result<(), String> {
                     luck if luck < health => Outcome::Success,
                     _ => Outcome::Failure,
                 };
+
                 if outcome == Outcome::Failure && action == 79 {
                     drop(permit);
                 } else {
                     permit.record(outcome);
                 }
+
                 model.end(leave, outcome, now);
             }
             98 => {
-                let modes =
-                    [Mode::Automatic, Mode::Automatic, Mode::ForcedOpen, Mode::Disabled, Mode::MetricsOnly];
+                let modes = [
+                    Mode::Automatic,
+                    Mode::Automatic,
+                    Mode::ForcedOpen,
+                    Mode::Disabled,
+                    Mode::MetricsOnly,
+                ];
+
                 let mode = random.of(&modes);
                 breaker.set_mode(mode);
                 model.set(Some(mode), now);
@@ -287,9 +346,11 @@ fn history(seed: u64) -> Result<(), String> {
             }
             _ => clock.advance(Duration::from_micros(random.of(&[0, 1, 7, 20, 45, 100]))),
         }
+
         let now = clock.now().as_micros();
         let counts = breaker.counts();
         let got = (breaker.state(), (counts.calls, counts.failures, counts.slow));
+
         let expected = (model.state(), model.counts(now));
         if got != expected {
             return Err(format!(
@@ -297,6 +358,7 @@ fn history(seed: u64) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -304,6 +366,7 @@ fn history(seed: u64) -> Result<(), String> {
 fn random_histories_agree_with_the_model() {
     let histories = env::var("BREAKER_HISTORIES").map_or(4_000, |count| count.parse().unwrap());
     let threads = thread::available_parallelism().map_or(1, usize::from) as u64;
+
     thread::scope(|scope| {
         for thread in 0..threads {
             scope.spawn(move || {

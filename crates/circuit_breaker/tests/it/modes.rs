@@ -10,12 +10,18 @@ fn a_circuit_can_be_held_open_and_given_back() {
     let before = breaker.try_acquire().unwrap();
     breaker.set_mode(Mode::ForcedOpen);
     clock.advance(1_000_000 * SECOND);
-    assert_eq!((end(&breaker, 100, Outcome::Success), breaker.state()), (0, State::Open));
+    assert_eq!(
+        (end(&breaker, 100, Outcome::Success), breaker.state()),
+        (0, State::Open)
+    );
     before.success();
     breaker.reset();
     assert_eq!(breaker.state(), State::Open, "a reset is no change of mode");
     breaker.set_mode(Mode::Automatic);
-    assert_eq!((end(&breaker, 100, Outcome::Success), breaker.state()), (100, State::Closed));
+    assert_eq!(
+        (end(&breaker, 100, Outcome::Success), breaker.state()),
+        (100, State::Closed)
+    );
     assert_eq!(breaker.events(0)[0].cause, Cause::ByHand);
 }
 
@@ -33,16 +39,39 @@ fn a_disabled_circuit_lets_everything_through_and_counts_nothing() {
 
 #[test]
 fn metrics_only_counts_how_often_it_would_have_opened() {
-    let rule = CircuitBreaker::builder().failure_percent(50).over_calls(10).min_calls(10);
+    let rule = CircuitBreaker::builder()
+        .failure_percent(50)
+        .over_calls(10)
+        .min_calls(10);
     let (breaker, _) = build(rule);
     breaker.set_mode(Mode::MetricsOnly);
+
     for _ in 0..3 {
-        assert_eq!(end(&breaker, 20, Outcome::Success) + end(&breaker, 20, Outcome::Failure), 40);
+        assert_eq!(
+            end(&breaker, 20, Outcome::Success) + end(&breaker, 20, Outcome::Failure),
+            40
+        );
     }
-    assert_eq!((breaker.counts().failures, breaker.counts().failure_percent()), (10, 100));
-    assert_eq!(end(&breaker, 8, Outcome::Success) + end(&breaker, 1, Outcome::Failure), 9);
+
+    assert_eq!(
+        (breaker.counts().failures, breaker.counts().failure_percent()),
+        (10, 100)
+    );
+    assert_eq!(
+        end(&breaker, 8, Outcome::Success) + end(&breaker, 1, Outcome::Failure),
+        9
+    );
+
     let stats = breaker.stats();
-    assert_eq!((stats.would_have_opened, stats.opened, stats.failures, stats.rejected), (3, 0, 61, 0));
+    assert_eq!(
+        (
+            stats.would_have_opened,
+            stats.opened,
+            stats.failures,
+            stats.rejected
+        ),
+        (3, 0, 61, 0)
+    );
 }
 
 #[test]
@@ -52,6 +81,7 @@ fn a_reset_forgets() {
         end(&breaker, 2, Outcome::Failure);
         breaker.reset();
     }
+
     assert_eq!(breaker.state(), State::Closed);
     end(&breaker, 3, Outcome::Failure);
     breaker.reset();
@@ -64,6 +94,7 @@ fn missed_events_are_known_by_their_numbers() {
     for _ in 0..100 {
         breaker.reset();
     }
+
     let events = breaker.events(0);
     assert_eq!((events.len(), events[0].number, events[63].number), (64, 37, 100));
     assert_eq!(breaker.events(98).len(), 2);

@@ -7,7 +7,9 @@ use crate::{SECOND, end};
 
 fn registry(most: usize) -> (Registry<String, ManualClock>, ManualClock) {
     let clock = ManualClock::new();
-    let rule = CircuitBreaker::builder().consecutive_failures(2).over_time(10 * SECOND);
+    let rule = CircuitBreaker::builder()
+        .consecutive_failures(2)
+        .over_time(10 * SECOND);
     (Registry::with_clock(most, rule, clock.clone()).unwrap(), clock)
 }
 
@@ -16,16 +18,36 @@ fn a_flood_of_new_endpoints_resets_no_failing_one() {
     let (registry, _) = registry(100);
     end(&registry.get("open"), 2, Outcome::Failure);
     end(&registry.get("one failure"), 1, Outcome::Failure);
+
     let held = registry.get("held");
     for route in 0..10_000 {
-        assert_eq!(end(&registry.get(format!("made-up/{route}").as_str()), 1, Outcome::Success), 1);
+        assert_eq!(
+            end(
+                &registry.get(format!("made-up/{route}").as_str()),
+                1,
+                Outcome::Success
+            ),
+            1
+        );
     }
+
     assert_eq!((registry.len(), registry.not_kept()), (100, 0));
     assert_eq!(registry.get("open").state(), State::Open);
     end(&registry.get("one failure"), 1, Outcome::Failure);
-    assert_eq!(registry.get("one failure").state(), State::Open, "the first one counts");
+
+    assert_eq!(
+        registry.get("one failure").state(),
+        State::Open,
+        "the first one counts"
+    );
+
     end(&held, 2, Outcome::Failure);
-    assert_eq!(registry.get("held").state(), State::Open, "who held on to it shares it with others");
+
+    assert_eq!(
+        registry.get("held").state(),
+        State::Open,
+        "who held on to it shares it with others"
+    );
 }
 
 #[test]
@@ -34,14 +56,32 @@ fn a_registry_full_of_failures_keeps_them_and_its_bound() {
     for route in 0..1_000 {
         end(&registry.get(route.to_string().as_str()), 1, Outcome::Failure);
     }
+
     assert_eq!((registry.len(), registry.not_kept()), (10, 990));
     assert_eq!(end(&registry.get("0"), 1, Outcome::Failure), 1);
-    assert_eq!(registry.get("0").state(), State::Open, "the first failure was remembered");
+
+    assert_eq!(
+        registry.get("0").state(),
+        State::Open,
+        "the first failure was remembered"
+    );
+
     clock.advance(11 * SECOND);
+
     for route in 0..9 {
-        end(&registry.get(format!("new/{route}").as_str()), 1, Outcome::Failure);
+        end(
+            &registry.get(format!("new/{route}").as_str()),
+            1,
+            Outcome::Failure,
+        );
     }
-    assert_eq!((registry.len(), registry.not_kept()), (10, 990), "old failures have left their window");
+
+    assert_eq!(
+        (registry.len(), registry.not_kept()),
+        (10, 990),
+        "old failures have left their window"
+    );
+
     assert_eq!(registry.get("0").state(), State::Open);
 }
 

@@ -17,12 +17,26 @@ async fn body(response: Response) -> String {
 
 #[tokio::test]
 async fn a_failed_call_is_502_and_a_rejected_one_says_when_to_retry() {
-    let (breaker, clock) = build(CircuitBreaker::builder().consecutive_failures(1).open_for(30 * SECOND));
+    let (breaker, clock) = build(
+        CircuitBreaker::builder()
+            .consecutive_failures(1)
+            .open_for(30 * SECOND),
+    );
+
     let handler = || breaker.call(|| Err::<(), _>("10.0.0.7 is down"));
 
     let failed = handler().into_response();
     assert_eq!(failed.status(), 502);
-    assert!(failed.extensions().get::<Arc<Error>>().unwrap().to_string().contains("10.0.0.7"));
+
+    assert!(
+        failed
+            .extensions()
+            .get::<Arc<Error>>()
+            .unwrap()
+            .to_string()
+            .contains("10.0.0.7")
+    );
+
     assert_eq!(body(failed).await, "Bad Gateway");
 
     clock.advance(Duration::from_millis(1_500));

@@ -56,14 +56,25 @@ impl Service<u32> for Mock {
         if self.shared.is_broken.load(Ordering::SeqCst) {
             return Poll::Ready(Err("broken"));
         }
+
         // It never wakes its callers, like a service that is stuck.
-        if self.shared.is_busy.load(Ordering::SeqCst) { Poll::Pending } else { Poll::Ready(Ok(())) }
+        if self.shared.is_busy.load(Ordering::SeqCst) {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(()))
+        }
     }
 
     fn call(&mut self, request: u32) -> Self::Future {
         self.shared.calls.fetch_add(1, Ordering::SeqCst);
         let less = |left: u64| left.checked_sub(1);
-        let fails = self.shared.fails.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less).is_ok();
+
+        let fails = self
+            .shared
+            .fails
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, less)
+            .is_ok();
+
         let hangs = self.shared.hangs.load(Ordering::SeqCst);
         Box::pin(async move {
             if hangs {
@@ -95,9 +106,11 @@ fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
 async fn an_open_circuit_neither_calls_nor_awaits_the_service() {
     let (mut service, mock, clock) = guarded(2);
     mock.fail_next(2);
+
     for _ in 0..2 {
         assert_eq!(ask(&mut service, 1).await, Err(CallError::Failed("refused")));
     }
+
     mock.shared.is_busy.store(true, Ordering::SeqCst);
     assert!(matches!(ask(&mut service, 1).await, Err(CallError::Open(_))));
     assert_eq!(mock.calls(), 2);
@@ -113,6 +126,7 @@ async fn callers_waiting_for_a_service_are_released_when_the_circuit_opens() {
     let (mut service, mock, _) = guarded(1);
     let breaker = service.breaker().clone();
     mock.shared.is_busy.store(true, Ordering::SeqCst);
+
     let waits = tokio::spawn(async move { ask(&mut service, 1).await });
     tokio::task::yield_now().await;
     end(&breaker, 1, Outcome::Failure);
@@ -122,18 +136,23 @@ async fn callers_waiting_for_a_service_are_released_when_the_circuit_opens() {
 #[tokio::test]
 async fn a_service_that_is_not_ready_counts_as_configured() {
     for (outcome, state) in [(Outcome::Failure, State::Open), (Outcome::Ignored, State::Closed)] {
-        let rule = CircuitBreaker::builder().consecutive_failures(3).on_not_ready(outcome);
+        let rule = CircuitBreaker::builder()
+            .consecutive_failures(3)
+            .on_not_ready(outcome);
         let (breaker, _) = build(rule);
         let mock = Mock::default();
         let mut service = CircuitBreakerLayer::new(breaker.clone()).layer(mock.clone());
+
         mock.shared.is_broken.store(true, Ordering::SeqCst);
         for _ in 0..2 {
             assert_eq!(ask(&mut service, 1).await, Err(CallError::Failed("broken")));
         }
+
         assert_eq!(breaker.state(), State::Closed);
         // For the third call, the service is never ready, and the caller gives up.
         mock.shared.is_broken.store(false, Ordering::SeqCst);
         mock.shared.is_busy.store(true, Ordering::SeqCst);
+
         let mut gives_up = service.clone();
         assert!(poll_once(pin!(ask(&mut gives_up, 1))).is_pending());
         drop(gives_up);
@@ -146,6 +165,7 @@ async fn a_service_that_is_ready_and_not_called_takes_no_place() {
     let (service, _, clock) = guarded(1);
     end(service.breaker(), 1, Outcome::Failure);
     clock.advance(30 * SECOND);
+
     let mut idle = service.clone();
     poll_fn(|context| idle.poll_ready(context)).await.unwrap();
     assert_eq!(ask(&mut service.clone(), 3).await, Ok(3));
@@ -166,11 +186,16 @@ async fn futures_that_are_dropped_count() {
 #[test]
 fn a_client_that_leaves_says_nothing_of_the_server() {
     let rule = || CircuitBreaker::builder().consecutive_failures(3);
-    for (rule, state) in [(rule(), State::Closed), (rule().on_drop(Dropped::Failure), State::Open)] {
+    for (rule, state) in [
+        (rule(), State::Closed),
+        (rule().on_drop(Dropped::Failure), State::Open),
+    ] {
         let (breaker, _) = build(rule);
-        let (layer, mock) = (CircuitBreakerLayer::http(breaker.clone()), Mock::default());
+        let layer = CircuitBreakerLayer::http(breaker.clone());
+        let mock = Mock::default();
         let service = layer.judged_by(ByResult).on_open(AsError).layer(mock.clone());
         mock.shared.hangs.store(true, Ordering::SeqCst);
+
         for _ in 0..5 {
             // The caller disconnects while it waits for an answer.
             assert!(poll_once(pin!(ask(&mut service.clone(), 1))).is_pending() || state == State::Open);
@@ -182,22 +207,31 @@ fn a_client_that_leaves_says_nothing_of_the_server() {
 #[test]
 fn a_client_that_leaves_before_the_server_is_ready_says_nothing_of_it() {
     let (breaker, _) = build(CircuitBreaker::builder().consecutive_failures(1));
-    let (layer, mock) = (CircuitBreakerLayer::http(breaker.clone()), Mock::default());
+    let layer = CircuitBreakerLayer::http(breaker.clone());
+    let mock = Mock::default();
     let service = layer.judged_by(ByResult).on_open(AsError).layer(mock.clone());
     mock.shared.is_busy.store(true, Ordering::SeqCst);
     assert!(poll_once(pin!(ask(&mut service.clone(), 1))).is_pending());
     assert_eq!(breaker.state(), State::Closed);
     mock.shared.is_broken.store(true, Ordering::SeqCst);
     assert!(poll_once(pin!(ask(&mut service.clone(), 1))).is_ready());
-    assert_eq!(breaker.state(), State::Open, "an error of the server is one all the same");
+
+    assert_eq!(
+        breaker.state(),
+        State::Open,
+        "an error of the server is one all the same"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn retries_end_with_the_budget_and_at_an_open_circuit() {
     let (service, mock, _) = guarded(1_000);
     let breaker = service.breaker().clone();
-    let retry = RetryLayer::new(Budget::new(10, 5)).attempts(3).pauses(SECOND, 10 * SECOND);
+    let retry = RetryLayer::new(Budget::new(10, 5))
+        .attempts(3)
+        .pauses(SECOND, 10 * SECOND);
     let mut service = retry.layer(service);
+
     mock.fail_next(2);
     assert_eq!(ask(&mut service, 7).await, Ok(7), "the third attempt succeeds");
     assert_eq!(mock.calls(), 3);
@@ -206,10 +240,12 @@ async fn retries_end_with_the_budget_and_at_an_open_circuit() {
     for _ in 0..90 {
         assert_eq!(ask(&mut service, 7).await, Err(CallError::Failed("refused")));
     }
+
     // The rest of the reserve, and one retry per ten calls.
     let retries = mock.calls() - 3 - 90;
     assert!((10..=12).contains(&retries), "{retries}");
     breaker.set_mode(Mode::ForcedOpen);
+
     let calls = mock.calls();
     assert!(matches!(ask(&mut service, 7).await, Err(CallError::Open(_))));
     assert_eq!(mock.calls(), calls);
@@ -230,7 +266,11 @@ fn server(breaker: CircuitBreaker<ManualClock>, status: Arc<AtomicU64>) -> Route
         let status = status.load(Ordering::SeqCst) as u16;
         Response::builder().status(status).body(Body::empty()).unwrap()
     };
-    Router::new().route("/", get(answer)).with_state(status).layer(CircuitBreakerLayer::http(breaker))
+
+    Router::new()
+        .route("/", get(answer))
+        .with_state(status)
+        .layer(CircuitBreakerLayer::http(breaker))
 }
 
 #[tokio::test]
@@ -238,11 +278,20 @@ async fn a_server_answers_503_with_when_to_come_back() {
     let (breaker, clock) = build(CircuitBreaker::builder().consecutive_failures(2));
     let status = Arc::new(AtomicU64::new(404));
     let mut server = server(breaker, Arc::clone(&status));
+
     let mut get = async || server.call(Request::new(Body::empty())).await.unwrap();
-    for (upstream, seen) in [(404, 404), (500, 500), (404, 404), (502, 502), (500, 500), (200, 503)] {
+    for (upstream, seen) in [
+        (404, 404),
+        (500, 500),
+        (404, 404),
+        (502, 502),
+        (500, 500),
+        (200, 503),
+    ] {
         status.store(upstream, Ordering::SeqCst);
         assert_eq!(get().await.status(), seen);
     }
+
     clock.advance(Duration::from_millis(500));
     assert_eq!(get().await.headers()["retry-after"], "30", "rounded up");
     clock.advance(30 * SECOND);
@@ -253,6 +302,7 @@ async fn a_server_answers_503_with_when_to_come_back() {
 async fn clients_judge_responses_and_retry_them() {
     #[derive(Clone)]
     struct Client(Arc<AtomicU64>);
+
     impl Service<u32> for Client {
         type Response = http::Response<()>;
         type Error = &'static str;
@@ -264,15 +314,22 @@ async fn clients_judge_responses_and_retry_them() {
 
         fn call(&mut self, status: u32) -> Self::Future {
             self.0.fetch_add(1, Ordering::SeqCst);
-            std::future::ready(Ok(http::Response::builder().status(status as u16).body(()).unwrap()))
+            std::future::ready(Ok(http::Response::builder()
+                .status(status as u16)
+                .body(())
+                .unwrap()))
         }
     }
+
     tokio::time::pause();
     let (breaker, _) = build(CircuitBreaker::builder().consecutive_failures(4));
     let client = Client(Arc::default());
-    let guarded = CircuitBreakerLayer::new(breaker).judged_by(ByStatus).layer(client.clone());
+    let guarded = CircuitBreakerLayer::new(breaker)
+        .judged_by(ByStatus)
+        .layer(client.clone());
     let retry = RetryLayer::new(Budget::default()).judged_by(MadeCalls(ByStatus));
     let mut service = retry.layer(guarded);
+
     assert_eq!(ask(&mut service, 404).await.unwrap().status(), 404);
     assert_eq!(client.0.load(Ordering::SeqCst), 1);
     assert_eq!(ask(&mut service, 503).await.unwrap().status(), 503);
@@ -286,12 +343,24 @@ async fn clients_judge_responses_and_retry_them() {
 async fn a_store_works_in_a_handler_and_in_a_task() {
     async fn look<S: Store>(store: &S) -> String {
         let rules = FleetRules::new(1, SECOND);
-        store.ask("payments", &rules, 1, Ask::Look).await.unwrap().state.to_string()
+        store
+            .ask("payments", &rules, 1, Ask::Look)
+            .await
+            .unwrap()
+            .state
+            .to_string()
     }
+
     let store: Arc<dyn DynStore> = Arc::new(Memory::new());
     let shared = Arc::clone(&store);
     let handler = async |Shared(store): Shared<Arc<dyn DynStore>>| look(&store).await;
     let mut server: Router = Router::new().route("/", get(handler)).with_state(store);
-    assert_eq!(server.call(Request::new(Body::empty())).await.unwrap().status(), 200);
-    assert_eq!(tokio::spawn(async move { look(&shared).await }).await.unwrap(), "closed");
+    assert_eq!(
+        server.call(Request::new(Body::empty())).await.unwrap().status(),
+        200
+    );
+    assert_eq!(
+        tokio::spawn(async move { look(&shared).await }).await.unwrap(),
+        "closed"
+    );
 }

@@ -9,14 +9,21 @@ use crate::{SECOND, build};
 #[test]
 fn a_panic_counts_as_configured() {
     for (outcome, state) in [(Outcome::Failure, State::Open), (Outcome::Ignored, State::Closed)] {
-        let rule = CircuitBreaker::builder().consecutive_failures(2).on_panic(outcome);
+        let rule = CircuitBreaker::builder()
+            .consecutive_failures(2)
+            .on_panic(outcome);
+
         // All other settings have no effect.
         let (breaker, _) = build(rule.on_drop(Dropped::Ignored));
         for _ in 0..2 {
             let shared = std::panic::AssertUnwindSafe(&breaker);
             let call = || -> Result<(), ()> { panic!("a bug behind the circuit") };
-            assert!(catch_unwind(|| shared.call(call)).is_err(), "a panic goes on to the caller");
+            assert!(
+                catch_unwind(|| shared.call(call)).is_err(),
+                "a panic goes on to the caller"
+            );
         }
+
         assert_eq!(breaker.state(), state);
     }
 }
@@ -40,9 +47,12 @@ fn a_dropped_call_counts_as_configured() {
         (Dropped::FailureIfSlow, second, State::Closed),
         (Dropped::FailureIfSlow, 2 * second, State::Open),
     ] {
-        let rule = CircuitBreaker::builder().slow_calls(second, 100).consecutive_failures(1);
+        let rule = CircuitBreaker::builder()
+            .slow_calls(second, 100)
+            .consecutive_failures(1);
         let (breaker, clock) = build(rule.on_drop(dropped));
         let permit = breaker.try_acquire().unwrap();
+
         clock.advance(takes);
         drop(permit);
         assert_eq!(breaker.state(), state, "{dropped:?} after {takes:?}");
@@ -51,13 +61,17 @@ fn a_dropped_call_counts_as_configured() {
 
 #[test]
 fn a_probe_that_was_called_off_gives_its_place_back() {
-    let rule = CircuitBreaker::builder().consecutive_failures(1).on_drop(Dropped::Ignored);
+    let rule = CircuitBreaker::builder()
+        .consecutive_failures(1)
+        .on_drop(Dropped::Ignored);
     let (breaker, clock) = build(rule);
     breaker.try_acquire().unwrap().failure();
     clock.advance(30 * SECOND);
+
     for _ in 0..10 {
         drop(breaker.try_acquire().unwrap());
     }
+
     assert_eq!(breaker.state(), State::HalfOpen);
     breaker.try_acquire().unwrap().success();
     assert_eq!(breaker.state(), State::Closed);

@@ -1,4 +1,5 @@
-//! Compares the script on a server with the in-memory rule. The Redis user has only the documented permissions.
+//! Compares the script on a server with the in-memory rule. The Redis user has only the documented
+//! permissions.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ pub(crate) fn trials() -> Trials {
             compare(*seed, redis, &testkit::unique("fleet")).await
         })
     };
+
     Suite::new(vec![1, 2, 3], |seed| match seed {
         1 => "the_script_answers_as_the_rule_does_1",
         2 => "the_script_answers_as_the_rule_does_2",
@@ -29,8 +31,11 @@ pub(crate) fn trials() -> Trials {
     .on_own_redis(|| {
         Setup::asynchronous(async |seed: &u64, program| {
             let server = RedisServer::builder(program).start()?;
-            let words: Vec<_> =
-                ["ACL", "SETUSER", "app"].into_iter().chain(RIGHTS.split_whitespace()).collect();
+            let words: Vec<_> = ["ACL", "SETUSER", "app"]
+                .into_iter()
+                .chain(RIGHTS.split_whitespace())
+                .collect();
+
             server.ask(&words)?;
             let url = format!("redis://app:secret@{}", server.addr());
             let redis = Redis::connect(&Config::parse(&url)?.request_timeout(PATIENCE)).await?;
@@ -43,19 +48,28 @@ pub(crate) fn trials() -> Trials {
 /// Sends the same requests to both, at the same times.
 async fn compare(seed: u64, redis: Redis, name: &str) -> Result<(), Failed> {
     let clock = ManualClock::at(Time::from_nanos(1_700_000_000_000_000_000));
-    let (memory, redis) =
-        (Memory::with_clock(clock.clone()), RedisStore::with_clock(redis, name, clock.clone())?);
+    let memory = Memory::with_clock(clock.clone());
+    let redis = RedisStore::with_clock(redis, name, clock.clone())?;
     let mut random = SplitMix64(seed);
     let interval = Duration::from_secs(1 + random.below(10));
     let rules = FleetRules::new(1 + random.below(3) as u32, interval)
         .remember(interval * random.of(&[1, 3]))
         .open_at_most(interval * random.of(&[1, 2, 9]))
         .probes(1 + random.below(3) as u32, interval / 2);
+
     let mut opened = 0;
     for step in 0..STEPS {
         clock.advance(interval * random.below(12) as u32 / 10);
-        let (process, choice) = (random.below(4), random.below(10));
-        let outcome = random.of(&[Outcome::Success, Outcome::Success, Outcome::Failure, Outcome::Ignored]);
+        let process = random.below(4);
+        let choice = random.below(10);
+
+        let outcome = random.of(&[
+            Outcome::Success,
+            Outcome::Success,
+            Outcome::Failure,
+            Outcome::Ignored,
+        ]);
+
         // Each has its own epochs, because they delete circuits at different times.
         let ask = |epoch| match choice {
             0..3 => Ask::Open { epoch },
@@ -63,11 +77,13 @@ async fn compare(seed: u64, redis: Redis, name: &str) -> Result<(), Failed> {
             6..9 => Ask::Ended { epoch, outcome },
             _ => Ask::Look,
         };
+
         let model = answer(&memory, &rules, process, ask).await?;
         let found = answer(&redis, &rules, process, ask).await?;
         assert_eq!(found, model, "seed {seed}, step {step}: {:?}, {rules:?}", ask(0));
         opened += u32::from(model.0 == State::Open);
     }
+
     assert!(opened > 100, "the circuit was open {opened} times");
     Ok(())
 }
@@ -86,6 +102,12 @@ async fn answer(
         // The circuit was deleted between the two requests.
         answer = store.ask("payments", rules, process, ask(answer.epoch)).await?;
     }
-    let Answer { state, is_probe, rest, .. } = answer;
+
+    let Answer {
+        state,
+        is_probe,
+        rest,
+        ..
+    } = answer;
     Ok((state, is_probe, rest))
 }

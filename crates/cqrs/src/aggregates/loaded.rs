@@ -20,21 +20,30 @@ pub(super) struct LoadedState<A> {
 }
 
 impl<A: Aggregate> LoadedState<A> {
-    /// Applies the next events of the stream. After an error, the state is empty, and is rebuilt from all events the next time.
+    /// Applies the next events of the stream. After an error, the state is empty, and is rebuilt from all
+    /// events the next time.
     pub(super) fn read(&mut self, batch: &Batch) -> Result<()> {
         let Some(last) = batch.last() else { return Ok(()) };
         let mut state = mem::take(&mut self.state);
         self.at = Appended::default();
+
         for event in batch.iter() {
             let corrupt = |why: &dyn Display| {
                 Error::new(ErrorKind::Corrupt, "event", "read", format!("{event:?}: {why}"))
             };
-            let decoded = event.decode::<A::Event>().map_err(|error| corrupt(&error).with_source(error))?;
+
+            let decoded = event
+                .decode::<A::Event>()
+                .map_err(|error| corrupt(&error).with_source(error))?;
             catch_unwind(AssertUnwindSafe(|| state.apply(&decoded)))
                 .map_err(|_| corrupt(&"the aggregate panicked when it was applied"))?;
         }
+
         self.state = state;
-        self.at = Appended { version: last.version(), position: last.position() };
+        self.at = Appended {
+            version: last.version(),
+            position: last.position(),
+        };
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! Executes commands on a store that answers without waiting: decides and appends under the lock of the state.
+//! Executes commands on a store that answers without waiting: decides and appends under the lock of the
+//! state.
 
 use std::{
     pin::pin,
@@ -21,7 +22,9 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         let hash = key_hash::<A>(key);
         let mut shard = self.states.lock(hash);
         let (entry, new) = self.states.entry(&mut shard, hash, key)?;
-        let (stream, loaded) = (&entry.stream, &mut entry.loaded);
+        let stream = &entry.stream;
+        let loaded = &mut entry.loaded;
+
         for _ in 0..=self.retries {
             let decided = loaded.state.handle(command);
             if let Ok(events) = &decided
@@ -29,18 +32,24 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             {
                 new.clear();
                 new.add_command(events, id, metadata)?;
-                // Applied before the append: an event that the state cannot apply would break every later command.
+
+                // Applied before the append: an event that the state cannot apply would break every later
+                // command.
                 let mut state = loaded.state.clone();
                 events.iter().for_each(|event| state.apply(event));
+
                 match at_once(self.store.append(stream, loaded.at.version, new)) {
                     Some(Ok(appended)) => {
                         let before = loaded.at.version;
-                        (loaded.state, loaded.at) = (state, appended);
+                        loaded.state = state;
+                        loaded.at = appended;
+
                         if let Some(snapshots) = &self.snapshots
                             && snapshots.is_due(before, appended.version)
                         {
                             at_once(snapshots.save(stream, loaded));
                         }
+
                         return decided
                             .map(|events| Done::new(events, appended))
                             .map_err(CommandError::Refused);
@@ -50,9 +59,11 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                     Some(Err(AppendError::Conflict { .. })) => {}
                     None => return Err(self.not_at_once().into()),
                 }
+
                 at_once(self.load(stream, loaded)).ok_or_else(|| self.not_at_once())??;
                 continue;
             }
+
             // Nothing was written, so only a read can show whether the state is current.
             if let Some(id) = id
                 && let Some(first) =
@@ -60,10 +71,14 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             {
                 return Ok(Done::repeated(first));
             }
+
             if !at_once(self.load(stream, loaded)).ok_or_else(|| self.not_at_once())?? {
-                return decided.map(|events| Done::new(events, loaded.at)).map_err(CommandError::Refused);
+                return decided
+                    .map(|events| Done::new(events, loaded.at))
+                    .map_err(CommandError::Refused);
             }
         }
+
         Err(self.too_many_conflicts().into())
     }
 

@@ -23,8 +23,17 @@ impl<A: Aggregate> Snapshots<A> {
     where
         A: Snapshot,
     {
-        let (schema, encode, decode) = (A::SCHEMA, A::encode_state, A::decode_state);
-        Self { registers, every: every.max(1), schema, encode, decode }
+        let schema = A::SCHEMA;
+        let encode = A::encode_state;
+        let decode = A::decode_state;
+
+        Self {
+            registers,
+            every: every.max(1),
+            schema,
+            encode,
+            decode,
+        }
     }
 
     /// Returns whether the append passed a multiple of the interval.
@@ -34,9 +43,16 @@ impl<A: Aggregate> Snapshots<A> {
 
     /// Loads the snapshot of a stream, if there is a valid one.
     pub(super) async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) {
-        let Ok(Some(register)) = self.registers.load(&name(stream)).await else { return };
+        let Ok(Some(register)) = self.registers.load(&name(stream)).await else {
+            return;
+        };
+
         if let Some((state, at)) = self.read(&register.value) {
-            *loaded = LoadedState { state, at, revision: register.revision };
+            *loaded = LoadedState {
+                state,
+                at,
+                revision: register.revision,
+            };
         } else {
             loaded.revision = register.revision;
         }
@@ -50,9 +66,11 @@ impl<A: Aggregate> Snapshots<A> {
         value.extend(version.to_le_bytes());
         value.extend(position.shard.to_le_bytes());
         value.extend(position.number.to_le_bytes());
+
         if (self.encode)(&loaded.state, &mut value).is_err() {
             return;
         }
+
         let name = name(stream);
         match self.registers.save(&name, loaded.revision, value).await {
             Ok(revision) => loaded.revision = revision,
@@ -67,12 +85,21 @@ impl<A: Aggregate> Snapshots<A> {
     }
 
     fn read(&self, value: &[u8]) -> Option<(A, Appended)> {
-        let value = value.strip_prefix(&[FORMAT])?.strip_prefix(&self.schema.to_le_bytes())?;
+        let value = value
+            .strip_prefix(&[FORMAT])?
+            .strip_prefix(&self.schema.to_le_bytes())?;
         let (version, value) = value.split_first_chunk()?;
         let (shard, value) = value.split_first_chunk()?;
         let (number, value) = value.split_first_chunk()?;
-        let position = Position { shard: u32::from_le_bytes(*shard), number: u64::from_le_bytes(*number) };
-        let at = Appended { version: u64::from_le_bytes(*version), position };
+        let position = Position {
+            shard: u32::from_le_bytes(*shard),
+            number: u64::from_le_bytes(*number),
+        };
+
+        let at = Appended {
+            version: u64::from_le_bytes(*version),
+            position,
+        };
         Some(((self.decode)(value).ok()?, at))
     }
 }

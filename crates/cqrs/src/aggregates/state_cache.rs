@@ -29,8 +29,12 @@ pub(super) struct Shard<A: Aggregate> {
 pub(super) struct Entry<A: Aggregate> {
     pub(super) stream: StreamId,
     pub(super) loaded: LoadedState<A>,
-    /// Commands that wait for the task of this aggregate, which then holds the state; `None` if there is no task.
-    #[expect(clippy::box_collection, reason = "most entries have none, and all are smaller")]
+    /// Commands that wait for the task of this aggregate, which then holds the state; `None` if there is no
+    /// task.
+    #[expect(
+        clippy::box_collection,
+        reason = "most entries have none, and all are smaller"
+    )]
     pub(super) waiting: Option<Box<VecDeque<QueuedCommand<A>>>>,
     /// Whether the entry was used since the last time that entries were removed.
     is_used: bool,
@@ -38,8 +42,17 @@ pub(super) struct Entry<A: Aggregate> {
 
 impl<A: Aggregate> StateCache<A> {
     pub(super) fn new(capacity: usize) -> Self {
-        let shard = || Mutex::new(Shard { table: HashTable::new(), events: NewEvents::new() });
-        Self { shards: (0..SHARDS).map(|_| shard()).collect(), most: (capacity / SHARDS).max(1) }
+        let shard = || {
+            Mutex::new(Shard {
+                table: HashTable::new(),
+                events: NewEvents::new(),
+            })
+        };
+
+        Self {
+            shards: (0..SHARDS).map(|_| shard()).collect(),
+            most: (capacity / SHARDS).max(1),
+        }
     }
 
     pub(super) fn lock(&self, hash: u64) -> MutexGuard<'_, Shard<A>> {
@@ -64,14 +77,25 @@ impl<A: Aggregate> StateCache<A> {
         if table.len() >= self.most && table.find(hash, |entry| entry.is_of(hash, key)).is_none() {
             make_room(table, self.most);
         }
+
         let entry = match table.entry(hash, |entry| entry.is_of(hash, key), |entry| entry.stream.hash()) {
             hash_table::Entry::Occupied(entry) => entry.into_mut(),
             hash_table::Entry::Vacant(place) => {
                 let stream = StreamId::new(A::CATEGORY, key)?;
-                let (loaded, waiting) = (LoadedState::default(), None);
-                place.insert(Box::new(Entry { stream, loaded, waiting, is_used: true })).into_mut()
+                let loaded = LoadedState::default();
+                let waiting = None;
+
+                place
+                    .insert(Box::new(Entry {
+                        stream,
+                        loaded,
+                        waiting,
+                        is_used: true,
+                    }))
+                    .into_mut()
             }
         };
+
         entry.is_used = true;
         Ok((entry, events))
     }
@@ -79,7 +103,9 @@ impl<A: Aggregate> StateCache<A> {
 
 impl<A: Aggregate> Shard<A> {
     pub(super) fn find(&mut self, stream: &StreamId) -> Option<&mut Entry<A>> {
-        self.table.find_mut(stream.hash(), |entry| entry.stream == *stream).map(AsMut::as_mut)
+        self.table
+            .find_mut(stream.hash(), |entry| entry.stream == *stream)
+            .map(AsMut::as_mut)
     }
 }
 
@@ -94,10 +120,11 @@ pub(super) fn key_hash<A: Aggregate>(key: &str) -> u64 {
     hash(A::CATEGORY, key)
 }
 
-/// Removes the entries that were not used since the last call, and every second one if that is not enough. Keeps those with a
-/// task.
+/// Removes the entries that were not used since the last call, and every second one if that is not enough.
+/// Keeps those with a task.
 fn make_room<A: Aggregate>(table: &mut HashTable<Box<Entry<A>>>, most: usize) {
     table.retain(|entry| std::mem::take(&mut entry.is_used) || entry.waiting.is_some());
+
     if table.len() > most - most / 8 {
         let mut stays = false;
         table.retain(|entry| {

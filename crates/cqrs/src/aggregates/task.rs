@@ -1,5 +1,5 @@
-//! Executes commands on a store that takes time to answer. Commands that arrive during an append are decided and appended
-//! together in the next one.
+//! Executes commands on a store that takes time to answer. Commands that arrive during an append are decided
+//! and appended together in the next one.
 
 use std::{
     collections::VecDeque,
@@ -44,7 +44,11 @@ struct AggregateTask<A: Aggregate, S: EventStore + 'static> {
 }
 
 /// A command, its decision, and the number of events in the round up to and including its own.
-type Decided<A> = (QueuedCommand<A>, Result<Vec<<A as Aggregate>::Event>, <A as Aggregate>::Error>, usize);
+type Decided<A> = (
+    QueuedCommand<A>,
+    Result<Vec<<A as Aggregate>::Event>, <A as Aggregate>::Error>,
+    usize,
+);
 
 /// Commands that were decided one after the other, starting from the loaded state.
 struct Round<A: Aggregate> {
@@ -67,9 +71,16 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
         metadata: Option<Arc<[u8]>>,
     ) -> Result<oneshot::Receiver<thread::Result<Answer<A>>>> {
         let (answer, answered) = oneshot::channel();
-        let job = QueuedCommand { command, id, metadata, answer };
+        let job = QueuedCommand {
+            command,
+            id,
+            metadata,
+            answer,
+        };
+
         let hash = key_hash::<A>(key);
         let mut shard = self.states.lock(hash);
+
         let (entry, _) = self.states.entry(&mut shard, hash, key)?;
         match &mut entry.waiting {
             Some(waiting) if waiting.len() >= MOST_WAITING => {
@@ -79,11 +90,19 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
             Some(waiting) => waiting.push_back(job),
             None => {
                 entry.waiting = Some(Box::new(VecDeque::from([job])));
-                let (stream, loaded) = (entry.stream.clone(), mem::take(&mut entry.loaded));
-                let flight = AggregateTask { inner: Arc::clone(self), stream, loaded, has_ended: false };
+                let stream = entry.stream.clone();
+                let loaded = mem::take(&mut entry.loaded);
+
+                let flight = AggregateTask {
+                    inner: Arc::clone(self),
+                    stream,
+                    loaded,
+                    has_ended: false,
+                };
                 tokio::spawn(flight.run());
             }
         }
+
         Ok(answered)
     }
 }
@@ -95,10 +114,12 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         }
     }
 
-    /// Takes the commands that have arrived meanwhile. If there are none, returns the state to the map and ends.
+    /// Takes the commands that have arrived meanwhile. If there are none, returns the state to the map and
+    /// ends.
     fn next(&mut self) -> Option<Vec<QueuedCommand<A>>> {
         let mut shard = self.inner.states.lock(self.stream.hash());
         let entry = shard.find(&self.stream)?;
+
         let waiting = entry.waiting.as_mut()?;
         if waiting.is_empty() {
             entry.waiting = None;
@@ -106,6 +127,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
             self.has_ended = true;
             return None;
         }
+
         let count = waiting.len().min(MOST_AT_ONCE);
         Some(waiting.drain(..count).collect())
     }
@@ -116,29 +138,37 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         {
             return fail(jobs, &error);
         }
-        let (mut tries, mut backoff) = (0, BACKOFF);
+
+        let mut tries = 0;
+        let mut backoff = BACKOFF;
         while !jobs.is_empty() {
             let mut round = self.decide(jobs);
             if round.decided.is_empty() {
                 return;
             }
+
             let result = if round.events.is_empty() {
                 Ok(None)
             } else {
                 self.append(&mut round.events).await.map(Some)
             };
+
             match result {
                 Ok(Some(appended)) => {
                     let before = self.loaded.at.version;
                     if let Some(state) = round.state.take() {
-                        (self.loaded.state, self.loaded.at) = (state, appended);
+                        self.loaded.state = state;
+                        self.loaded.at = appended;
                     }
+
                     jobs = self.answer(round, before, appended).await;
+
                     if let Some(snapshots) = &self.inner.snapshots
                         && snapshots.is_due(before, appended.version)
                     {
                         snapshots.save(&self.stream, &mut self.loaded).await;
                     }
+
                     continue;
                 }
                 // Nothing was written, so only a read can show whether the state is current.
@@ -166,10 +196,12 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 }
                 Err(AppendError::Failed(error)) => return fail(round.undecided(), &error),
             }
+
             tries += 1;
             if tries > self.inner.retries {
                 return fail(jobs, &self.inner.too_many_conflicts());
             }
+
             if tries > 2 {
                 sleep(backoff.pause()).await;
             }
@@ -178,17 +210,24 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
 
     /// Decides the commands one after the other. Each sees the events of those before it.
     fn decide(&self, jobs: Vec<QueuedCommand<A>>) -> Round<A> {
-        let mut round =
-            Round { decided: Vec::new(), events: NewEvents::new(), state: None, later: Vec::new() };
+        let mut round = Round {
+            decided: Vec::new(),
+            events: NewEvents::new(),
+            state: None,
+            later: Vec::new(),
+        };
+
         for job in jobs {
             if job.answer.is_closed() {
                 // The caller has dropped the future, and the command has not begun.
                 continue;
             }
+
             if job.id.is_some() && round.decided.iter().any(|(other, ..)| other.id == job.id) {
                 round.later.push(job);
                 continue;
             }
+
             let state = round.state.as_ref().unwrap_or(&self.loaded.state);
             match catch_unwind(AssertUnwindSafe(|| state.handle(&job.command))) {
                 Err(panic) => _ = job.answer.send(Err(panic)),
@@ -198,6 +237,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                         events.iter().for_each(|event| state.apply(event));
                     }));
                     let metadata = job.metadata.as_deref().unwrap_or_default();
+
                     // Events that the state cannot apply are not stored.
                     match applied.map(|()| round.events.add_command(&events, job.id, metadata)) {
                         Ok(Ok(())) => {
@@ -207,31 +247,42 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                         Ok(Err(error)) => job.answer(Err(error.into())),
                         Err(panic) => _ = job.answer.send(Err(panic)),
                     }
+
                     round.state = self.state_after(&round.decided);
                 }
                 Ok(quiet) => round.decided.push((job, quiet, round.events.len())),
             }
         }
+
         round
     }
 
     /// The state after the decided commands; `None` if they have no events.
     fn state_after(&self, decided: &[Decided<A>]) -> Option<A> {
-        let mut events =
-            decided.iter().filter_map(|(_, events, _)| events.as_ref().ok()).flatten().peekable();
+        let mut events = decided
+            .iter()
+            .filter_map(|(_, events, _)| events.as_ref().ok())
+            .flatten()
+            .peekable();
+
         events.peek()?;
         let mut state = self.loaded.state.clone();
         events.for_each(|event| state.apply(event));
         Some(state)
     }
 
-    /// Answers the decided commands. The state was current at the version `before`. Returns the commands for the next round.
+    /// Answers the decided commands. The state was current at the version `before`. Returns the commands for
+    /// the next round.
     async fn answer(&self, round: Round<A>, before: u64, last: Appended) -> Vec<QueuedCommand<A>> {
         for (job, decided, count) in round.decided {
             let answer = match (decided, job.id) {
-                (Ok(events), _) if !events.is_empty() => {
-                    Ok(Done::new(events, Appended { version: before + count as u64, ..last }))
-                }
+                (Ok(events), _) if !events.is_empty() => Ok(Done::new(
+                    events,
+                    Appended {
+                        version: before + count as u64,
+                        ..last
+                    },
+                )),
                 (quiet, None) => self.quiet(quiet, before, count, last),
                 (quiet, Some(id)) => match self.inner.store.find(&self.stream, id).await {
                     Ok(Some(first)) => Ok(Done::repeated(first)),
@@ -239,8 +290,10 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                     Err(error) => Err(error.into()),
                 },
             };
+
             job.answer(answer);
         }
+
         round.later
     }
 
@@ -251,16 +304,24 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         count: usize,
         last: Appended,
     ) -> Answer<A> {
-        let at = Appended { version: before + count as u64, ..last };
-        quiet.map(|events| Done::new(events, at)).map_err(CommandError::Refused)
+        let at = Appended {
+            version: before + count as u64,
+            ..last
+        };
+        quiet
+            .map(|events| Done::new(events, at))
+            .map_err(CommandError::Refused)
     }
 
     /// Appends the events. If the outcome is unknown, repeats the append until it is known.
     async fn append(&self, events: &mut NewEvents) -> Result<Appended, AppendError> {
         let store = &self.inner.store;
         let expected = self.loaded.at.version;
-        let (id, end) = (events.sign(), expected + events.len() as u64);
-        let (mut in_doubt, mut backoff) = (false, BACKOFF);
+        let id = events.sign();
+        let end = expected + events.len() as u64;
+        let mut in_doubt = false;
+
+        let mut backoff = BACKOFF;
         for look in 0.. {
             let error = match store.append(&self.stream, expected, events).await {
                 Err(AppendError::Failed(error)) if in_doubt || error.retry() == Retry::Ambiguous => error,
@@ -272,12 +333,14 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 },
                 settled => return settled,
             };
+
             in_doubt = true;
             if look == LOOKS || error.kind() == ErrorKind::Closed {
                 return Err(error.with_retry(Retry::Ambiguous).into());
             }
             sleep(backoff.pause()).await;
         }
+
         unreachable!("the loop has no end")
     }
 
@@ -292,6 +355,7 @@ impl<A: Aggregate, S: EventStore + 'static> Drop for AggregateTask<A, S> {
         if self.has_ended {
             return;
         }
+
         let waiting = self
             .inner
             .states
@@ -312,7 +376,11 @@ impl<A: Aggregate> QueuedCommand<A> {
 impl<A: Aggregate> Round<A> {
     /// Returns all commands of the round, to be decided again.
     fn undecided(self) -> Vec<QueuedCommand<A>> {
-        self.decided.into_iter().map(|(job, ..)| job).chain(self.later).collect()
+        self.decided
+            .into_iter()
+            .map(|(job, ..)| job)
+            .chain(self.later)
+            .collect()
     }
 }
 

@@ -23,8 +23,12 @@ async fn what_is_appended_is_read_as_it_was(f: Fixture) {
     f.append("a", 0, &all).await;
     let batch = done(f.store.read(&id("a"), 0, 100).await);
     assert_eq!(texts(&batch), all);
+
     for event in batch.iter() {
-        assert_eq!((event.category(), event.key(), event.stream()), ("case", "a", "case-a"));
+        assert_eq!(
+            (event.category(), event.key(), event.stream()),
+            ("case", "a", "case-a")
+        );
         assert_eq!((event.kind().name(), event.kind().version()), ("text", 1));
     }
 }
@@ -33,16 +37,25 @@ async fn versions_count_from_one(f: Fixture) {
     assert_eq!(f.append("a", 0, &["1"]).await.version, 1);
     assert_eq!(f.append("a", 1, &["2", "3"]).await.version, 3);
     assert_eq!(f.append("b", 0, &["1"]).await.version, 1);
+
     let batch = done(f.store.read(&id("a"), 0, 100).await);
-    assert_eq!(batch.iter().map(|event| event.version()).collect::<Vec<_>>(), [1, 2, 3]);
+    assert_eq!(
+        batch.iter().map(|event| event.version()).collect::<Vec<_>>(),
+        [1, 2, 3]
+    );
 }
 
 async fn another_version_than_expected_changes_nothing(f: Fixture) {
     assert_eq!(conflict(f.store.append(&id("a"), 1, &new(&["x"], None)).await), 0);
     f.append("a", 0, &["1", "2"]).await;
+
     for expected in [0, 1, 3, u64::MAX >> 11] {
-        assert_eq!(conflict(f.store.append(&id("a"), expected, &new(&["x", "y"], None)).await), 2);
+        assert_eq!(
+            conflict(f.store.append(&id("a"), expected, &new(&["x", "y"], None)).await),
+            2
+        );
     }
+
     assert_eq!(f.texts("a").await, ["1", "2"]);
     assert_eq!(f.append("a", 2, &["3"]).await.version, 3);
     assert_eq!(f.logs().await.concat().len(), 3);
@@ -53,6 +66,7 @@ async fn both_handles_know_the_version(f: Fixture) {
         let store = if version % 2 == 0 { &f.store } else { &f.other };
         done(store.append(&id("a"), version, &new(&["x"], None)).await);
     }
+
     for store in [&f.store, &f.other] {
         assert_eq!(conflict(store.append(&id("a"), 5, &new(&["x"], None)).await), 6);
     }
@@ -61,6 +75,7 @@ async fn both_handles_know_the_version(f: Fixture) {
 async fn nothing_appended_changes_nothing(f: Fixture) {
     let none = NewEvents::new();
     assert_eq!(done(f.store.append(&id("a"), 0, &none).await).version, 0);
+
     let last = f.append("a", 0, &["1", "2"]).await;
     assert_eq!(done(f.store.append(&id("a"), 2, &none).await), last);
     assert_eq!(conflict(f.store.append(&id("a"), 1, &none).await), 2);
@@ -71,9 +86,17 @@ async fn nothing_appended_changes_nothing(f: Fixture) {
 async fn an_event_stands_where_the_append_said(f: Fixture) {
     for (stream, texts) in [("a", ["1", "2"]), ("b", ["3", "4"]), ("c", ["5", "6"])] {
         let at = f.append(stream, 0, &texts).await;
-        let batch = done(f.store.read_shard(at.position.shard, at.position.number - 1, 1).await);
+        let batch = done(
+            f.store
+                .read_shard(at.position.shard, at.position.number - 1, 1)
+                .await,
+        );
+
         let event = batch.last().expect("there is an event at the position");
-        assert_eq!((event.position(), event.version(), event.key()), (at.position, at.version, stream));
+        assert_eq!(
+            (event.position(), event.version(), event.key()),
+            (at.position, at.version, stream)
+        );
         assert_eq!(done(event.decode::<Text>()).0, texts[1]);
     }
 }
@@ -84,16 +107,31 @@ async fn large_events_are_kept(f: Fixture) {
     let first = done(f.store.read(&id("a"), 0, 100).await);
     assert_eq!(texts(&first)[0].len(), NewEvents::MOST_BYTES);
     assert_eq!(f.texts("a").await[1], "small");
+
     let too_large = [Text(format!("{most}x"))];
     assert!(NewEvents::new().add(&too_large, None).is_err());
 }
 
 async fn names_of_streams_are_text(f: Fixture) {
     let long = "n".repeat(400);
-    let names = ["a", "A", "a ", "a-b", "a'; --", "\u{e4}", "a\u{308}", "%", "a*", &long, &long[1..]];
+    let names = [
+        "a",
+        "A",
+        "a ",
+        "a-b",
+        "a'; --",
+        "\u{e4}",
+        "a\u{308}",
+        "%",
+        "a*",
+        &long,
+        &long[1..],
+    ];
+
     for name in names {
         f.append(name, 0, &[name]).await;
     }
+
     for name in names {
         assert_eq!(f.texts(name).await, [name]);
     }
@@ -101,23 +139,37 @@ async fn names_of_streams_are_text(f: Fixture) {
 
 async fn a_long_stream_is_read_in_parts(f: Fixture) {
     const EVENTS: u64 = 2_500;
+
     let all: Vec<String> = (1..=EVENTS).map(|n| n.to_string()).collect();
     for (at, part) in (0..).step_by(500).zip(all.chunks(500)) {
         let part: Vec<&str> = part.iter().map(String::as_str).collect();
         f.append("a", at, &part).await;
         f.append("b", at / 500, &["between"]).await;
     }
+
     for limit in [1, 7, 1_000, 5_000] {
         // Versions around those at which a backend may keep marks.
         for after in [0, 1, 1_023, 1_024, 1_025, 2_047, 2_048, EVENTS - 1] {
             let batch = done(f.store.read(&id("a"), after, limit).await);
             let count = EVENTS.min(after + limit as u64) - after;
-            assert!((1..=count).contains(&(batch.len() as u64)), "{limit} after {after}: {}", batch.len());
+
+            assert!(
+                (1..=count).contains(&(batch.len() as u64)),
+                "{limit} after {after}: {}",
+                batch.len()
+            );
+
             let expected = &all[after as usize..after as usize + batch.len()];
             assert_eq!(texts(&batch), expected, "{limit} after {after}");
-            assert_eq!(batch.is_end(), after + batch.len() as u64 == EVENTS, "{limit} after {after}");
+
+            assert_eq!(
+                batch.is_end(),
+                after + batch.len() as u64 == EVENTS,
+                "{limit} after {after}"
+            );
         }
     }
+
     let beyond = done(f.store.read(&id("a"), EVENTS, 10).await);
     assert!(beyond.is_empty() && beyond.is_end());
 }

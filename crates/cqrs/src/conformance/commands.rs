@@ -42,10 +42,15 @@ async fn a_repeated_command_gets_its_first_answer(f: Fixture) {
     let command = CommandId(7);
     let events = new(&["1", "2"], Some(command));
     let first = done(f.store.append(&id("a"), 0, &events).await);
+
     // The expected version does not matter.
     for expected in [0, 2, 9] {
-        assert_eq!(repeated(f.store.append(&id("a"), expected, &events).await), (command, first));
+        assert_eq!(
+            repeated(f.store.append(&id("a"), expected, &events).await),
+            (command, first)
+        );
     }
+
     assert_eq!(f.texts("a").await, ["1", "2"]);
     assert_eq!(done(f.store.find(&id("a"), command).await), Some(first));
 }
@@ -56,9 +61,14 @@ async fn a_command_is_known_after_others(f: Fixture) {
         let events = new(&["x"], Some(CommandId(u128::MAX - n)));
         firsts.push(done(f.store.append(&id("a"), firsts.len() as u64, &events).await));
     }
+
     for (n, first) in (0..).zip(firsts) {
-        assert_eq!(done(f.store.find(&id("a"), CommandId(u128::MAX - n)).await), Some(first));
+        assert_eq!(
+            done(f.store.find(&id("a"), CommandId(u128::MAX - n)).await),
+            Some(first)
+        );
     }
+
     assert_eq!(done(f.store.find(&id("a"), CommandId(0)).await), None);
 }
 
@@ -74,6 +84,7 @@ async fn commands_of_one_append_are_told_apart(f: Fixture) {
     done(events.add(&[Text("3".to_owned())], None));
     done(events.add(&[Text("4".to_owned())], Some(CommandId(2))));
     assert!(events.add(&[Text("5".to_owned())], Some(CommandId(1))).is_err());
+
     let last = done(f.store.append(&id("a"), 0, &events).await);
     let one = done(f.store.find(&id("a"), CommandId(1)).await).expect("the first command is known");
     let two = done(f.store.find(&id("a"), CommandId(2)).await).expect("the second command is known");
@@ -82,10 +93,18 @@ async fn commands_of_one_append_are_told_apart(f: Fixture) {
 }
 
 async fn one_repeated_command_keeps_the_whole_append_out(f: Fixture) {
-    done(f.store.append(&id("a"), 0, &new(&["1"], Some(CommandId(1)))).await);
+    done(
+        f.store
+            .append(&id("a"), 0, &new(&["1"], Some(CommandId(1))))
+            .await,
+    );
+
     let mut events = new(&["2"], Some(CommandId(2)));
     done(events.add(&[Text("3".to_owned())], Some(CommandId(1))));
-    assert_eq!(repeated(f.store.append(&id("a"), 1, &events).await).0, CommandId(1));
+    assert_eq!(
+        repeated(f.store.append(&id("a"), 1, &events).await).0,
+        CommandId(1)
+    );
     assert_eq!(f.texts("a").await, ["1"]);
     assert_eq!(done(f.store.find(&id("a"), CommandId(2)).await), None);
 }
@@ -110,21 +129,30 @@ async fn events_that_a_state_cannot_take_are_not_stored(f: Fixture) {
         let all = all.clone();
         tokio::spawn(async move { all.execute("a", text).await.map(|done| done.version) })
     };
+
     // The second command is sent together with valid ones, which succeed.
     let said = [say("1"), say("too long"), say("2")];
     let mut versions = Vec::new();
     for said in said {
-        versions.push(said.await.map_or(0, |version| version.unwrap_or_else(|_| panic!("it was refused"))));
+        versions.push(
+            said.await
+                .map_or(0, |version| version.unwrap_or_else(|_| panic!("it was refused"))),
+        );
     }
+
     versions.sort_unstable();
     assert_eq!(versions, [0, 1, 2]);
     assert!(say("3").await.is_ok_and(|version| matches!(version, Ok(3))));
     assert_eq!(done(all.current("a").await).state.0.len(), 3);
+
     // An event that cannot be applied causes an error that names it, not a panic.
     f.append("b", 0, &["1", "too long"]).await;
     let other = Aggregates::<BoundedText, Arc<_>>::new(&f.other);
+
     for _ in 0..2 {
-        let Err(CommandError::Failed(error)) = other.execute("b", "2").await else { panic!("it was done") };
+        let Err(CommandError::Failed(error)) = other.execute("b", "2").await else {
+            panic!("it was done")
+        };
         assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
         assert!(error.to_string().contains("case-b"), "{error}");
     }

@@ -36,16 +36,23 @@ async fn a_shard_has_its_events_in_order_and_without_gaps(f: Fixture) {
             f.append(&stream.to_string(), round * 2, &["x", "y"]).await;
         }
     }
+
     let logs = f.logs().await;
     assert_eq!(logs.iter().map(Vec::len).sum::<usize>(), 400);
+
     let mut versions = HashMap::new();
     for log in &logs {
-        assert!((1..).zip(log).all(|(number, event)| event.0 == number), "positions have gaps");
+        assert!(
+            (1..).zip(log).all(|(number, event)| event.0 == number),
+            "positions have gaps"
+        );
+
         for (_, stream, version) in log {
             let last = versions.insert(stream.clone(), *version).unwrap_or(0);
             assert_eq!(*version, last + 1, "{stream} is out of order");
         }
     }
+
     assert_eq!(versions.len(), 20);
 }
 
@@ -53,26 +60,49 @@ async fn a_log_is_read_in_parts(f: Fixture) {
     for version in 0..300 {
         f.append("a", version * 10, &["x"; 10]).await;
     }
+
     let at = f.append("a", 3_000, &["last"]).await.position;
-    for (after, limit) in [(0, 1), (0, 10_000), (1_000, 100), (1_023, 2), (1_024, 5), (2_999, 9), (3_000, 9)]
-    {
+    for (after, limit) in [
+        (0, 1),
+        (0, 10_000),
+        (1_000, 100),
+        (1_023, 2),
+        (1_024, 5),
+        (2_999, 9),
+        (3_000, 9),
+    ] {
         let batch = done(f.store.read_shard(at.shard, after, limit).await);
         let left = at.number - after;
-        assert!((1..=left.min(limit as u64)).contains(&(batch.len() as u64)), "{limit} after {after}");
+        assert!(
+            (1..=left.min(limit as u64)).contains(&(batch.len() as u64)),
+            "{limit} after {after}"
+        );
+
         let numbers = batch.iter().map(|event| event.position().number);
-        assert!(numbers.eq(after + 1..=after + batch.len() as u64), "{limit} after {after}");
-        assert_eq!(batch.is_end(), batch.len() as u64 == left, "{limit} after {after}");
+        assert!(
+            numbers.eq(after + 1..=after + batch.len() as u64),
+            "{limit} after {after}"
+        );
+
+        assert_eq!(
+            batch.is_end(),
+            batch.len() as u64 == left,
+            "{limit} after {after}"
+        );
     }
+
     let beyond = done(f.store.read_shard(at.shard, at.number, 10).await);
     assert!(beyond.is_empty() && beyond.is_end());
 }
 
-/// Reads all shards repeatedly, and panics if an event was skipped. Ends when `is_over` is set and everything is read.
+/// Reads all shards repeatedly, and panics if an event was skipped. Ends when `is_over` is set and everything
+/// is read.
 async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Token {
     let mut seen = Token::default();
     loop {
         let was_over = is_over.load(Ordering::Acquire);
         let before = seen.total();
+
         for shard in 0..store.capability().shards {
             let batch = done(store.read_shard(shard, seen.at(shard), 100).await);
             for event in batch.iter() {
@@ -81,6 +111,7 @@ async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Token {
                 seen.see(event.position());
             }
         }
+
         if was_over && seen.total() == before {
             return seen;
         }
@@ -94,17 +125,24 @@ async fn nothing_appears_behind_a_reader(f: Fixture) {
         .into_iter()
         .map(|store| tokio::spawn(follow(Arc::clone(store), Arc::clone(&is_over))))
         .collect();
+
     let mut writers = JoinSet::new();
     for writer in 0..16 {
         let store = Arc::clone(if writer % 2 == 0 { &f.store } else { &f.other });
         writers.spawn(async move {
             for round in 0..20 {
-                done(store.append(&id(&writer.to_string()), round * 3, &new(&["x"; 3], None)).await);
+                done(
+                    store
+                        .append(&id(&writer.to_string()), round * 3, &new(&["x"; 3], None))
+                        .await,
+                );
             }
         });
     }
+
     soon("appends", writers.join_all()).await;
     is_over.store(true, Ordering::Release);
+
     for reader in readers {
         assert_eq!(done(soon("a reader", reader).await).total(), 16 * 20 * 3);
     }
@@ -114,26 +152,35 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(f: Fixture) {
     let is_over = Arc::new(AtomicBool::new(false));
     let reader = tokio::spawn(follow(Arc::clone(&f.store), Arc::clone(&is_over)));
     let (begun, has_begun) = oneshot::channel();
+
     // With several shards, writers to the others do not wait.
     let do_others_go_on = f.store.capability().shards > 1;
     let (tell, told) = sync_channel(40);
+
     let wait = move || {
         let _ = begun.send(());
         // Never receives anything, so this waits for the whole time.
         let (_never, released) = sync_channel::<()>(1);
         let _ = released.recv_timeout(HELD);
-        assert!(!do_others_go_on || told.recv_timeout(SOON).is_ok(), "other writers were blocked");
+        assert!(
+            !do_others_go_on || told.recv_timeout(SOON).is_ok(),
+            "other writers were blocked"
+        );
     };
+
     let held = tokio::spawn((f.hold)(id("held"), new(&["1", "2", "3"], None), Box::new(wait)));
     done(soon("the append", has_begun).await);
+
     let mut others = JoinSet::new();
     for other in 0..40 {
-        let (store, tell) = (Arc::clone(&f.store), tell.clone());
+        let store = Arc::clone(&f.store);
+        let tell = tell.clone();
         others.spawn(async move {
             done(store.append(&id(&other.to_string()), 0, &new(&["x"], None)).await);
             let _ = tell.try_send(());
         });
     }
+
     done(done(soon("the append", held).await));
     soon("others", others.join_all()).await;
     is_over.store(true, Ordering::Release);
@@ -153,10 +200,14 @@ async fn news_come_at_once_when_there_are_any(f: Fixture) {
 async fn wake(f: &Fixture, writer: &Arc<dyn DynStore>) {
     let mut seen = Token::default();
     for round in 0..20 {
-        let (store, before) = (Arc::clone(&f.store), seen.clone());
+        let store = Arc::clone(&f.store);
+        let before = seen.clone();
         let waiting = tokio::spawn(async move { store.news(&before).await });
         tokio::task::yield_now().await;
-        let appended = writer.append(&id(&format!("a{}", round % 5)), round / 5, &new(&["x"], None)).await;
+
+        let appended = writer
+            .append(&id(&format!("a{}", round % 5)), round / 5, &new(&["x"], None))
+            .await;
         seen.see(done(appended).position);
         done(done(soon("news", waiting).await));
     }

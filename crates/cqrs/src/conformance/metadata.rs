@@ -14,7 +14,11 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 fn metadata(capability: &Capability) -> Result<(), &'static str> {
-    if capability.metadata { Ok(()) } else { Err("metadata of events") }
+    if capability.metadata {
+        Ok(())
+    } else {
+        Err("metadata of events")
+    }
 }
 
 /// Stores the text of each command twice.
@@ -35,20 +39,29 @@ impl Aggregate for Echo {
 }
 
 async fn metadata_comes_back_with_its_event(f: Fixture) {
-    let ann = Metadata::new().with("user", "ann").with("why", "\u{ff}\0\n").with("", "");
+    let ann = Metadata::new()
+        .with("user", "ann")
+        .with("why", "\u{ff}\0\n")
+        .with("", "");
     let bob = Metadata::new().with("user", "bob");
     let none = Metadata::new();
 
     let texts = ["1", "", "3", "4", "5", "6"].map(|text| Text(text.to_owned()));
-    let events: Vec<_> =
-        texts.into_iter().zip([&none, &ann, &none, &bob, &none, &none].map(Clone::clone)).collect();
+    let events: Vec<_> = texts
+        .into_iter()
+        .zip([&none, &ann, &none, &bob, &none, &none].map(Clone::clone))
+        .collect();
+
     append(&f, 0, &events[..5]).await;
     let shard = append(&f, 5, &events[5..]).await;
 
     // A read may begin and end within an append.
     for after in 0..events.len() {
         assert_eq!(read_stream(&f, after as u64).await, events[after..]);
-        assert_eq!(read_log(&f, shard, after as u64, events.len() - after).await, events[after..]);
+        assert_eq!(
+            read_log(&f, shard, after as u64, events.len() - after).await,
+            events[after..]
+        );
         assert_eq!(read_log(&f, shard, after as u64, 1).await, events[after..=after]);
     }
 }
@@ -57,29 +70,44 @@ async fn the_largest_metadata_fits_beside_the_largest_event(f: Fixture) {
     let largest = Metadata::new().with("a", "x".repeat(Metadata::MAX_BYTES - 4));
     let mut events = vec![(Text(String::new()), largest.clone()); 80];
     events.push((Text("x".repeat(NewEvents::MOST_BYTES)), largest));
+
     let shard = append(&f, 0, &events).await;
 
     // Not `assert_eq`, which would print megabytes.
     assert!(read_stream(&f, 0).await == events, "the stream has other events");
-    assert!(read_log(&f, shard, 0, events.len()).await == events, "the log has other events");
+    assert!(
+        read_log(&f, shard, 0, events.len()).await == events,
+        "the log has other events"
+    );
 }
 
 async fn concurrent_commands_keep_their_own_metadata(f: Fixture) {
     let echoes = Aggregates::<Echo, _>::new(&f.store);
-    let by = |user: &str| if user == "0" { Metadata::new() } else { Metadata::new().with("user", user) };
+    let by = |user: &str| {
+        if user == "0" {
+            Metadata::new()
+        } else {
+            Metadata::new().with("user", user)
+        }
+    };
 
     let commands = (0..8).map(|number| {
         let user = number.to_string();
         let echoes = echoes.with_metadata(&by(&user));
         async move { done(echoes.execute_once(CommandId(number), "a", user).await) }
     });
+
     join_all(commands).await;
 
-    let repeated = echoes.with_metadata(&by("other")).execute_once(CommandId(1), "a", "1".to_owned()).await;
+    let repeated = echoes
+        .with_metadata(&by("other"))
+        .execute_once(CommandId(1), "a", "1".to_owned())
+        .await;
     assert!(done(repeated).repeated);
 
     let events = read_stream(&f, 0).await;
     assert_eq!(events.len(), 16);
+
     for (Text(user), metadata) in events {
         assert_eq!(metadata, by(&user));
     }
@@ -91,7 +119,10 @@ async fn append(f: &Fixture, expected: u64, events: &[(Text, Metadata)]) -> u32 
     for (text, metadata) in events {
         done(new.add_with_metadata(std::slice::from_ref(text), None, metadata));
     }
-    done(f.store.append(&id("a"), expected, &new).await).position.shard
+
+    done(f.store.append(&id("a"), expected, &new).await)
+        .position
+        .shard
 }
 
 async fn read_stream(f: &Fixture, after: u64) -> Vec<(Text, Metadata)> {
@@ -108,13 +139,26 @@ async fn read_stream(f: &Fixture, after: u64) -> Vec<(Text, Metadata)> {
 async fn read_log(f: &Fixture, shard: u32, after: u64, count: usize) -> Vec<(Text, Metadata)> {
     let mut events = Vec::new();
     while events.len() < count {
-        let batch = done(f.other.read_shard(shard, after + events.len() as u64, count - events.len()).await);
-        assert!(!batch.is_empty(), "the log ends after {} of {count} events", events.len());
+        let batch = done(
+            f.other
+                .read_shard(shard, after + events.len() as u64, count - events.len())
+                .await,
+        );
+
+        assert!(
+            !batch.is_empty(),
+            "the log ends after {} of {count} events",
+            events.len()
+        );
+
         events.extend(decode(&batch));
     }
+
     events
 }
 
 fn decode(batch: &Batch) -> impl Iterator<Item = (Text, Metadata)> {
-    batch.iter().map(|event| (done(event.decode()), done(event.metadata())))
+    batch
+        .iter()
+        .map(|event| (done(event.decode()), done(event.metadata())))
 }

@@ -15,21 +15,41 @@ pub(super) fn cases() -> Vec<Case> {
 
 async fn a_register_keeps_what_was_written_last(f: Fixture) {
     assert_eq!(done(f.registers.load("a").await), None);
+
     for (revision, value) in (0..).zip([&b"one"[..], b"", b"\0\xff"]) {
-        assert_eq!(done(f.registers.save("a", revision, value.to_vec()).await), revision + 1);
-        let register = Register { revision: revision + 1, value: value.into() };
+        assert_eq!(
+            done(f.registers.save("a", revision, value.to_vec()).await),
+            revision + 1
+        );
+
+        let register = Register {
+            revision: revision + 1,
+            value: value.into(),
+        };
         assert_eq!(done(f.registers.load("a").await), Some(register));
     }
+
     assert_eq!(done(f.registers.load("A").await), None);
 }
 
 async fn a_write_over_another_revision_changes_nothing(f: Fixture) {
-    assert_eq!(kind_of(f.registers.save("a", 1, vec![1]).await), ErrorKind::Conflict);
+    assert_eq!(
+        kind_of(f.registers.save("a", 1, vec![1]).await),
+        ErrorKind::Conflict
+    );
     done(f.registers.save("a", 0, vec![2]).await);
+
     for revision in [0, 2] {
-        assert_eq!(kind_of(f.registers.save("a", revision, vec![3]).await), ErrorKind::Conflict);
+        assert_eq!(
+            kind_of(f.registers.save("a", revision, vec![3]).await),
+            ErrorKind::Conflict
+        );
     }
-    assert_eq!(done(f.registers.load("a").await).map(|register| register.value.to_vec()), Some(vec![2]));
+
+    assert_eq!(
+        done(f.registers.load("a").await).map(|register| register.value.to_vec()),
+        Some(vec![2])
+    );
 }
 
 async fn of_writers_of_one_revision_one_wins(f: Fixture) {
@@ -39,6 +59,7 @@ async fn of_writers_of_one_revision_one_wins(f: Fixture) {
             let registers = std::sync::Arc::clone(&f.registers);
             writers.spawn(async move { registers.save("a", revision, vec![writer]).await.is_ok() });
         }
+
         let won = soon("eight writers", writers.join_all()).await;
         assert_eq!(won.into_iter().filter(|won| *won).count(), 1);
     }

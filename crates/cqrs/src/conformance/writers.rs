@@ -89,11 +89,18 @@ async fn of_writers_at_one_version_one_wins(f: Fixture) {
             let store = Arc::clone(if writer % 2 == 0 { &f.store } else { &f.other });
             writers.spawn(async move { store.append(&id("a"), round, &new(&["x"], None)).await });
         }
+
         let results = soon("eight appends", writers.join_all()).await;
         let won = results.iter().filter(|result| result.is_ok()).count();
         assert_eq!(won, 1, "{results:?}");
-        assert!(results.iter().all(|result| matches!(result, Ok(_) | Err(AppendError::Conflict { .. }))));
+
+        assert!(
+            results
+                .iter()
+                .all(|result| matches!(result, Ok(_) | Err(AppendError::Conflict { .. })))
+        );
     }
+
     assert_eq!(f.texts("a").await.len(), 20);
 }
 
@@ -105,19 +112,29 @@ async fn count(f: &Fixture, services: Vec<Counters>, tasks: usize, each: u64) {
         counting.spawn(async move {
             let mut told = Vec::new();
             for _ in 0..each {
-                let done = counters.execute("a", Count::Up).await.unwrap_or_else(|error| panic!("{error:?}"));
+                let done = counters
+                    .execute("a", Count::Up)
+                    .await
+                    .unwrap_or_else(|error| panic!("{error:?}"));
                 assert_eq!(done.events, [Counted(done.version)]);
                 told.push(done.version);
             }
+
             told
         });
     }
+
     let mut told = soon("counting", counting.join_all()).await.concat();
     told.sort_unstable();
     let all: Vec<u64> = (1..=tasks as u64 * each).collect();
     assert!(told == all, "acknowledged {} events of {}", told.len(), all.len());
+
     let stored = f.logs().await.concat();
-    assert!(stored.iter().map(|event| event.2).eq(all), "stored {} events", stored.len());
+    assert!(
+        stored.iter().map(|event| event.2).eq(all),
+        "stored {} events",
+        stored.len()
+    );
 }
 
 async fn sixty_four_tasks_on_one_aggregate_lose_nothing(f: Fixture) {
@@ -135,52 +152,86 @@ async fn two_services_on_one_aggregate_lose_nothing(f: Fixture) {
 async fn a_command_that_is_sent_twice_at_once_is_done_once(f: Fixture) {
     let services = [Counters::new(&f.store), Counters::new(&f.other)];
     let fresh = Arc::new(AtomicU64::new(0));
+
     for round in 1..=20_u32 {
         let mut senders = JoinSet::new();
         for sender in 0..6 {
-            let (counters, fresh) = (services[sender % 2].clone(), Arc::clone(&fresh));
+            let counters = services[sender % 2].clone();
+            let fresh = Arc::clone(&fresh);
+
             senders.spawn(async move {
-                let sent = counters.execute_once(CommandId(round.into()), "a", Count::Up).await;
+                let sent = counters
+                    .execute_once(CommandId(round.into()), "a", Count::Up)
+                    .await;
                 let done = sent.unwrap_or_else(|error| panic!("{error:?}"));
                 fresh.fetch_add(u64::from(!done.repeated), Ordering::Relaxed);
                 done.version
             });
         }
+
         let versions = soon("six senders", senders.join_all()).await;
-        assert!(versions.iter().all(|version| *version == u64::from(round)), "{versions:?}");
+        assert!(
+            versions.iter().all(|version| *version == u64::from(round)),
+            "{versions:?}"
+        );
         assert_eq!(fresh.load(Ordering::Relaxed), u64::from(round));
     }
+
     assert_eq!(done(services[0].current("a").await).state.0, 20);
 }
 
 async fn a_refusal_is_decided_on_the_present_state(f: Fixture) {
-    let (one, two) = (Counters::new(&f.store), Counters::new(&f.other));
-    one.execute("a", Count::UpTo(1)).await.unwrap_or_else(|error| panic!("{error:?}"));
+    let one = Counters::new(&f.store);
+    let two = Counters::new(&f.other);
+    one.execute("a", Count::UpTo(1))
+        .await
+        .unwrap_or_else(|error| panic!("{error:?}"));
+
     // This service has not seen the other event yet, and would allow another one.
     let refused = two.execute("a", Count::UpTo(1)).await;
-    assert!(matches!(refused, Err(CommandError::Refused(LimitReached))), "{refused:?}");
-    two.execute("a", Count::Up).await.unwrap_or_else(|error| panic!("{error:?}"));
+    assert!(
+        matches!(refused, Err(CommandError::Refused(LimitReached))),
+        "{refused:?}"
+    );
+    two.execute("a", Count::Up)
+        .await
+        .unwrap_or_else(|error| panic!("{error:?}"));
+
     // A repeated command returns its first result, even if the rules would refuse it now.
-    let first = one.execute_once(CommandId(1), "b", Count::UpTo(1)).await.map(|done| done.version);
+    let first = one
+        .execute_once(CommandId(1), "b", Count::UpTo(1))
+        .await
+        .map(|done| done.version);
     let again = two.execute_once(CommandId(1), "b", Count::UpTo(1)).await;
     let again = again.unwrap_or_else(|error| panic!("{error:?}"));
     assert!(again.repeated && first.is_ok_and(|first| first == again.version));
 }
 
 async fn a_repeated_command_returns_the_events_of_the_first(f: Fixture) {
-    let (one, two) = (Counters::new(&f.store), Counters::new(&f.other));
+    let one = Counters::new(&f.store);
+    let two = Counters::new(&f.other);
+
     let send = async |counters: &Counters, id, count| {
         let sent = counters.execute_once(CommandId(id), "a", count).await;
         let done = sent.unwrap_or_else(|error| panic!("{error:?}"));
         (done.repeated, done.version, done.events)
     };
+
     // These are sent together, and stored in one append where that saves time.
-    let sent =
-        tokio::join!(send(&one, 1, Count::Up), send(&one, 2, Count::Twice), send(&one, 3, Count::Twice));
+    let sent = tokio::join!(
+        send(&one, 1, Count::Up),
+        send(&one, 2, Count::Twice),
+        send(&one, 3, Count::Twice)
+    );
+
     assert_eq!(sent.2, (false, 5, vec![Counted(4), Counted(5)]));
+
     for counters in [&one, &two] {
         assert_eq!(send(counters, 1, Count::Up).await, (true, 1, vec![Counted(1)]));
-        assert_eq!(send(counters, 2, Count::Twice).await, (true, 3, vec![Counted(2), Counted(3)]));
+        assert_eq!(
+            send(counters, 2, Count::Twice).await,
+            (true, 3, vec![Counted(2), Counted(3)])
+        );
         assert_eq!(
             send(counters, 3, Count::Twice).await,
             (true, 5, sent.2.2.iter().map(|event| Counted(event.0)).collect())

@@ -4,8 +4,8 @@ use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension as _
 
 use crate::{AppendError, Appended, Batch, CommandId, NewEvents, Position, Register, memory::within};
 
-/// The number of an event in the table is the number of its log, times this, plus its number in the log. So the events of a log
-/// are adjacent.
+/// The number of an event in the table is the number of its log, times this, plus its number in the log. So
+/// the events of a log are adjacent.
 const LOG: i64 = 1 << 48;
 
 pub(super) const STEPS: &[&str] = &["
@@ -41,7 +41,8 @@ pub(super) const STEPS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
 "];
 
-/// Counted apart from [`STEPS`]: 0.1.0 refuses a folder with more of those, and can work with the additional column.
+/// Counted apart from [`STEPS`]: 0.1.0 refuses a folder with more of those, and can work with the additional
+/// column.
 pub(super) const METADATA_STEPS: &[&str] = &["ALTER TABLE cqrs_events ADD COLUMN metadata BLOB;"];
 
 pub(super) struct Stream {
@@ -52,7 +53,9 @@ pub(super) struct Stream {
 /// Returns the number of the log with this name, and creates the log if it does not exist.
 pub(super) fn log(connection: &Connection, name: &str) -> rusqlite::Result<i64> {
     connection.execute("INSERT OR IGNORE INTO cqrs_logs (name) VALUES (?1)", [name])?;
-    connection.query_row("SELECT log FROM cqrs_logs WHERE name = ?1", [name], |row| row.get(0))
+    connection.query_row("SELECT log FROM cqrs_logs WHERE name = ?1", [name], |row| {
+        row.get(0)
+    })
 }
 
 /// Returns the number of the last event of a log.
@@ -67,8 +70,17 @@ pub(super) fn head(connection: &Connection, log: i64) -> rusqlite::Result<u64> {
 
 pub(super) fn stream(connection: &Connection, log: i64, name: &str) -> rusqlite::Result<Option<Stream>> {
     let sql = "SELECT stream, version, last FROM cqrs_streams WHERE log = ?1 AND name = ?2";
-    let found = |row: &Row<'_>| Ok(Stream { stream: row.get(0)?, last: appended(row, 1)? });
-    connection.prepare_cached(sql)?.query_row(params![log, name], found).optional()
+    let found = |row: &Row<'_>| {
+        Ok(Stream {
+            stream: row.get(0)?,
+            last: appended(row, 1)?,
+        })
+    };
+
+    connection
+        .prepare_cached(sql)?
+        .query_row(params![log, name], found)
+        .optional()
 }
 
 /// Returns the end of a command.
@@ -79,13 +91,22 @@ pub(super) fn command(
 ) -> rusqlite::Result<Option<Appended>> {
     let sql = "SELECT version, place FROM cqrs_commands WHERE stream = ?1 AND command = ?2";
     let bytes = command.0.to_be_bytes();
-    connection.prepare_cached(sql)?.query_row(params![stream, bytes], |row| appended(row, 0)).optional()
+    connection
+        .prepare_cached(sql)?
+        .query_row(params![stream, bytes], |row| appended(row, 0))
+        .optional()
 }
 
 /// Reads a version from this column, and a number from the next.
 fn appended(row: &Row<'_>, column: usize) -> rusqlite::Result<Appended> {
-    let position = Position { shard: 0, number: number(row, column + 1)? };
-    Ok(Appended { version: number(row, column)?, position })
+    let position = Position {
+        shard: 0,
+        number: number(row, column + 1)?,
+    };
+    Ok(Appended {
+        version: number(row, column)?,
+        position,
+    })
 }
 
 fn number(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
@@ -108,33 +129,61 @@ pub(super) fn append(
             }
         }
     }
+
     let last = found.as_ref().map_or_else(Appended::default, |found| found.last);
     if last.version != expected {
-        return Ok(Err(AppendError::Conflict { version: last.version }));
+        return Ok(Err(AppendError::Conflict {
+            version: last.version,
+        }));
     }
+
     if events.is_empty() {
         return Ok(Ok(last));
     }
-    let (first, count) = (head(connection, log)? + 1, events.len() as u64);
-    let position = Position { shard: 0, number: first + count - 1 };
-    let last = Appended { version: expected + count, position };
+
+    let first = head(connection, log)? + 1;
+    let count = events.len() as u64;
+    let position = Position {
+        shard: 0,
+        number: first + count - 1,
+    };
+    let last = Appended {
+        version: expected + count,
+        position,
+    };
+
     let id = keep_stream(connection, log, name, found.as_ref(), last)?;
     let mut insert = connection.prepare_cached(
         "INSERT INTO cqrs_events (event, stream, version, kind, kind_version, payload, metadata)
         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
     )?;
+
     for (place, ((kind, payload), metadata)) in (0_i64..).zip(events.iter().zip(events.raw_metadata())) {
         let event = log * LOG + first as i64 + place;
         let version = expected as i64 + 1 + place;
         let metadata = (!metadata.is_empty()).then_some(metadata);
-        insert.execute(params![event, id, version, kind.name(), kind.version(), payload, metadata])?;
+
+        insert.execute(params![
+            event,
+            id,
+            version,
+            kind.name(),
+            kind.version(),
+            payload,
+            metadata
+        ])?;
     }
+
     for (command, count) in events.commands() {
         let Appended { version, position } = within(last, events.len(), count);
         let sql = "INSERT INTO cqrs_commands (stream, command, version, place) VALUES (?1, ?2, ?3, ?4)";
-        let (version, place) = (version as i64, position.number as i64);
-        connection.prepare_cached(sql)?.execute(params![id, command.0.to_be_bytes(), version, place])?;
+        let version = version as i64;
+        let place = position.number as i64;
+        connection
+            .prepare_cached(sql)?
+            .execute(params![id, command.0.to_be_bytes(), version, place])?;
     }
+
     Ok(Ok(last))
 }
 
@@ -145,14 +194,21 @@ fn keep_stream(
     found: Option<&Stream>,
     last: Appended,
 ) -> rusqlite::Result<i64> {
-    let (version, place) = (last.version as i64, last.position.number as i64);
+    let version = last.version as i64;
+    let place = last.position.number as i64;
+
     if let Some(&Stream { stream, .. }) = found {
         let sql = "UPDATE cqrs_streams SET version = ?2, last = ?3 WHERE stream = ?1";
-        connection.prepare_cached(sql)?.execute([stream, version, place])?;
+        connection
+            .prepare_cached(sql)?
+            .execute([stream, version, place])?;
         return Ok(stream);
     }
+
     let sql = "INSERT INTO cqrs_streams (log, name, version, last) VALUES (?1, ?2, ?3, ?4)";
-    connection.prepare_cached(sql)?.insert(params![log, name, version, place])
+    connection
+        .prepare_cached(sql)?
+        .insert(params![log, name, version, place])
 }
 
 pub(super) fn read_log(
@@ -175,11 +231,20 @@ pub(super) fn read(
     after: u64,
     limit: usize,
 ) -> rusqlite::Result<Batch> {
-    let Some(found) = stream(connection, log, name)? else { return Ok(Batch::empty(0)) };
+    let Some(found) = stream(connection, log, name)? else {
+        return Ok(Batch::empty(0));
+    };
+
     let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload, metadata
         FROM cqrs_events JOIN cqrs_streams USING (stream)
         WHERE stream = ?1 AND cqrs_events.version > ?2 ORDER BY cqrs_events.version LIMIT ?3";
-    batch(connection, sql, [found.stream, i64::try_from(after).unwrap_or(i64::MAX)], limit)
+
+    batch(
+        connection,
+        sql,
+        [found.stream, i64::try_from(after).unwrap_or(i64::MAX)],
+        limit,
+    )
 }
 
 /// Returns the rows of a query. Its third argument is the limit.
@@ -189,12 +254,15 @@ fn batch(connection: &Connection, sql: &str, which: [i64; 2], limit: usize) -> r
     let most = i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1);
     let mut rows = statement.query([which[0], which[1], most])?;
     let mut batch = Batch::builder(0);
+
     let mut count = 0;
     while let Some(row) = rows.next()? {
         let event: i64 = row.get(0)?;
         let kind = (row.get_ref(3)?.as_str()?, row.get(4)?);
-        let (stream, payload) = (row.get_ref(1)?.as_str()?, row.get_ref(5)?.as_blob()?);
+        let stream = row.get_ref(1)?.as_str()?;
+        let payload = row.get_ref(5)?.as_blob()?;
         let metadata = row.get_ref(6)?.as_blob_or_null()?.unwrap_or_default();
+
         if count == limit
             || !batch.push_with_metadata(
                 (event % LOG) as u64,
@@ -207,16 +275,26 @@ fn batch(connection: &Connection, sql: &str, which: [i64; 2], limit: usize) -> r
         {
             return Ok(batch.build(false));
         }
+
         count += 1;
     }
+
     Ok(batch.build(true))
 }
 
 pub(super) fn load(connection: &Connection, name: &str) -> rusqlite::Result<Option<Register>> {
-    let register =
-        |row: &Row<'_>| Ok(Register { revision: number(row, 0)?, value: row.get_ref(1)?.as_blob()?.into() });
+    let register = |row: &Row<'_>| {
+        Ok(Register {
+            revision: number(row, 0)?,
+            value: row.get_ref(1)?.as_blob()?.into(),
+        })
+    };
+
     let sql = "SELECT revision, value FROM cqrs_registers WHERE name = ?1";
-    connection.prepare_cached(sql)?.query_row([name], register).optional()
+    connection
+        .prepare_cached(sql)?
+        .query_row([name], register)
+        .optional()
 }
 
 /// Returns the new revision, or the one that was found instead of `revision`.
@@ -227,12 +305,19 @@ pub(super) fn save(
     value: &[u8],
 ) -> rusqlite::Result<Result<u64, u64>> {
     let sql = "SELECT revision FROM cqrs_registers WHERE name = ?1";
-    let found =
-        connection.prepare_cached(sql)?.query_row([name], |row| number(row, 0)).optional()?.unwrap_or(0);
+    let found = connection
+        .prepare_cached(sql)?
+        .query_row([name], |row| number(row, 0))
+        .optional()?
+        .unwrap_or(0);
+
     if found != revision {
         return Ok(Err(found));
     }
+
     let sql = "INSERT OR REPLACE INTO cqrs_registers (name, revision, value) VALUES (?1, ?2, ?3)";
-    connection.prepare_cached(sql)?.execute(params![name, revision as i64 + 1, value])?;
+    connection
+        .prepare_cached(sql)?
+        .execute(params![name, revision as i64 + 1, value])?;
     Ok(Ok(revision + 1))
 }

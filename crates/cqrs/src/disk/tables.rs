@@ -44,13 +44,13 @@ pub trait TableProjection: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// If the event cannot be read or applied. Its changes are then rolled back, its stream is parked, and the others continue.
-    /// After an error of the disk itself, the event is applied again later.
+    /// If the event cannot be read or applied. Its changes are then rolled back, its stream is parked, and
+    /// the others continue. After an error of the disk itself, the event is applied again later.
     fn apply(&self, connection: &Connection, event: &Recorded<'_>) -> Result<(), TableError>;
 }
 
-/// A [`TableProjection`] that follows a [`DiskStore`]. The changes by an event and the progress are written in one transaction.
-/// So no event is skipped or applied twice after `kill -9`.
+/// A [`TableProjection`] that follows a [`DiskStore`]. The changes by an event and the progress are written
+/// in one transaction. So no event is skipped or applied twice after `kill -9`.
 ///
 /// It is a [`Follower`], whose documentation says how to wait for a write. Read the tables with
 /// [`Disk::read`](backends::Disk::read).
@@ -66,8 +66,8 @@ struct TableSink<P> {
 }
 
 impl Tables {
-    /// Follows the store from the stored progress. Creates the tables first if they do not exist in this version. Needs a Tokio
-    /// runtime.
+    /// Follows the store from the stored progress. Creates the tables first if they do not exist in this
+    /// version. Needs a Tokio runtime.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -76,20 +76,30 @@ impl Tables {
     /// The errors of the disk.
     pub async fn follow<P: TableProjection>(store: &DiskStore, projection: P) -> Result<Self> {
         let register = store.register(&format!("tables/{}", P::NAME));
-        let (projection, name) = (Arc::new(projection), register.clone());
+        let projection = Arc::new(projection);
+        let name = register.clone();
         let created = Arc::clone(&projection);
+
         let create = move |connection: &Connection| {
             let (revision, found) = stored::<P>(connection, &name)?;
             if let Some(progress) = found {
                 return Ok(progress);
             }
+
             created.create(connection)?;
             let progress = Progress::default();
             let _ = sql::save(connection, &name, revision, &value::<P>(&progress))?;
             Ok(progress)
         };
+
         let progress = Mutex::new(store.disk().write("create", create).await?);
-        let work = TableSink { projection, store: store.clone(), register, progress };
+        let work = TableSink {
+            projection,
+            store: store.clone(),
+            register,
+            progress,
+        };
+
         Ok(Self {
             follower: Follower::start(P::NAME, Arc::new(store.clone()), Arc::new(work), Duration::ZERO),
         })
@@ -106,8 +116,14 @@ fn stored<P: TableProjection>(
     connection: &Connection,
     register: &str,
 ) -> rusqlite::Result<(u64, Option<Progress>)> {
-    let Some(found) = sql::load(connection, register)? else { return Ok((0, None)) };
-    let progress = found.value.strip_prefix(P::VERSION.to_le_bytes().as_slice()).and_then(Progress::decode);
+    let Some(found) = sql::load(connection, register)? else {
+        return Ok((0, None));
+    };
+
+    let progress = found
+        .value
+        .strip_prefix(P::VERSION.to_le_bytes().as_slice())
+        .and_then(Progress::decode);
     Ok((found.revision, progress))
 }
 
@@ -123,8 +139,10 @@ enum Applied {
 
 impl<P: TableProjection> TableSink<P> {
     async fn work(&self, pass: Pass, batch: &Batch) -> Result<()> {
-        let (projection, register, batch) =
-            (Arc::clone(&self.projection), self.register.clone(), batch.clone());
+        let projection = Arc::clone(&self.projection);
+        let register = self.register.clone();
+        let batch = batch.clone();
+
         let take = move |connection: &Connection| take(&*projection, connection, &register, pass, &batch);
         match self.store.disk().write("apply", take).await? {
             Applied::To(progress) => *self.progress.lock() = progress,
@@ -137,11 +155,13 @@ impl<P: TableProjection> TableSink<P> {
                 return Err(Error::new(ErrorKind::Closed, "disk", "apply", text));
             }
         }
+
         Ok(())
     }
 }
 
-/// Applies a batch in one transaction with the progress. Reads the progress first, because another process may have continued.
+/// Applies a batch in one transaction with the progress. Reads the progress first, because another process
+/// may have continued.
 fn take<P: TableProjection>(
     projection: &P,
     connection: &Connection,
@@ -152,16 +172,19 @@ fn take<P: TableProjection>(
     let (revision, Some(mut progress)) = stored::<P>(connection, register)? else {
         return Ok(Applied::Replaced);
     };
+
     let first = batch.get(0).map_or(0, |first| first.position().number);
     if pass == Pass::Next && first > progress.seen().at(0) + 1 {
         // The events in between have to be applied first.
         return Ok(Applied::To(progress));
     }
+
     let mut is_full = false;
     for event in batch.iter() {
         if !progress.admits(pass, &event) {
             continue;
         }
+
         match apply(projection, connection, &event)? {
             Ok(()) => progress.applied(pass, &event),
             Err(why) => {
@@ -173,13 +196,19 @@ fn take<P: TableProjection>(
             }
         }
     }
+
     if let Some(last) = batch.last()
         && !is_full
     {
         progress.end(pass, last.position());
     }
+
     let _ = sql::save(connection, register, revision, &value::<P>(&progress))?;
-    Ok(if is_full { Applied::Full(progress) } else { Applied::To(progress) })
+    Ok(if is_full {
+        Applied::Full(progress)
+    } else {
+        Applied::To(progress)
+    })
 }
 
 /// Applies one event, or rolls back all its changes.
@@ -190,6 +219,7 @@ fn apply<P: TableProjection>(
 ) -> rusqlite::Result<Result<(), EventError>> {
     let execute = |sql| connection.prepare_cached(sql)?.execute([]).map(|_| ());
     execute("SAVEPOINT event")?;
+
     let applied = catch_unwind(AssertUnwindSafe(|| projection.apply(connection, event)));
     let why = match applied {
         Ok(Ok(())) => {
@@ -203,6 +233,7 @@ fn apply<P: TableProjection>(
         },
         Err(_) => EventError::new("the projection panicked"),
     };
+
     execute("ROLLBACK TO event")?;
     execute("RELEASE event")?;
     Ok(Err(why))

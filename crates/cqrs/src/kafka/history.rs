@@ -1,4 +1,5 @@
-//! Reads events that are no longer in memory. Each reader of old events gets a consumer, which is kept for its next read.
+//! Reads events that are no longer in memory. Each reader of old events gets a consumer, which is kept for
+//! its next read.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,11 +34,16 @@ struct Cursor {
 
 impl History {
     pub(super) fn new(config: ClientConfig, topic: &str, patience: Duration) -> Self {
-        Self { config, topic: topic.into(), patience, idle: Mutex::default() }
+        Self {
+            config,
+            topic: topic.into(),
+            patience,
+            idle: Mutex::default(),
+        }
     }
 
-    /// Returns events of a shard after the number `after`. It stops soon after `known`, the first event in memory. Returns
-    /// `None` if the events were deleted.
+    /// Returns events of a shard after the number `after`. It stops soon after `known`, the first event in
+    /// memory. Returns `None` if the events were deleted.
     ///
     /// Cancel safe.
     pub(super) async fn read(
@@ -49,11 +55,15 @@ impl History {
     ) -> Result<Option<Batch>> {
         let history = Arc::clone(self);
         waiting(move || {
-            let Some(mut cursor) = history.cursor(shard, after)? else { return Ok(None) };
+            let Some(mut cursor) = history.cursor(shard, after)? else {
+                return Ok(None);
+            };
+
             let batch = cursor.read(limit, known)?;
             if batch.is_empty() {
                 return Ok(None);
             }
+
             if cursor.at + 1 < known {
                 let mut idle = history.idle.lock();
                 idle.push(cursor);
@@ -61,6 +71,7 @@ impl History {
                 drop(idle);
                 drop(unused);
             }
+
             Ok(Some(batch))
         })
         .await
@@ -68,19 +79,31 @@ impl History {
 
     fn cursor(&self, shard: u32, at: u64) -> Result<Option<Cursor>> {
         let mut idle = self.idle.lock();
-        if let Some(place) = idle.iter().rposition(|cursor| cursor.shard == shard && cursor.at == at) {
+        if let Some(place) = idle
+            .iter()
+            .rposition(|cursor| cursor.shard == shard && cursor.at == at)
+        {
             return Ok(Some(idle.remove(place)));
         }
+
         drop(idle);
         let mut partition = Partition::new(&self.config, &self.topic, shard, self.patience)?;
+
         let found = partition.find(at + 1)?;
-        Ok(found.then_some(Cursor { partition, shard, at, end: 0, rest: None }))
+        Ok(found.then_some(Cursor {
+            partition,
+            shard,
+            at,
+            end: 0,
+            rest: None,
+        }))
     }
 }
 
 impl Cursor {
     fn read(&mut self, limit: usize, known: u64) -> Result<Batch> {
-        let (mut batch, mut left) = (Batch::builder(self.shard), limit);
+        let mut batch = Batch::builder(self.shard);
+        let mut left = limit;
         while left > 0 && self.at + 1 < known {
             let record = match self.next()? {
                 Some((_, record)) if last_of(&record) <= self.at => continue,
@@ -94,15 +117,18 @@ impl Cursor {
                     break;
                 }
             };
+
             let record = record.after(self.at);
             let added = batch.extend(&record, left);
             self.at += added as u64;
             left -= added;
+
             if added < record.len() {
                 self.rest = Some((0, record));
                 break;
             }
         }
+
         Ok(batch.build(false))
     }
 
@@ -111,6 +137,7 @@ impl Cursor {
         if self.rest.is_some() {
             return Ok(self.rest.take());
         }
+
         if self.partition.next >= self.end {
             self.end = self.partition.ends()?.1;
         }
@@ -135,6 +162,7 @@ mod tests {
         brokers.create_topic("bank", 1, 1).unwrap();
         let mut config = config(ClientConfig::new(), "bank");
         config.set("bootstrap.servers", brokers.bootstrap_servers());
+
         let producer: BaseProducer = config.create().unwrap();
         let mut end = 0;
         for (first, last) in [
@@ -159,10 +187,12 @@ mod tests {
                 .send(BaseRecord::<(), _>::to("bank").partition(0).payload(&payload))
                 .map_err(|_| ())
                 .unwrap();
+
             // Relays send one record after the other.
             producer.flush(PATIENCE).unwrap();
             end = end.max(last);
         }
+
         let history = Arc::new(History::new(config, "bank", PATIENCE));
         for (start, limit) in (0..end).zip([1, 7, 100].into_iter().cycle()) {
             let mut after = start;

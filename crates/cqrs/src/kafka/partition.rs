@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::{BACKEND, record};
 use crate::Batch;
 
-/// How many records at the end of a partition have to be read to find its last event. With several relays, the last record
-/// alone may be a repetition.
+/// How many records at the end of a partition have to be read to find its last event. With several relays,
+/// the last record alone may be a repetition.
 pub(super) const LAST: i64 = 16;
 
 /// Adds the settings for consumers of a topic to those of the connection.
@@ -30,6 +30,7 @@ pub(super) fn config(mut config: ClientConfig, topic: &str) -> ClientConfig {
         .set("fetch.wait.max.ms", "20")
         .set("fetch.queue.backoff.ms", "5")
         .set("queued.max.messages.kbytes", "2048");
+
     config
 }
 
@@ -47,26 +48,44 @@ pub(super) struct Partition {
 impl Partition {
     pub(super) fn new(config: &ClientConfig, topic: &str, shard: u32, patience: Duration) -> Result<Self> {
         let consumer = config.create().map_err(|error| kafka_error("read", error))?;
-        Ok(Self { consumer, topic: topic.into(), shard, patience, next: 0, is_assigned: false })
+        Ok(Self {
+            consumer,
+            topic: topic.into(),
+            shard,
+            patience,
+            next: 0,
+            is_assigned: false,
+        })
     }
 
     /// Returns the first offset, and the one after the last record.
     pub(super) fn ends(&self) -> Result<(i64, i64)> {
-        let ends = self.consumer.fetch_watermarks(&self.topic, self.shard.cast_signed(), self.patience);
+        let ends = self
+            .consumer
+            .fetch_watermarks(&self.topic, self.shard.cast_signed(), self.patience);
         ends.map_err(|error| kafka_error("read", error).of_read())
     }
 
     /// Continues at this offset.
     pub(super) fn go_to(&mut self, offset: i64) -> Result<()> {
-        let (partition, place) = (self.shard.cast_signed(), Offset::Offset(offset));
+        let partition = self.shard.cast_signed();
+        let place = Offset::Offset(offset);
+
         // Seeking is faster than assigning.
-        if !self.is_assigned || self.consumer.seek(&self.topic, partition, place, self.patience).is_err() {
+        if !self.is_assigned
+            || self
+                .consumer
+                .seek(&self.topic, partition, place, self.patience)
+                .is_err()
+        {
             let mut partitions = TopicPartitionList::new();
             let added = partitions.add_partition_offset(&self.topic, partition, place);
             let assigned = added.and_then(|()| self.consumer.assign(&partitions));
             assigned.map_err(|error| kafka_error("read", error).of_read())?;
         }
-        (self.next, self.is_assigned) = (offset, true);
+
+        self.next = offset;
+        self.is_assigned = true;
         Ok(())
     }
 
@@ -83,20 +102,24 @@ impl Partition {
                 let text = "the brokers sent no record in time";
                 return Err(Error::new(ErrorKind::Timeout, BACKEND, "read", text).of_read());
             };
+
             let message = match message {
                 Ok(message) => message,
                 Err(error) if is_harmless(&error) => continue,
                 Err(error) => return Err(kafka_error("read", error).of_read()),
             };
+
             // A record that was fetched before the last seek.
             if message.offset() < self.next {
                 continue;
             }
+
             let offset = message.offset();
             self.next = offset + 1;
             let batch = record::read(self.shard, &message).ok_or_else(damaged)?;
             return Ok(Some((offset, batch)));
         }
+
         Ok(None)
     }
 
@@ -104,17 +127,19 @@ impl Partition {
     pub(super) fn last(&mut self) -> Result<(i64, Batch)> {
         let (low, high) = self.ends()?;
         self.go_to(low.max(high - LAST))?;
+
         let mut last = Batch::empty(self.shard);
         while let Some((_, batch)) = self.next(high)? {
             if last_of(&batch) > last_of(&last) {
                 last = batch;
             }
         }
+
         Ok((high, last))
     }
 
-    /// Seeks to a record that contains the event `number`, which must have been stored. Returns `false` if the event was
-    /// deleted.
+    /// Seeks to a record that contains the event `number`, which must have been stored. Returns `false` if
+    /// the event was deleted.
     pub(super) fn find(&mut self, number: u64) -> Result<bool> {
         let (low, high) = self.ends()?;
         // Most readers begin with the first event.
@@ -122,7 +147,10 @@ impl Partition {
             self.go_to(low)?;
             return Ok(true);
         }
-        let (mut from, mut to) = (low, high);
+
+        let mut from = low;
+        let mut to = high;
+
         // With a single relay, the numbers increase with the offsets.
         while from < to {
             let middle = from.midpoint(to);
@@ -131,22 +159,26 @@ impl Partition {
                 _ => to = middle,
             }
         }
+
         self.find_before(number, high.min(from + 1))
     }
 
-    /// Seeks to a record before the offset `end`. However many relays there are, an event is stored before any later one.
+    /// Seeks to a record before the offset `end`. However many relays there are, an event is stored before
+    /// any later one.
     pub(super) fn find_before(&mut self, number: u64, end: i64) -> Result<bool> {
         let (low, _) = self.ends()?;
         let mut back = 1;
         loop {
             let start = low.max(end - back);
             self.go_to(start)?;
+
             while let Some((offset, batch)) = self.next(end)? {
                 if has(&batch, number) {
                     self.go_to(offset)?;
                     return Ok(true);
                 }
             }
+
             if start == low {
                 return Ok(false);
             }
@@ -172,11 +204,15 @@ pub(super) fn last_of(batch: &Batch) -> u64 {
     batch.last().map_or(0, |event| event.position().number)
 }
 
-/// Returns whether records can still arrive after this error: one broker is unavailable, or the user lacks the right to the
-/// group, which no consumer joins. If no broker is available, the driver reports another error.
+/// Returns whether records can still arrive after this error: one broker is unavailable, or the user lacks
+/// the right to the group, which no consumer joins. If no broker is available, the driver reports another
+/// error.
 pub(super) fn is_harmless(error: &KafkaError) -> bool {
     let code = error.rdkafka_error_code();
-    matches!(code, Some(Code::BrokerTransportFailure | Code::GroupAuthorizationFailed))
+    matches!(
+        code,
+        Some(Code::BrokerTransportFailure | Code::GroupAuthorizationFailed)
+    )
 }
 
 #[cold]

@@ -1,10 +1,11 @@
 //! The format of a record of the topic: consecutive events of the log of a shard.
 //!
-//! A record consists of the version of the format, 1 byte; the number of the first event, 8; and the events. An event consists
-//! of its version, 8; the version of its kind, 4; the lengths of its payload, its stream and its kind, 4, 2 and 1; and these
-//! three. Numbers are little-endian.
+//! A record consists of the version of the format, 1 byte; the number of the first event, 8; and the events.
+//! An event consists of its version, 8; the version of its kind, 4; the lengths of its payload, its stream
+//! and its kind, 4, 2 and 1; and these three. Numbers are little-endian.
 //!
-//! If any event has metadata, the header [`METADATA`] has the [`list`] of their metadata. 0.1.0 ignores headers.
+//! If any event has metadata, the header [`METADATA`] has the [`list`] of their metadata. 0.1.0 ignores
+//! headers.
 
 use backends::rdkafka_0_39::Record;
 use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
@@ -18,9 +19,12 @@ const FULL: usize = 512 << 10;
 /// The largest record in bytes: a full one with another event of the largest size.
 pub(super) const MOST_BYTES: usize = FULL + (1 << 20) + (64 << 10);
 
-/// Returns a record of the events of a batch from the index `from` on, and the number of events that fit together with their metadata.
+/// Returns a record of the events of a batch from the index `from` on, and the number of events that fit
+/// together with their metadata.
 pub(super) fn write(batch: &Batch, from: usize) -> (Vec<u8>, usize) {
-    let (mut record, mut count) = (vec![FORMAT], 0);
+    let mut record = vec![FORMAT];
+    let mut count = 0;
+
     let mut metadata_bytes = 0;
     for event in batch.iter().skip(from) {
         if count == 0 {
@@ -28,27 +32,42 @@ pub(super) fn write(batch: &Batch, from: usize) -> (Vec<u8>, usize) {
         } else if record.len() + metadata_bytes >= FULL {
             break;
         }
+
         add(&mut record, &event);
         metadata_bytes += size_of::<u32>() + event.raw_metadata().len();
         count += 1;
     }
+
     (record, count)
 }
 
-/// Returns the headers for a record of `count` events from the index `from` on, or `None` if these have no metadata.
+/// Returns the headers for a record of `count` events from the index `from` on, or `None` if these have no
+/// metadata.
 pub(super) fn headers(batch: &Batch, from: usize, count: usize) -> Option<OwnedHeaders> {
-    let metadata = || batch.iter().skip(from).take(count).map(|event| event.raw_metadata());
+    let metadata = || {
+        batch
+            .iter()
+            .skip(from)
+            .take(count)
+            .map(|event| event.raw_metadata())
+    };
+
     if metadata().all(<[u8]>::is_empty) {
         return None;
     }
 
     let mut value = Vec::new();
     metadata().for_each(|metadata| list::push(&mut value, metadata));
-    Some(OwnedHeaders::new().insert(Header { key: METADATA, value: Some(&value) }))
+    Some(OwnedHeaders::new().insert(Header {
+        key: METADATA,
+        value: Some(&value),
+    }))
 }
 
 fn add(record: &mut Vec<u8>, event: &Recorded<'_>) {
-    let (stream, kind, payload) = (event.stream().as_bytes(), event.kind(), event.payload());
+    let stream = event.stream().as_bytes();
+    let kind = event.kind();
+    let payload = event.payload();
     record.extend(event.version().to_le_bytes());
     record.extend(kind.version().to_le_bytes());
     record.extend((payload.len() as u32).to_le_bytes());
@@ -69,6 +88,7 @@ fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<B
     if take(rest)? != [FORMAT] {
         return None;
     }
+
     let mut number = u64::from_le_bytes(take(rest)?);
     let mut batch = Batch::builder(shard);
     while !rest.is_empty() {
@@ -77,13 +97,19 @@ fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<B
         let payload = u32::from_le_bytes(take(rest)?) as usize;
         let stream = usize::from(u16::from_le_bytes(take(rest)?));
         let name = usize::from(take::<1>(rest)?[0]);
-        let (payload, stream, name) =
-            (rest.split_off(..payload)?, rest.split_off(..stream)?, rest.split_off(..name)?);
-        let (stream, name) = (str::from_utf8(stream).ok()?, str::from_utf8(name).ok()?);
+        let payload = rest.split_off(..payload)?;
+        let stream = rest.split_off(..stream)?;
+        let name = rest.split_off(..name)?;
+
+        let stream = str::from_utf8(stream).ok()?;
+        let name = str::from_utf8(name).ok()?;
         let metadata = list::next(&mut metadata)?;
-        batch.push_with_metadata(number, stream, version, (name, kind), payload, metadata).then_some(())?;
+        batch
+            .push_with_metadata(number, stream, version, (name, kind), payload, metadata)
+            .then_some(())?;
         number = number.checked_add(1)?;
     }
+
     Some(batch.build(false)).filter(|batch| !batch.is_empty())
 }
 
@@ -99,12 +125,20 @@ mod tests {
         let mut batch = Batch::builder(3);
         assert!(batch.push(6, "account-a", 1, ("opened", 1), b""));
         assert!(batch.push(7, "account-b", 2, ("deposited", 4), b"xyz"));
+
         let (record, count) = write(&batch.build(false), 1);
         let head = [1, 7, 0, 0, 0, 0, 0, 0, 0];
         let event = [2, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 3, 0, 0, 0, 9, 0, 9];
-        assert_eq!((&record, count), (&[&head[..], &event, b"xyzaccount-bdeposited"].concat(), 1));
+        assert_eq!(
+            (&record, count),
+            (&[&head[..], &event, b"xyzaccount-bdeposited"].concat(), 1)
+        );
+
         let shown = parse(3, &record, None).map(|batch| format!("{batch:?}"));
-        assert_eq!(shown.as_deref(), Some("[account-b@2 at 3:7: deposited of 3 bytes]"));
+        assert_eq!(
+            shown.as_deref(),
+            Some("[account-b@2 at 3:7: deposited of 3 bytes]")
+        );
         assert!((0..record.len()).all(|end| parse(3, &record[..end], None).is_none()));
     }
 

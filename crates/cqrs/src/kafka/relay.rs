@@ -33,8 +33,9 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), LONGEST_PAUSE);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// Copies the logs of a store to a Kafka topic, where a [`KafkaFeed`](crate::KafkaFeed) reads them. Run it in one service. If
-/// several services run it, or if it ends and is restarted, readers still get every event once and in order.
+/// Copies the logs of a store to a Kafka topic, where a [`KafkaFeed`](crate::KafkaFeed) reads them. Run it in
+/// one service. If several services run it, or if it ends and is restarted, readers still get every event
+/// once and in order.
 ///
 /// ```no_run
 /// # async fn f(store: cqrs::Memory) -> cqrs::Result<()> {
@@ -60,13 +61,15 @@ struct TopicEnd {
 }
 
 impl KafkaRelay {
-    /// Opens a relay from `feed` to `topic`, which has a partition for each shard, and no other use. Creates the topic if it
-    /// does not exist, with the default number of replicas of the brokers, and without a limit on retention.
+    /// Opens a relay from `feed` to `topic`, which has a partition for each shard, and no other use. Creates
+    /// the topic if it does not exist, with the default number of replicas of the brokers, and without a
+    /// limit on retention.
     ///
     /// # Errors
     ///
-    /// `Config` if the topic has another number of partitions; `Corrupt` if it contains events that the store does not have,
-    /// because it belongs to another store, or because the store has lost events; the errors of the brokers and of the feed.
+    /// `Config` if the topic has another number of partitions; `Corrupt` if it contains events that the store
+    /// does not have, because it belongs to another store, or because the store has lost events; the errors
+    /// of the brokers and of the feed.
     ///
     /// # Cancel safety
     ///
@@ -75,25 +78,45 @@ impl KafkaRelay {
         let feed: Arc<dyn DynFeed> = Arc::new(feed.clone());
         let shards = feed.capability().shards.cast_signed();
         let most = record::MOST_BYTES.to_string();
+
         let settings = [
             ("cleanup.policy", "delete"),
             ("retention.ms", "-1"),
             ("retention.bytes", "-1"),
             ("max.message.bytes", &*most),
         ];
-        let shape = Shape { partitions: shards, replicas: -1, settings: &settings };
-        let (partitions, _) = Topic { kafka: &kafka, op: "open", name: topic }.open(&shape).await?;
+
+        let shape = Shape {
+            partitions: shards,
+            replicas: -1,
+            settings: &settings,
+        };
+
+        let (partitions, _) = Topic {
+            kafka: &kafka,
+            op: "open",
+            name: topic,
+        }
+        .open(&shape)
+        .await?;
+
         if partitions.cast_signed() != shards {
             let text = format!("the topic {topic} has {partitions} partitions for {shards} shards");
             return Err(Error::new(ErrorKind::Config, BACKEND, "open", text));
         }
-        let relay = Self { kafka, topic: topic.into(), feed };
+
+        let relay = Self {
+            kafka,
+            topic: topic.into(),
+            feed,
+        };
+
         relay.places().await?;
         Ok(relay)
     }
 
-    /// Copies existing and new events until the feed is closed. Errors are reported by the features `metrics` and `tracing`,
-    /// and the relay retries.
+    /// Copies existing and new events until the feed is closed. Errors are reported by the features `metrics`
+    /// and `tracing`, and the relay retries.
     ///
     /// # Errors
     ///
@@ -110,6 +133,7 @@ impl KafkaRelay {
             if error.kind() == ErrorKind::Closed {
                 return Err(error);
             }
+
             telemetry::held_up(&self.topic, &error);
             if began.elapsed() > LONGEST_PAUSE {
                 backoff = BACKOFF;
@@ -118,8 +142,8 @@ impl KafkaRelay {
         }
     }
 
-    /// Deletes a topic, so that the next relay copies all events again. For experiments, and after a loss of events. No process
-    /// may use the topic meanwhile.
+    /// Deletes a topic, so that the next relay copies all events again. For experiments, and after a loss of
+    /// events. No process may use the topic meanwhile.
     ///
     /// # Errors
     ///
@@ -129,55 +153,83 @@ impl KafkaRelay {
     ///
     /// If the future is dropped, the topic may have been deleted.
     pub async fn remove(kafka: &Kafka, topic: &str) -> Result<()> {
-        Topic { kafka, op: "remove", name: topic }.remove().await
+        Topic {
+            kafka,
+            op: "remove",
+            name: topic,
+        }
+        .remove()
+        .await
     }
 
     /// Copies events from the ends of the partitions on, until an error occurs.
     async fn copy(&self) -> Result<std::convert::Infallible> {
         // A new producer, since one that has failed for good cannot be reused.
-        let producer = self.producer().create().map_err(|error| kafka_error("relay", error))?;
+        let producer = self
+            .producer()
+            .create()
+            .map_err(|error| kafka_error("relay", error))?;
         let sender = Sender(Some(producer));
-        let (shards, mut places) = (self.shards(), self.places().await?);
+        let shards = self.shards();
+
+        let mut places = self.places().await?;
         loop {
             let mut has_moved = false;
             for (shards, places) in shards.chunks(TOGETHER).zip(places.chunks_mut(TOGETHER)) {
                 let copies = shards.iter().zip(&*places);
                 let copies = copies.map(|(shard, place)| self.copy_shard(&sender, *shard, *place));
+
                 let copied = try_join_all(copies).await?;
                 for (place, copied) in places.iter_mut().zip(copied) {
                     has_moved |= copied.number > place.number;
                     *place = copied;
                 }
             }
+
             if !has_moved {
-                let at = |(shard, place): (&u32, &TopicEnd)| Position { shard: *shard, number: place.number };
+                let at = |(shard, place): (&u32, &TopicEnd)| Position {
+                    shard: *shard,
+                    number: place.number,
+                };
                 let seen: Token = shards.iter().zip(&places).map(at).collect();
                 self.feed.news(&seen).await?;
             }
         }
     }
 
-    /// Copies a batch. Each record is confirmed before the next one is sent, so that no record is stored without all earlier
-    /// ones.
+    /// Copies a batch. Each record is confirmed before the next one is sent, so that no record is stored
+    /// without all earlier ones.
     async fn copy_shard(&self, sender: &Sender, shard: u32, mut place: TopicEnd) -> Result<TopicEnd> {
         let batch = self.feed.read_shard(shard, place.number, BATCH).await?;
         let mut from = 0;
         while from < batch.len() {
             let (record, count) = record::write(&batch, from);
-            let mut record =
-                FutureRecord::<(), _>::to(&self.topic).partition(shard.cast_signed()).payload(&record);
+            let mut record = FutureRecord::<(), _>::to(&self.topic)
+                .partition(shard.cast_signed())
+                .payload(&record);
             record.headers = record::headers(&batch, from, count);
+
             let offset = sender.send(record).await?;
             from += count;
             place.number += count as u64;
+
             let expected = std::mem::replace(&mut place.offset, offset + 1);
             if offset != expected {
                 // Another relay is writing, and may be ahead, or the brokers have lost records.
                 let end = self.end(shard).await?;
-                let number = if offset > expected { end.number.max(place.number) } else { end.number };
-                return Ok(TopicEnd { offset: end.offset, number });
+                let number = if offset > expected {
+                    end.number.max(place.number)
+                } else {
+                    end.number
+                };
+
+                return Ok(TopicEnd {
+                    offset: end.offset,
+                    number,
+                });
             }
         }
+
         Ok(place)
     }
 
@@ -195,21 +247,34 @@ impl KafkaRelay {
 
     /// Returns the end of the partition of a shard. Fails if its last event differs from that of the feed.
     async fn end(&self, shard: u32) -> Result<TopicEnd> {
-        let (config, topic) = (config(self.kafka.client_config(), &self.topic), self.topic.clone());
+        let config = config(self.kafka.client_config(), &self.topic);
+        let topic = self.topic.clone();
         let patience = self.kafka.request_deadline();
         let read = move || Partition::new(&config, &topic, shard, patience)?.last();
+
         let (offset, copied) = waiting(read).await?;
-        let Some(last) = copied.last() else { return Ok(TopicEnd { offset, number: 0 }) };
+        let Some(last) = copied.last() else {
+            return Ok(TopicEnd { offset, number: 0 });
+        };
+
         let number = last.position().number;
         let stored = self.feed.read_shard(shard, number.saturating_sub(1), 1).await?;
-        let parts =
-            |event: &Recorded<'_>| (event.stream().to_owned(), event.version(), event.payload().to_vec());
+
+        let parts = |event: &Recorded<'_>| {
+            (
+                event.stream().to_owned(),
+                event.version(),
+                event.payload().to_vec(),
+            )
+        };
+
         if stored.last().as_ref().map(parts) != Some(parts(&last)) {
             let text = format!(
                 "the topic has {last:?}, and the store does not: remove the topic to copy all events again"
             );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "relay", text));
         }
+
         Ok(TopicEnd { offset, number })
     }
 
@@ -217,9 +282,13 @@ impl KafkaRelay {
         let mut config = self.kafka.client_config();
         config
             .set("enable.idempotence", "true")
-            .set("message.timeout.ms", self.kafka.request_deadline().as_millis().max(1).to_string())
+            .set(
+                "message.timeout.ms",
+                self.kafka.request_deadline().as_millis().max(1).to_string(),
+            )
             .set("message.max.bytes", record::MOST_BYTES.to_string())
             .set("linger.ms", "0");
+
         config
     }
 }
@@ -229,10 +298,18 @@ struct Sender(Option<FutureProducer>);
 impl Sender {
     /// Returns the offset of the stored record.
     async fn send(&self, record: FutureRecord<'_, (), Vec<u8>>) -> Result<i64> {
-        let producer = self.0.as_ref().ok_or_else(|| kafka_error("relay", KafkaError::Canceled))?;
+        let producer = self
+            .0
+            .as_ref()
+            .ok_or_else(|| kafka_error("relay", KafkaError::Canceled))?;
         let stored = producer.send(record, Timeout::Never).await;
-        let stored = stored.map_err(|(error, _)| error).and_then(|stored| confirmed(stored.offset));
-        stored.map(u64::cast_signed).map_err(|error| kafka_error("relay", error))
+        let stored = stored
+            .map_err(|(error, _)| error)
+            .and_then(|stored| confirmed(stored.offset));
+
+        stored
+            .map(u64::cast_signed)
+            .map_err(|error| kafka_error("relay", error))
     }
 }
 

@@ -43,9 +43,20 @@ pub(super) enum Lookup {
 impl Tail {
     /// Starts at these offsets.
     pub(super) fn new(starts: impl Iterator<Item = i64>) -> Self {
-        let recent = |next| Recent { batches: VecDeque::new(), bytes: 0, end: 0, next, is_damaged: false };
+        let recent = |next| Recent {
+            batches: VecDeque::new(),
+            bytes: 0,
+            end: 0,
+            next,
+            is_damaged: false,
+        };
+
         let shards = starts.map(|next| Mutex::new(recent(next))).collect();
-        Self { shards, notifier: Notifier::default(), fault: Mutex::default() }
+        Self {
+            shards,
+            notifier: Notifier::default(),
+            fault: Mutex::default(),
+        }
     }
 
     pub(super) fn shards(&self) -> u32 {
@@ -66,28 +77,42 @@ impl Tail {
 
     fn take(&self, message: &BorrowedMessage<'_>) {
         let shard = message.partition().cast_unsigned();
-        let Some(recent) = self.shards.get(shard as usize) else { return };
+        let Some(recent) = self.shards.get(shard as usize) else {
+            return;
+        };
+
         let batch = record::read(shard, message);
         let mut recent = recent.lock();
         recent.next = recent.next.max(message.offset() + 1);
+
         let Some(batch) = batch.filter(|_| !recent.is_damaged) else {
             recent.is_damaged = true;
             return;
         };
+
         if last_of(&batch) <= recent.end {
             return;
         }
+
         // This is the first record, or the brokers have deleted the ones before it.
         if first_of(&batch) > recent.end + 1 {
             recent.batches.clear();
             recent.bytes = 0;
         }
-        let (end, last) = (recent.end, last_of(&batch));
-        let bytes =
-            message.payload_len() + batch.iter().map(|event| event.raw_metadata().len()).sum::<usize>();
+
+        let end = recent.end;
+        let last = last_of(&batch);
+
+        let bytes = message.payload_len()
+            + batch
+                .iter()
+                .map(|event| event.raw_metadata().len())
+                .sum::<usize>();
+
         recent.batches.push_back((batch.after(end), bytes));
         recent.bytes += bytes;
         recent.end = last;
+
         while recent.bytes > KEPT && recent.batches.len() > 1 {
             let bytes = recent.batches.pop_front().map_or(0, |(_, bytes)| bytes);
             recent.bytes -= bytes;
@@ -96,7 +121,10 @@ impl Tail {
 
     /// Returns whether all records before these offsets have been read.
     pub(super) fn has_passed(&self, ends: &[i64]) -> bool {
-        self.shards.iter().zip(ends).all(|(recent, end)| recent.lock().next >= *end)
+        self.shards
+            .iter()
+            .zip(ends)
+            .all(|(recent, end)| recent.lock().next >= *end)
     }
 
     /// Returns the last error, once.
@@ -115,14 +143,25 @@ impl Tail {
     pub(super) fn read(&self, shard: u32, after: u64, limit: usize) -> Result<Lookup> {
         let recent = self.shards[shard as usize].lock();
         if after >= recent.end {
-            return if recent.is_damaged { Err(damaged()) } else { Ok(Lookup::Here(Batch::empty(shard))) };
+            return if recent.is_damaged {
+                Err(damaged())
+            } else {
+                Ok(Lookup::Here(Batch::empty(shard)))
+            };
         }
+
         let first = recent.batches.front().map_or(0, |(batch, _)| first_of(batch));
         if after + 1 < first {
             return Ok(Lookup::Before(first));
         }
-        let (mut events, mut at, most) = (Batch::builder(shard), after, after.saturating_add(limit as u64));
-        let from = recent.batches.partition_point(|(batch, _)| last_of(batch) <= after);
+
+        let mut events = Batch::builder(shard);
+        let mut at = after;
+        let most = after.saturating_add(limit as u64);
+        let from = recent
+            .batches
+            .partition_point(|(batch, _)| last_of(batch) <= after);
+
         for (batch, _) in recent.batches.range(from..) {
             let rest = batch.after(at);
             let added = events.extend(&rest, (most - at) as usize);
@@ -131,6 +170,7 @@ impl Tail {
                 break;
             }
         }
+
         Ok(Lookup::Here(events.build(at == recent.end)))
     }
 }

@@ -34,15 +34,33 @@ impl Log {
         if self.tail.len() == PIECE || self.full.is_empty() && self.tail.len() == 0 {
             self.begin_piece();
         }
-        let place = EventPosition { from_base: self.tail.len() as u32, version, back };
-        self.tail.push(place, stream, (kind.name(), kind.version()), || kind.clone(), payload, metadata);
+
+        let place = EventPosition {
+            from_base: self.tail.len() as u32,
+            version,
+            back,
+        };
+
+        self.tail.push(
+            place,
+            stream,
+            (kind.name(), kind.version()),
+            || kind.clone(),
+            payload,
+            metadata,
+        );
     }
 
     fn begin_piece(&mut self) {
         let bytes = self.tail.bytes();
         let next = self.head() + 1;
+
         // Reserves a little more memory than the previous chunk took.
-        let full = mem::replace(&mut self.tail, Chunk::with_capacity(next, PIECE, bytes + bytes / 16));
+        let full = mem::replace(
+            &mut self.tail,
+            Chunk::with_capacity(next, PIECE, bytes + bytes / 16),
+        );
+
         if full.len() > 0 {
             self.full.push(Arc::new(full));
         }
@@ -54,8 +72,11 @@ impl Log {
         if after >= head || limit == 0 {
             return Batch::empty(shard);
         }
-        let (piece, from) = (after as usize / PIECE, after as usize % PIECE);
+
+        let piece = after as usize / PIECE;
+        let from = after as usize % PIECE;
         let to = |length: usize| length.min(from.saturating_add(limit));
+
         match self.full.get(piece) {
             Some(chunk) => {
                 let to = to(chunk.len());

@@ -66,6 +66,7 @@ impl Shard {
         if self.is_closed {
             return Err(closed(BACKEND, "append").into());
         }
+
         let found = self.stream(tag, id);
         if let Some(stream) = found {
             for (command, _) in events.commands() {
@@ -74,40 +75,57 @@ impl Shard {
                 }
             }
         }
+
         if self.log.head() + events.len() as u64 > u64::from(u32::MAX) {
             let text = "a shard in memory has room for 2^32 events";
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, "append", text)
                 .with_retry(Retry::Never)
                 .into());
         }
+
         let version = found.map_or(0, |stream| self.streams[stream as usize].version);
         if version != expected {
             return Err(AppendError::Conflict { version });
         }
+
         let stream = match found {
             Some(stream) => stream,
             None if events.is_empty() => return Ok(self.appended(0, 0)),
             None => self.begin(tag, id),
         };
+
         let Stream { id, version, last } = &mut self.streams[stream as usize];
         for ((kind, payload), metadata) in events.iter().zip(events.raw_metadata()) {
             let number = self.log.head() + 1;
             let back = if *last == 0 { 0 } else { (number - *last) as u32 };
             *version += 1;
-            self.log.push(*version, back, id.as_bytes(), kind, payload, metadata);
+            self.log
+                .push(*version, back, id.as_bytes(), kind, payload, metadata);
             *last = number;
+
             if version.is_multiple_of(MARK) {
                 self.marks.entry(stream).or_default().push(number);
             }
         }
-        let (version, last) = (*version, *last);
+
+        let version = *version;
+        let last = *last;
         let appended = self.appended(version, last);
+
         for (command, count) in events.commands() {
             let Appended { version, position } = within(appended, events.len(), count);
             let hash = hash_of(&(stream, command));
-            let done = ExecutedCommand { hash, stream, command, version, number: position.number };
+
+            let done = ExecutedCommand {
+                hash,
+                stream,
+                command,
+                version,
+                number: position.number,
+            };
             self.commands.insert_unique(hash, done, |done| done.hash);
         }
+
         Ok(appended)
     }
 
@@ -118,17 +136,23 @@ impl Shard {
 
     pub(super) fn read(&self, tag: u32, id: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         self.check("read")?;
-        let Some(place) = self.stream(tag, id) else { return Ok(Batch::empty(self.number)) };
+        let Some(place) = self.stream(tag, id) else {
+            return Ok(Batch::empty(self.number));
+        };
+
         let stream = &self.streams[place as usize];
         let to = stream.version.min(after.saturating_add(limit as u64));
         if after >= to {
             return Ok(Batch::empty(self.number));
         }
+
         // Starts at the next mark, or at the end, and goes back to the first requested event.
         let next = (to.div_ceil(MARK) as usize).saturating_sub(1);
         let mark = self.marks.get(&place).and_then(|marks| marks.get(next));
-        let (mut number, mut version) =
-            mark.map_or((stream.last, stream.version), |&number| (number, to.div_ceil(MARK) * MARK));
+        let (mut number, mut version) = mark.map_or((stream.last, stream.version), |&number| {
+            (number, to.div_ceil(MARK) * MARK)
+        });
+
         let mut numbers = Vec::with_capacity((to - after) as usize);
         while version > after {
             if version <= to {
@@ -137,8 +161,11 @@ impl Shard {
             number -= u64::from(self.log.record(number).back);
             version -= 1;
         }
+
         let mut batch = Batch::builder(self.number);
-        let (mut read, wanted) = (after, to);
+        let mut read = after;
+        let wanted = to;
+
         for number in numbers.into_iter().rev() {
             let (piece, index) = self.log.find(number);
             if !batch.push_copy(&piece.recorded(self.number, index)) {
@@ -146,6 +173,7 @@ impl Shard {
             }
             read += 1;
         }
+
         Ok(batch.build(read == wanted && wanted == stream.version))
     }
 
@@ -164,7 +192,11 @@ impl Shard {
     }
 
     fn check(&self, op: &'static str) -> Result<()> {
-        if self.is_closed { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the index of a stream in `streams`.
@@ -181,8 +213,22 @@ impl Shard {
     fn begin(&mut self, tag: u32, id: &StreamId) -> u32 {
         let stream = self.streams.len() as u32;
         id.set_place(tag, stream);
-        self.streams.push(Stream { id: id.clone(), version: 0, last: 0 });
-        self.names.insert_unique(id.hash(), StreamName { hash: id.hash(), stream }, |named| named.hash);
+
+        self.streams.push(Stream {
+            id: id.clone(),
+            version: 0,
+            last: 0,
+        });
+
+        self.names.insert_unique(
+            id.hash(),
+            StreamName {
+                hash: id.hash(),
+                stream,
+            },
+            |named| named.hash,
+        );
+
         stream
     }
 
@@ -196,6 +242,12 @@ impl Shard {
     }
 
     const fn appended(&self, version: u64, number: u64) -> Appended {
-        Appended { version, position: Position { shard: self.number, number } }
+        Appended {
+            version,
+            position: Position {
+                shard: self.number,
+                number,
+            },
+        }
     }
 }

@@ -40,7 +40,10 @@ pub(super) struct AppendBatch<'a> {
 
 impl<'a> AppendBatch<'a> {
     pub(super) fn new(shard: u32) -> Self {
-        Self { shard: shard.cast_signed(), ..Self::default() }
+        Self {
+            shard: shard.cast_signed(),
+            ..Self::default()
+        }
     }
 
     /// Text in PostgreSQL has no zero bytes. One append with such a name would fail all of its batch.
@@ -57,17 +60,21 @@ impl<'a> AppendBatch<'a> {
         self.streams.push(stream.as_str());
         self.expected.push(i64::try_from(expected).unwrap_or(i64::MAX));
         self.sizes.push(events.len() as i32);
+
         for (kind, payload) in events.iter() {
             self.kinds.push(kind.name());
             self.kind_versions.push(kind.version().into());
             self.payloads.push(payload);
         }
+
         self.metadata.extend(events.raw_metadata());
         let before = self.commands.len();
+
         for (command, end) in events.commands() {
             self.commands.push(command.0.to_be_bytes().to_vec());
             self.ends.push(end as i32);
         }
+
         self.command_sizes.push((self.commands.len() - before) as i32);
         Ok(())
     }
@@ -87,6 +94,7 @@ impl<'a> AppendBatch<'a> {
             (&self.commands, Type::BYTEA_ARRAY),
             (&self.ends, Type::INT4_ARRAY),
         ];
+
         if self.metadata.iter().all(|metadata| metadata.is_empty()) {
             return (APPEND, values);
         }
@@ -101,7 +109,10 @@ impl<'a> AppendBatch<'a> {
         self.answers(&rows.map_err(early)?)
     }
 
-    #[cfg_attr(not(feature = "tokio-postgres-0_7"), expect(dead_code, reason = "for transactions of users"))]
+    #[cfg_attr(
+        not(feature = "tokio-postgres-0_7"),
+        expect(dead_code, reason = "for transactions of users")
+    )]
     pub(super) async fn append_in(
         &self,
         inner: &Inner,
@@ -119,19 +130,26 @@ impl<'a> AppendBatch<'a> {
             let first = command;
             command += *size as usize;
             let last = appended("append", row, 2, self.shard.cast_unsigned())?;
+
             Ok(match column::<i32>("append", row, 0)? {
                 0 => Ok(last),
-                1 => Err(AppendError::Conflict { version: last.version }),
+                1 => Err(AppendError::Conflict {
+                    version: last.version,
+                }),
                 _ => {
                     let place = column::<i32>("append", row, 1)? as usize;
-                    let id =
-                        self.commands.get(first + place - 1).and_then(|id| id.as_slice().try_into().ok());
+                    let id = self
+                        .commands
+                        .get(first + place - 1)
+                        .and_then(|id| id.as_slice().try_into().ok());
                     let id = id.ok_or_else(|| Error::unlike(BACKEND, "append"))?;
                     let command = crate::CommandId(u128::from_be_bytes(id));
+
                     Err(AppendError::Repeated { command, first: last })
                 }
             })
         };
+
         if rows.len() != self.streams.len() {
             return Err(Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous));
         }
@@ -144,9 +162,14 @@ const APPEND: &str = "SELECT outcome, command, version, number
 const APPEND_WITH_METADATA: &str = "SELECT outcome, command, version, number
     FROM patterns.events_append_with_metadata1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)";
 
-/// A transaction that sees the tables as of its start, as with `REPEATABLE READ`, finds the numbers taken if another one has appended since.
+/// A transaction that sees the tables as of its start, as with `REPEATABLE READ`, finds the numbers taken if
+/// another one has appended since.
 fn early(error: Error) -> Error {
-    if error.kind() == ErrorKind::Conflict { error.with_retry(Retry::Safe) } else { error }
+    if error.kind() == ErrorKind::Conflict {
+        error.with_retry(Retry::Safe)
+    } else {
+        error
+    }
 }
 
 /// Executes the appends to a shard until none are left.
@@ -165,11 +188,12 @@ fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
         bytes += job.events.raw_metadata().map(<[u8]>::len).sum::<usize>();
         before < FULL
     };
+
     waiting.iter().take(MOST).take_while(fits).count()
 }
 
-/// Executes a batch. If the server refuses a value, such as a name outside its encoding, the halves are executed in order, until only the
-/// appends with such values fail.
+/// Executes a batch. If the server refuses a value, such as a name outside its encoding, the halves are
+/// executed in order, until only the appends with such values fail.
 async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
     let mut batches = vec![jobs];
 

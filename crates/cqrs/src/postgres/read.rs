@@ -30,12 +30,23 @@ pub(super) struct Read<'a> {
 impl<'a> Read<'a> {
     pub(super) fn new(store: i32, shard: u32, stream: Option<&'a str>, after: u64, limit: usize) -> Self {
         let after = i64::try_from(after).unwrap_or(i64::MAX);
-        Self { store, shard: shard.cast_signed(), stream, after, rows: limit.min(MAX_READ) as i64 + 1 }
+        Self {
+            store,
+            shard: shard.cast_signed(),
+            stream,
+            after,
+            rows: limit.min(MAX_READ) as i64 + 1,
+        }
     }
 
     /// The statement. If there are no events, it returns one row with the server alone.
     pub(super) fn sql(&self) -> String {
-        let (column, order) = if self.stream.is_some() { ("stream", "version") } else { ("shard", "number") };
+        let (column, order) = if self.stream.is_some() {
+            ("stream", "version")
+        } else {
+            ("shard", "number")
+        };
+
         let full = BatchBuilder::FULL;
 
         // The server adds up the sizes without reading the payloads.
@@ -55,7 +66,13 @@ impl<'a> Read<'a> {
             Some(stream) => (stream, Type::TEXT),
             None => (&self.shard, Type::INT4),
         };
-        [(&self.store, Type::INT4), which, (&self.after, Type::INT8), (&self.rows, Type::INT8)]
+
+        [
+            (&self.store, Type::INT4),
+            which,
+            (&self.after, Type::INT8),
+            (&self.rows, Type::INT8),
+        ]
     }
 
     /// The events in the rows that the statement has returned.
@@ -87,6 +104,7 @@ impl<'a> Read<'a> {
                 return Ok(batch.build(false).with_server(server));
             }
         }
+
         Ok(batch.build(bytes < BatchBuilder::FULL).with_server(server))
     }
 }
@@ -94,7 +112,9 @@ impl<'a> Read<'a> {
 impl Inner {
     /// Reads the events of a shard after the number `after`.
     pub(super) async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
-        let batch = self.read(&Read::new(self.store, shard, None, after, limit)).await?;
+        let batch = self
+            .read(&Read::new(self.store, shard, None, after, limit))
+            .await?;
 
         if batch.is_empty() && after > self.ends.at(shard) {
             // A failover to a replica that lags loses events.
@@ -104,24 +124,39 @@ impl Inner {
                 return Err(lost(&format!("the log of shard {shard}"), end, after));
             }
         }
+
         Ok(batch)
     }
 
     /// Reads the events of a stream after the version `after`.
     pub(super) async fn read_stream(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
-        let read = Read::new(self.store, self.shard_of(stream), Some(stream.as_str()), after, limit);
+        let read = Read::new(
+            self.store,
+            self.shard_of(stream),
+            Some(stream.as_str()),
+            after,
+            limit,
+        );
+
         let batch = self.read(&read).await?;
 
         // An aggregate in memory may have events that another server lacks. The error makes it start over.
         if batch.is_empty() && after > 0 && batch.server() != NonZeroU64::new(self.first_server) {
             let sql =
                 "SELECT coalesce(max(version), 0) FROM patterns.events1 WHERE store = $1 AND stream = $2";
-            let rows = self.postgres.query("read", sql, &read.values()[..2]).await.map_err(Error::of_read)?;
+
+            let rows = self
+                .postgres
+                .query("read", sql, &read.values()[..2])
+                .await
+                .map_err(Error::of_read)?;
+
             let end = unsigned(rows.first().ok_or_else(|| Error::unlike(BACKEND, "read"))?, 0)?;
             if after > end {
                 return Err(lost(&format!("the stream {stream}"), end, after));
             }
         }
+
         Ok(batch)
     }
 
@@ -133,7 +168,11 @@ impl Inner {
                 {SERVER}
              FROM patterns.event_shards1 s WHERE s.store = $1"
         );
-        let rows = self.postgres.query("news", &sql, &[(&self.store, Type::INT4)]).await;
+
+        let rows = self
+            .postgres
+            .query("news", &sql, &[(&self.store, Type::INT4)])
+            .await;
 
         for row in rows.map_err(Error::of_read)? {
             let shard = column::<i32>("news", &row, 0)?.cast_unsigned();

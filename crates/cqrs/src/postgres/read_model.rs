@@ -18,12 +18,13 @@ const OP: &str = "advance";
 const FORMAT: u8 = 1;
 
 impl PostgresStore {
-    /// Returns the next events for the read model `name`, up to `limit` of each shard, and moves its checkpoint past them in the
-    /// transaction `tx`. Also returns that checkpoint, for [`Feed::news`].
+    /// Returns the next events for the read model `name`, up to `limit` of each shard, and moves its
+    /// checkpoint past them in the transaction `tx`. Also returns that checkpoint, for [`Feed::news`].
     ///
-    /// Write the rows of the read model in `tx`, and commit: each event then takes effect exactly once, in the order of its stream. After a
-    /// rollback or a crash, the next call returns the same events. Several processes may run the same read model; one waits while
-    /// another one has events. The events are read in `tx` too, so the call needs no other connection.
+    /// Write the rows of the read model in `tx`, and commit: each event then takes effect exactly once, in
+    /// the order of its stream. After a rollback or a crash, the next call returns the same events. Several
+    /// processes may run the same read model; one waits while another one has events. The events are read in
+    /// `tx` too, so the call needs no other connection.
     ///
     /// ```no_run
     /// use cqrs::{Batch, Feed, PostgresStore};
@@ -46,8 +47,9 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores; `Corrupt` if this release cannot
-    /// read the checkpoint; the errors of the server. Roll the transaction back then.
+    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores;
+    /// `Corrupt` if this release cannot read the checkpoint; the errors of the server. Roll the transaction
+    /// back then.
     ///
     /// # Cancel safety
     ///
@@ -62,24 +64,34 @@ impl PostgresStore {
         check_name("a read model", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, OP, text))?;
         let register = format!("tables/{name}");
         let (mut revision, mut checkpoint) = self.checkpoint(tx, &register).await?;
+
         loop {
             let mut batches = Vec::new();
             for shard in 0..self.capability().shards {
                 let read = Read::new(self.0.store, shard, None, checkpoint.at(shard), limit);
-                let batch =
-                    read.batch(&self.0.postgres.query_in(tx, OP, &read.sql(), &read.values()).await?)?;
+                let batch = read.batch(
+                    &self
+                        .0
+                        .postgres
+                        .query_in(tx, OP, &read.sql(), &read.values())
+                        .await?,
+                )?;
+
                 if let Some(last) = batch.last() {
                     checkpoint.see(last.position());
                     batches.push(batch);
                 }
             }
+
             if batches.is_empty() {
                 return Ok((batches, checkpoint));
             }
+
             let value = [&[FORMAT], checkpoint.to_string().as_bytes()].concat();
             match self.save_in(tx, &register, revision, &value).await {
                 Ok(_) => return Ok((batches, checkpoint)),
-                // Another process has committed these events. A transaction with a snapshot of its own cannot see that, and ends.
+                // Another process has committed these events. A transaction with a snapshot of its own cannot
+                // see that, and ends.
                 Err(error) if error.kind() == ErrorKind::Conflict => {
                     match self.checkpoint(tx, &register).await {
                         Ok(newer) if newer.0 > revision => (revision, checkpoint) = newer,
@@ -97,8 +109,12 @@ impl PostgresStore {
         let Some(stored) = loaded(&self.0.postgres.query_in(tx, OP, LOAD, &values).await?)? else {
             return Ok((0, Token::default()));
         };
-        let token =
-            stored.value.strip_prefix(&[FORMAT]).and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+
+        let token = stored
+            .value
+            .strip_prefix(&[FORMAT])
+            .and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+
         let unreadable = || {
             let text = format!("the checkpoint {register} is damaged, or from a later release");
             Error::new(ErrorKind::Corrupt, BACKEND, OP, text)

@@ -56,9 +56,22 @@ pub(super) struct Failed {
 
 impl<R: Reaction> Attempts<R> {
     pub(super) fn new(name: Arc<str>, reaction: R, feed: Arc<dyn DynFeed>) -> Self {
-        let (reports, reported) = (Mutex::default(), Notify::new());
-        let work = Arc::new(AttemptContext { name, reaction, feed, reports, reported });
-        Self { work, tasks: Mutex::default(), round: watch::Sender::new(0) }
+        let reports = Mutex::default();
+        let reported = Notify::new();
+
+        let work = Arc::new(AttemptContext {
+            name,
+            reaction,
+            feed,
+            reports,
+            reported,
+        });
+
+        Self {
+            work,
+            tasks: Mutex::default(),
+            round: watch::Sender::new(0),
+        }
     }
 
     /// Handles the events at `places`, which belong to one stream, up to the first failure.
@@ -66,29 +79,35 @@ impl<R: Reaction> Attempts<R> {
         self.spawn(|work| async move {
             let mut report = None;
             for event in places.into_iter().filter_map(|place| batch.get(place)) {
-                let (stream, mut next) = (event.stream().into(), event.position());
+                let stream = event.stream().into();
+                let mut next = event.position();
+
                 let failed = work.attempt(&event, 1).await.err();
                 if failed.is_none() {
                     next.number += 1;
                 }
+
                 let is_over = failed.is_some();
                 report = Some(Report { stream, next, failed });
+
                 if is_over {
                     break;
                 }
             }
+
             report
         });
     }
 
-    /// Retries the event of `stream` at `at` after a pause, which a new round ends. Skips the reaction if the event there
-    /// belongs to another stream.
+    /// Retries the event of `stream` at `at` after a pause, which a new round ends. Skips the reaction if the
+    /// event there belongs to another stream.
     pub(super) fn retry_later(&self, stream: Box<str>, at: Position, attempts: u32) {
         let mut round = self.round.subscribe();
         self.spawn(move |work| async move {
             if attempts > 0 {
                 let _ = timeout(BACKOFF.after(attempts - 1).pause(), round.changed()).await;
             }
+
             let read = work.feed.read_shard(at.shard, at.number - 1, 1).await;
             let failed = match &read {
                 Ok(batch) => match batch.get(0).filter(|event| event.stream() == &*stream) {
@@ -97,11 +116,23 @@ impl<R: Reaction> Attempts<R> {
                 },
                 Err(error) => {
                     telemetry::held_up(&work.name, error);
-                    Err(Failed { why: error.to_string(), attempts: Some(attempts + 1) })
+                    Err(Failed {
+                        why: error.to_string(),
+                        attempts: Some(attempts + 1),
+                    })
                 }
             };
-            let next = Position { number: at.number + u64::from(matches!(failed, Ok(true))), ..at };
-            Some(Report { stream, next, failed: failed.err() })
+
+            let next = Position {
+                number: at.number + u64::from(matches!(failed, Ok(true))),
+                ..at
+            };
+
+            Some(Report {
+                stream,
+                next,
+                failed: failed.err(),
+            })
         });
     }
 
@@ -109,9 +140,11 @@ impl<R: Reaction> Attempts<R> {
         &self,
         task: impl FnOnce(Arc<AttemptContext<R>>) -> F,
     ) {
-        let (work, task) = (Arc::clone(&self.work), task(Arc::clone(&self.work)));
+        let work = Arc::clone(&self.work);
+        let task = task(Arc::clone(&self.work));
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
+
         tasks.spawn(async move {
             let report = task.await;
             work.reports.lock().extend(report);
@@ -147,27 +180,48 @@ impl<R: Reaction> Attempts<R> {
 
 impl<R: Reaction> AttemptContext<R> {
     async fn attempt(&self, event: &Recorded<'_>, attempt: u32) -> Result<(), Failed> {
-        let ids = CommandIds { source: &self.name, position: event.position() };
+        let ids = CommandIds {
+            source: &self.name,
+            position: event.position(),
+        };
         let result = caught(async { self.reaction.react(event, ids).await }).await;
-        let panicked = || Err(Error::new(ErrorKind::Corrupt, "reactor", "react", "the reaction panicked"));
-        let Err(error) = result.unwrap_or_else(panicked) else { return Ok(()) };
+
+        let panicked = || {
+            Err(Error::new(
+                ErrorKind::Corrupt,
+                "reactor",
+                "react",
+                "the reaction panicked",
+            ))
+        };
+
+        let Err(error) = result.unwrap_or_else(panicked) else {
+            return Ok(());
+        };
+
         let why = error.to_string();
         if error.retry() == Retry::Never {
             telemetry::parked(&self.name, event, attempt, &EventError::new(error));
             return Err(Failed { why, attempts: None });
         }
+
         telemetry::failed(&self.name, event, attempt, &error);
-        Err(Failed { why, attempts: Some(attempt) })
+        Err(Failed {
+            why,
+            attempts: Some(attempt),
+        })
     }
 }
 
 /// The output of a future, or `None` if it panics.
 async fn caught<T>(future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
-    std::future::poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
-        Ok(Poll::Ready(value)) => Poll::Ready(Some(value)),
-        Ok(Poll::Pending) => Poll::Pending,
-        Err(_) => Poll::Ready(None),
-    })
+    std::future::poll_fn(
+        |context| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
+            Ok(Poll::Ready(value)) => Poll::Ready(Some(value)),
+            Ok(Poll::Pending) => Poll::Pending,
+            Err(_) => Poll::Ready(None),
+        },
+    )
     .await
 }

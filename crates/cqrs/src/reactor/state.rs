@@ -62,22 +62,34 @@ impl<R: Reaction> ReactorState<R> {
         let mut streams: Vec<Vec<usize>> = Vec::new();
         let mut places = HashMap::new();
         let mut last = None;
+
         // Each of these streams may have to be parked.
-        let most = if pass == Pass::Next { progress.room() } else { usize::MAX };
+        let most = if pass == Pass::Next {
+            progress.room()
+        } else {
+            usize::MAX
+        };
+
         for (place, event) in batch.iter().enumerate() {
             if progress.admits(pass, &event) {
                 let stream = *places.entry(event.stream()).or_insert(streams.len());
                 if stream == most {
                     break;
                 }
+
                 if stream == streams.len() {
                     streams.push(Vec::new());
                 }
                 streams[stream].push(place);
             }
+
             last = Some(event.position());
         }
-        let (mut streams, mut open, mut others) = (streams.into_iter(), HashMap::new(), Vec::new());
+
+        let mut streams = streams.into_iter();
+        let mut open = HashMap::new();
+        let mut others = Vec::new();
+
         let mut until = Instant::now() + PATIENCE;
         loop {
             while open.len() < TOGETHER
@@ -87,9 +99,11 @@ impl<R: Reaction> ReactorState<R> {
                 open.insert(Box::from(first.stream()), first.position());
                 self.attempts.begin(batch.clone(), places);
             }
+
             if open.is_empty() {
                 break;
             }
+
             if timeout_at(until, self.attempts.reported()).await.is_err() {
                 for (stream, first) in open.drain() {
                     let why = format!("no answer within {PATIENCE:?}");
@@ -97,6 +111,7 @@ impl<R: Reaction> ReactorState<R> {
                     self.in_progress.lock().insert(stream);
                 }
             }
+
             for report in self.attempts.take() {
                 if open.remove(&report.stream).is_some() {
                     until = Instant::now() + PATIENCE;
@@ -106,9 +121,11 @@ impl<R: Reaction> ReactorState<R> {
                 }
             }
         }
+
         if let Some(last) = last {
             progress.end(pass, last);
         }
+
         // These streams missed their events of this batch, so the batch must not count as seen for them.
         for report in others {
             self.record_report(progress, report);
@@ -119,8 +136,17 @@ impl<R: Reaction> ReactorState<R> {
     fn record_report(&self, progress: &mut Progress, report: Report) {
         let Report { stream, next, failed } = report;
         self.in_progress.lock().remove(&stream);
-        let Some(failed) = failed else { return progress.record_result(&stream, next, None) };
-        let wait = if failed.attempts.is_some() { ParkedUntil::Retry } else { ParkedUntil::Replay };
+
+        let Some(failed) = failed else {
+            return progress.record_result(&stream, next, None);
+        };
+
+        let wait = if failed.attempts.is_some() {
+            ParkedUntil::Retry
+        } else {
+            ParkedUntil::Replay
+        };
+
         progress.record_result(&stream, next, Some((&failed.why, wait)));
         if let Some(attempts) = failed.attempts {
             self.retry_later(stream, next, attempts);
@@ -134,7 +160,9 @@ impl<R: Reaction> ReactorState<R> {
 
     /// Continues with the streams that wait.
     async fn resume_waiting(&self) -> Result<usize> {
-        let (reports, round) = (self.attempts.take(), self.round.load(Ordering::Relaxed));
+        let reports = self.attempts.take();
+        let round = self.round.load(Ordering::Relaxed);
+
         let mut kept = {
             let kept = self.stored.lock();
             if reports.is_empty() && kept.progress.round() == round && kept.progress.parked().is_empty() {
@@ -142,28 +170,41 @@ impl<R: Reaction> ReactorState<R> {
             }
             kept.clone()
         };
+
         let progress = &mut kept.progress;
         let mut is_further = false;
         for report in reports {
             // Another failure of the same event is not stored.
             let before = progress.parked().get(&report.stream).map(Parked::position);
-            let is_last = report.failed.as_ref().is_some_and(|failed| failed.attempts.is_none());
+            let is_last = report
+                .failed
+                .as_ref()
+                .is_some_and(|failed| failed.attempts.is_none());
+
             is_further |= is_last || before != Some(report.next);
             self.record_report(progress, report);
         }
+
         if progress.round() < round {
             progress.begin_trial(round);
             self.attempts.begin_round(round);
         }
+
         for (stream, parked) in progress.parked() {
             if parked.wait() == ParkedUntil::Trial && !self.in_progress.lock().contains(stream) {
                 self.retry_later(stream.clone(), parked.position(), 0);
             }
         }
-        let (mut read, mut failed) = (0, Ok(()));
+
+        let mut read = 0;
+        let mut failed = Ok(());
         for shard in 0..self.feed.capability().shards {
-            // This is read again for each shard, because the previous shard may have taken time, in which streams have recovered.
-            let Some(number) = progress.catch_up_from(shard) else { continue };
+            // This is read again for each shard, because the previous shard may have taken time, in which
+            // streams have recovered.
+            let Some(number) = progress.catch_up_from(shard) else {
+                continue;
+            };
+
             match self.feed.read_shard(shard, number - 1, BATCH).await {
                 Ok(batch) => {
                     read += batch.len();
@@ -172,11 +213,13 @@ impl<R: Reaction> ReactorState<R> {
                 Err(error) => failed = Err(error),
             }
         }
+
         if is_further || read > 0 {
             self.save(kept).await?;
         } else {
             *self.stored.lock() = kept;
         }
+
         failed.map(|()| read)
     }
 
@@ -185,7 +228,11 @@ impl<R: Reaction> ReactorState<R> {
         let value = kept.progress.encode();
         let mut backoff = BACKOFF;
         loop {
-            match self.registers.save(&self.register, kept.revision, value.clone()).await {
+            match self
+                .registers
+                .save(&self.register, kept.revision, value.clone())
+                .await
+            {
                 Ok(revision) => {
                     kept.revision = revision;
                     *self.stored.lock() = kept;
@@ -199,6 +246,7 @@ impl<R: Reaction> ReactorState<R> {
                         *self.stored.lock() = kept;
                         return Ok(());
                     }
+
                     self.attempts.abort();
                     self.in_progress.lock().clear();
                     *self.stored.lock() = found;
@@ -208,6 +256,7 @@ impl<R: Reaction> ReactorState<R> {
                 Err(error) if error.retry() == Retry::Never => return Err(error),
                 Err(error) => telemetry::held_up(&self.name, &error),
             }
+
             sleep(backoff.pause()).await;
         }
     }

@@ -12,7 +12,11 @@ pub(super) struct Keys {
 
 impl Keys {
     pub(super) fn new(name: &str, shards: u32) -> Self {
-        Self { logs: (0..shards).map(|shard| format!("{{{name}:{shard}}}:{FORMAT}")).collect() }
+        Self {
+            logs: (0..shards)
+                .map(|shard| format!("{{{name}:{shard}}}:{FORMAT}"))
+                .collect(),
+        }
     }
 
     /// The key of the number of shards. It differs from all keys of other stores.
@@ -82,11 +86,15 @@ mod tests {
     #[test]
     fn no_key_belongs_to_two_stores() {
         let (bank, third) = (Keys::new("bank", 16), Keys::new("bank:3", 16));
-        for key in
-            [Keys::head("bank:3"), third.numbers("a-b"), third.commands("a-b"), third.logs()[3].clone()]
-        {
+        for key in [
+            Keys::head("bank:3"),
+            third.numbers("a-b"),
+            third.commands("a-b"),
+            third.logs()[3].clone(),
+        ] {
             assert!(!bank.has(key.as_bytes()), "{key}");
         }
+
         for key in [
             bank.large(3),
             bank.numbers("a-b"),

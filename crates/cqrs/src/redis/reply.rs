@@ -24,13 +24,18 @@ struct Event<'a> {
 }
 
 pub(super) fn append(reply: &Value, shard: u32) -> Option<Append> {
-    let at = |version, number| Appended { version, position: Position { shard, number } };
+    let at = |version, number| Appended {
+        version,
+        position: Position { shard, number },
+    };
+
     match *numbers(reply)? {
         [0, version, number] => Some(Append::Done(at(version, number))),
         [1, version] => Some(Append::Conflict(version)),
-        [2, place, version, number] => {
-            Some(Append::Repeated(usize::try_from(place).ok()?.checked_sub(1)?, at(version, number)))
-        }
+        [2, place, version, number] => Some(Append::Repeated(
+            usize::try_from(place).ok()?.checked_sub(1)?,
+            at(version, number),
+        )),
         _ => None,
     }
 }
@@ -38,8 +43,15 @@ pub(super) fn append(reply: &Value, shard: u32) -> Option<Append> {
 /// Parses the end of a command, which is stored as `version:number`.
 pub(super) fn command(reply: &Value, shard: u32) -> Option<Appended> {
     let (version, number) = text(reply)?.split_once(':')?;
-    let position = Position { shard, number: number.parse().ok()? };
-    Some(Appended { version: version.parse().ok()?, position })
+    let position = Position {
+        shard,
+        number: number.parse().ok()?,
+    };
+
+    Some(Appended {
+        version: version.parse().ok()?,
+        position,
+    })
 }
 
 /// Parses the end of a log, and its events after `after`, which must have no gap.
@@ -65,14 +77,21 @@ fn events(
     after: u64,
     place: fn(&Event<'_>) -> u64,
 ) -> Option<(u64, Batch)> {
-    let Value::Array(entries) = entries else { return None };
+    let Value::Array(entries) = entries else {
+        return None;
+    };
+
     let end = number(end)?;
-    let (mut batch, mut read, mut last) = (Batch::builder(shard), after, 0);
+    let mut batch = Batch::builder(shard);
+    let mut read = after;
+
+    let mut last = 0;
     for entry in entries {
         let event = event(entry)?;
         if place(&event) != read + 1 || event.number <= last {
             return None;
         }
+
         if !batch.push_with_metadata(
             event.number,
             event.stream,
@@ -83,8 +102,11 @@ fn events(
         ) {
             break;
         }
-        (read, last) = (read + 1, event.number);
+
+        read += 1;
+        last = event.number;
     }
+
     // If there are events, the reply must contain at least one.
     (read > after || after >= end).then(|| (end, batch.build(read >= end)))
 }
@@ -92,16 +114,32 @@ fn events(
 /// Parses an entry: its id, such as `4711-0`, and its fields in a fixed order. Later releases may add fields.
 fn event(entry: &Value) -> Option<Event<'_>> {
     let Value::Array(parts) = entry else { return None };
-    let [id, Value::Array(fields)] = &parts[..] else { return None };
-    let [_, stream, _, version, _, kind, _, kind_version, _, Value::BulkString(payload), rest @ ..] =
-        &fields[..]
+    let [id, Value::Array(fields)] = &parts[..] else {
+        return None;
+    };
+
+    let [
+        _,
+        stream,
+        _,
+        version,
+        _,
+        kind,
+        _,
+        kind_version,
+        _,
+        Value::BulkString(payload),
+        rest @ ..,
+    ] = &fields[..]
     else {
         return None;
     };
+
     let metadata = match rest {
         [name, Value::BulkString(metadata), ..] if text(name) == Some("m") => &metadata[..],
         _ => &[],
     };
+
     Some(Event {
         number: text(id)?.strip_suffix("-0")?.parse().ok()?,
         stream: text(stream)?,
@@ -114,8 +152,14 @@ fn event(entry: &Value) -> Option<Event<'_>> {
 
 pub(super) fn register(reply: &Value) -> Option<Register> {
     let Value::Array(fields) = reply else { return None };
-    let [revision, Value::BulkString(value)] = &fields[..] else { return None };
-    Some(Register { revision: text(revision)?.parse().ok()?, value: value[..].into() })
+    let [revision, Value::BulkString(value)] = &fields[..] else {
+        return None;
+    };
+
+    Some(Register {
+        revision: text(revision)?.parse().ok()?,
+        value: value[..].into(),
+    })
 }
 
 /// The new revision, or the one that was found instead of the expected one.
@@ -135,7 +179,11 @@ pub(super) fn shards(reply: &Value) -> Option<u32> {
 
 /// A stored number; 0 if the key does not exist.
 pub(super) fn stored(reply: &Value) -> Option<u64> {
-    if is_nothing(reply) { Some(0) } else { text(reply)?.parse().ok() }
+    if is_nothing(reply) {
+        Some(0)
+    } else {
+        text(reply)?.parse().ok()
+    }
 }
 
 /// Returns whether the key, or all requested fields, do not exist.
@@ -157,8 +205,11 @@ mod tests {
     }
 
     fn entry(number: u64, version: u64) -> Value {
-        let (id, version) = (format!("{number}-0"), version.to_string());
-        let fields = ["s", "a-b", "v", &version, "k", "done", "kv", "1", "p", "x"].map(bulk).to_vec();
+        let id = format!("{number}-0");
+        let version = version.to_string();
+        let fields = ["s", "a-b", "v", &version, "k", "done", "kv", "1", "p", "x"]
+            .map(bulk)
+            .to_vec();
         Value::Array(vec![bulk(&id), Value::Array(fields)])
     }
 
@@ -175,11 +226,16 @@ mod tests {
         let (end, batch) = read_log(9, vec![entry(3, 1), entry(4, 7)]).unwrap();
         assert_eq!((end, batch.len(), batch.is_end()), (9, 2, false));
         assert!(read_stream(2, vec![entry(3, 1), entry(9, 2)]).unwrap().1.is_end());
-        for entries in
-            [vec![entry(4, 1)], vec![entry(3, 1), entry(5, 2)], vec![entry(3, 1), entry(3, 2)], vec![]]
-        {
+
+        for entries in [
+            vec![entry(4, 1)],
+            vec![entry(3, 1), entry(5, 2)],
+            vec![entry(3, 1), entry(3, 2)],
+            vec![],
+        ] {
             assert!(read_log(9, entries.clone()).is_none(), "{entries:?}");
         }
+
         assert!(read_stream(2, vec![entry(9, 1), entry(3, 2)]).is_none());
     }
 
@@ -191,7 +247,10 @@ mod tests {
             "[0-9]{0,20}(-0|:[0-9]{1,3})?".prop_map(|text| bulk(&text)),
             (0..4_u64, 0..4_u64).prop_map(|(number, version)| entry(number, version)),
         ];
-        leaf.prop_recursive(3, 24, 5, |inner| prop::collection::vec(inner, 0..5).prop_map(Value::Array))
+
+        leaf.prop_recursive(3, 24, 5, |inner| {
+            prop::collection::vec(inner, 0..5).prop_map(Value::Array)
+        })
     }
 
     proptest! {

@@ -15,9 +15,16 @@ type Found = (Register, Vec<u8>);
 
 pub(super) async fn load(tables: &Tables, name: &str) -> Result<Option<Found>> {
     type Columns = (i64, Vec<u8>, Vec<u8>);
-    let found: Option<Columns> = tables.cql.row("load", &tables.by.register, (tables.store, name)).await?;
-    let register =
-        |revision: i64, value| Register { revision: revision.cast_unsigned(), value: Arc::from(value) };
+
+    let found: Option<Columns> = tables
+        .cql
+        .row("load", &tables.by.register, (tables.store, name))
+        .await?;
+
+    let register = |revision: i64, value| Register {
+        revision: revision.cast_unsigned(),
+        value: Arc::from(value),
+    };
     Ok(found.map(|(revision, writer, value)| (register(revision, value), writer)))
 }
 
@@ -25,6 +32,7 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
     // Identifies this write when the register is read again.
     let writer = CommandId::unique().0.to_be_bytes().to_vec();
     let next = revision + 1;
+
     let mut doubt: Option<Error> = None;
     for _ in 0..ATTEMPTS {
         let values = (next.cast_signed(), &writer, &value, tables.store, name);
@@ -36,12 +44,14 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
                 tables.cql.transact("save", &tables.by.save, values).await
             }
         };
+
         match decided {
             Ok(true) => return Ok(next),
             Ok(false) => {}
             Err(error) if error.retry() == Retry::Ambiguous => doubt = Some(error),
             Err(error) => return Err(doubt.unwrap_or(error)),
         }
+
         let (found, last) = match load(tables, name).await {
             Ok(Some((register, last))) => (register.revision, last),
             Ok(None) => (0, Vec::new()),
@@ -50,6 +60,7 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
                 continue;
             }
         };
+
         match (found == next, &doubt) {
             (true, _) if last == writer => return Ok(next),
             // This write may have succeeded before others followed.
@@ -58,6 +69,7 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
             _ => {}
         }
     }
+
     let unknown = || Error::new(ErrorKind::Timeout, BACKEND, "save", "no attempt was decided");
     Err(doubt.unwrap_or_else(unknown))
 }

@@ -50,17 +50,25 @@ impl<'a> Rows<'a> {
     /// Starts at the event `next`. `limit` is the approximate number of events that are needed.
     pub(super) fn new(tables: &'a Tables, of: Source<'a>, next: u64, limit: usize) -> Self {
         let most = limit.saturating_add(1).min(PAGE);
-        Self { tables, of, next, page: VecDeque::new(), most, is_over: false }
+        Self {
+            tables,
+            of,
+            next,
+            page: VecDeque::new(),
+            most,
+            is_over: false,
+        }
     }
 
     /// Continues at the event `next`.
     pub(super) fn skip_to(&mut self, next: u64) {
-        (self.next, self.is_over) = (next, false);
+        self.next = next;
+        self.is_over = false;
         self.page.clear();
     }
 
-    /// Returns the row that contains the next event. In a log, the row has to begin with it: if the replicas only have a later
-    /// one, the log ends here for now.
+    /// Returns the row that contains the next event. In a log, the row has to begin with it: if the replicas
+    /// only have a later one, the log ends here for now.
     pub(super) async fn next(&mut self) -> Result<Option<Row>> {
         if self.page.is_empty() && !self.is_over {
             self.page = self.tables.page(self.of, self.next, self.most).await?.into();
@@ -69,12 +77,17 @@ impl<'a> Rows<'a> {
             self.is_over =
                 last == 0 || self.page.len() < self.most && segment(last + 1) == segment(self.next);
         }
-        let Some(row) = self.page.pop_front() else { return Ok(None) };
+
+        let Some(row) = self.page.pop_front() else {
+            return Ok(None);
+        };
+
         if !matches!(self.of, Source::Stream(_)) && row.number != self.next {
             self.is_over = true;
             self.page.clear();
             return Ok(None);
         }
+
         self.next = row.last + 1;
         Ok(Some(row))
     }
@@ -82,7 +95,10 @@ impl<'a> Rows<'a> {
 
 impl Tables {
     async fn page(&self, of: Source<'_>, next: u64, most: usize) -> Result<Vec<Row>> {
-        let (segment, from, most) = (segment(next), next.cast_signed(), most as i32);
+        let segment = segment(next);
+        let from = next.cast_signed();
+        let most = most as i32;
+
         let rows: Vec<(i64, i64, Vec<u8>)> = match of {
             Source::Log(shard) => {
                 let values = (self.store, shard.cast_signed(), segment, from, most);
@@ -94,11 +110,13 @@ impl Tables {
                 self.cql.rows("read", &self.by.entries, values).await?
             }
         };
+
         let row = |(last, number, batch): (i64, i64, Vec<u8>)| Row {
             number: number.cast_unsigned(),
             last: last.cast_unsigned(),
             batch,
         };
+
         Ok(rows.into_iter().map(row).collect())
     }
 
@@ -110,6 +128,7 @@ impl Tables {
                 return Ok(Some(Row::of_log(row)));
             }
         }
+
         Ok(None)
     }
 
@@ -118,6 +137,7 @@ impl Tables {
         loop {
             let next = end + 1;
             let values = (self.store, shard.cast_signed(), segment(next), next.cast_signed());
+
             let batches: Vec<(i64, i64)> = self.cql.rows("read", &self.by.counts, values).await?;
             for (number, count) in batches {
                 if number.cast_unsigned() != end + 1 {
@@ -125,6 +145,7 @@ impl Tables {
                 }
                 end += count.cast_unsigned();
             }
+
             if segment(end + 1) == segment(next) {
                 return Ok(end);
             }
@@ -134,7 +155,11 @@ impl Tables {
 
 impl Row {
     fn of_log((number, count, batch): (i64, i64, Vec<u8>)) -> Self {
-        Self { number: number.cast_unsigned(), last: (number + count - 1).cast_unsigned(), batch }
+        Self {
+            number: number.cast_unsigned(),
+            last: (number + count - 1).cast_unsigned(),
+            batch,
+        }
     }
 
     /// Returns the batch of this row, and reads its pieces if necessary.

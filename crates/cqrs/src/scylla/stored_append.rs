@@ -1,12 +1,14 @@
 //! The format of a batch: appends that one transaction has added to the log together.
 //!
-//! A batch consists of the version of the format, 1 byte; the id of the batch, by which its writer recognises it, 16; and the
-//! appends. An append consists of the previous version of the stream, 8; the lengths of the name and of the events, 2 and 4;
-//! the numbers of commands and events, 4 and 4; the name; for each command its id, 16, and the number of events up to its last
-//! one, 4; and the events. An event consists of the lengths of its kind and its payload, 1 and 4; the version of the kind, 4;
-//! the kind; and the payload. Numbers are little-endian.
+//! A batch consists of the version of the format, 1 byte; the id of the batch, by which its writer recognises
+//! it, 16; and the appends. An append consists of the previous version of the stream, 8; the lengths of the
+//! name and of the events, 2 and 4; the numbers of commands and events, 4 and 4; the name; for each command
+//! its id, 16, and the number of events up to its last one, 4; and the events. An event consists of the
+//! lengths of its kind and its payload, 1 and 4; the version of the kind, 4; the kind; and the payload.
+//! Numbers are little-endian.
 //!
-//! If any event has metadata, the events are followed by [`METADATA`] and the [`list`] of their metadata, within the length of the events.
+//! If any event has metadata, the events are followed by [`METADATA`] and the [`list`] of their metadata,
+//! within the length of the events.
 
 use crate::{BatchBuilder, CommandId, NewEvents, StreamId, metadata::list, parts::take};
 
@@ -48,15 +50,18 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
     let name = stream.as_str().as_bytes();
     batch.extend(before.to_le_bytes());
     batch.extend((name.len() as u16).to_le_bytes());
+
     let length = batch.len();
     batch.extend(0_u32.to_le_bytes());
     batch.extend((events.commands().count() as u32).to_le_bytes());
     batch.extend((events.len() as u32).to_le_bytes());
     batch.extend(name);
+
     for (command, count) in events.commands() {
         batch.extend(command.0.to_le_bytes());
         batch.extend((count as u32).to_le_bytes());
     }
+
     let start = batch.len();
     for (kind, payload) in events.iter() {
         batch.push(kind.name().len() as u8);
@@ -65,10 +70,14 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
         batch.extend(kind.name().as_bytes());
         batch.extend(payload);
     }
+
     if events.has_metadata() {
         batch.extend(METADATA);
-        events.raw_metadata().for_each(|metadata| list::push(batch, metadata));
+        events
+            .raw_metadata()
+            .for_each(|metadata| list::push(batch, metadata));
     }
+
     let bytes = (batch.len() - start) as u32;
     batch[length..length + 4].copy_from_slice(&bytes.to_le_bytes());
 }
@@ -77,19 +86,31 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
 pub(super) fn read(batch: &[u8]) -> Option<Vec<StoredAppend<'_>>> {
     let mut rest = batch.strip_prefix(&[FORMAT])?;
     take::<16>(&mut rest)?;
+
     let mut appends = Vec::new();
     while !rest.is_empty() {
         let all = rest;
         let before = u64::from_le_bytes(take(&mut rest)?);
         let name = usize::from(u16::from_le_bytes(take(&mut rest)?));
         let events = number(&mut rest)?;
-        let (commands, count) = (number(&mut rest)?, number(&mut rest)?);
+        let commands = number(&mut rest)?;
+        let count = number(&mut rest)?;
         let stream = str::from_utf8(rest.split_off(..name)?).ok()?;
         let commands = rest.split_off(..commands.checked_mul(20)?)?;
+
         let events = rest.split_off(..events)?;
         let bytes = &all[..all.len() - rest.len()];
-        appends.push(StoredAppend { stream, before, count: count as u64, commands, events, bytes });
+
+        appends.push(StoredAppend {
+            stream,
+            before,
+            count: count as u64,
+            commands,
+            events,
+            bytes,
+        });
     }
+
     Some(appends)
 }
 
@@ -116,7 +137,10 @@ impl<'a> StoredAppend<'a> {
         let mut metadata = self.metadata();
         std::iter::from_fn(move || {
             let event = next_event(&mut rest)?;
-            Some(StoredEvent { metadata: list::next(&mut metadata)?, ..event })
+            Some(StoredEvent {
+                metadata: list::next(&mut metadata)?,
+                ..event
+            })
         })
     }
 
@@ -143,7 +167,12 @@ fn next_event<'a>(rest: &mut &'a [u8]) -> Option<StoredEvent<'a>> {
     let payload = number(rest)?;
     let version = u32::from_le_bytes(take(rest)?);
     let kind = str::from_utf8(rest.split_off(..name)?).ok()?;
-    Some(StoredEvent { kind: (kind, version), payload: rest.split_off(..payload)?, metadata: &[] })
+
+    Some(StoredEvent {
+        kind: (kind, version),
+        payload: rest.split_off(..payload)?,
+        metadata: &[],
+    })
 }
 
 fn number(bytes: &mut &[u8]) -> Option<usize> {
@@ -172,12 +201,23 @@ fn a_reader_that_knows_no_metadata_finds_the_same_events() {
     }
 
     let mut events = NewEvents::new();
-    events.add_with_metadata(&[Opened, Opened], None, &Metadata::new().with("user", "ann")).unwrap();
+    events
+        .add_with_metadata(&[Opened, Opened], None, &Metadata::new().with("user", "ann"))
+        .unwrap();
+
     let mut batch = begin(7);
     add(&mut batch, &StreamId::new("account", "a").unwrap(), 0, &events);
 
     // 0.1.0 takes events until one cannot be read.
     let mut rest = read(&batch).unwrap()[0].events;
     let found: Vec<_> = std::iter::from_fn(|| next_event(&mut rest)).collect();
-    assert_eq!(found, [StoredEvent { kind: ("opened", 1), payload: b"xyz", metadata: b"" }; 2]);
+
+    assert_eq!(
+        found,
+        [StoredEvent {
+            kind: ("opened", 1),
+            payload: b"xyz",
+            metadata: b""
+        }; 2]
+    );
 }

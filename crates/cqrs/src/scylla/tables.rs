@@ -63,25 +63,37 @@ impl Tables {
         for (table, definition) in TABLES {
             cql.table("open", table, definition).await?;
         }
+
         let by = Statements::new(&*cql.connected("open").await?).await?;
-        let mut tables = Self { cql: cql.clone(), store: STORES, by };
+        let mut tables = Self {
+            cql: cql.clone(),
+            store: STORES,
+            by,
+        };
+
         // If several processes create the store, one of them succeeds.
         let number = xxh3_64(&CommandId::unique().0.to_le_bytes()).to_be_bytes();
         let begun = match registers::load(&tables, name).await? {
             Some(_) => Ok(1),
             None => registers::save(&tables, name, 0, [&number[..], &shards.to_be_bytes()].concat()).await,
         };
+
         if let Err(error) = begun
             && error.kind() != ErrorKind::Conflict
         {
             return Err(error.of_read());
         }
+
         let found = registers::load(&tables, name).await?;
-        let found = found.as_ref().and_then(|(store, _)| store.value.split_first_chunk());
+        let found = found
+            .as_ref()
+            .and_then(|(store, _)| store.value.split_first_chunk());
+
         let shards = found.and_then(|(_, shards)| Some(u32::from_be_bytes(shards.try_into().ok()?)));
         let (Some((number, _)), Some(shards)) = (found, shards) else {
             return Err(Error::unlike(BACKEND, "open"));
         };
+
         tables.store = i64::from_be_bytes(*number);
         Ok((tables, shards))
     }
@@ -94,16 +106,19 @@ impl Statements {
         let add =
             "INSERT INTO events1_index (store, name, part, place, number, lot) VALUES (?, ?, ?, ?, ?, ?)";
         let registers = "events1_registers";
+
         let prepare = async |statement: String| {
             let mut prepared = scylla_1::prepare(session, "open", &*statement).await?;
             // A serial read of a register includes all completed transactions.
             if statement.starts_with("SELECT revision") {
                 prepared.set_consistency(Consistency::Serial);
             }
+
             // The driver may repeat idempotent statements on another node.
             prepared.set_is_idempotent(!statement.contains(" IF "));
             Ok::<_, Error>(prepared)
         };
+
         Ok(Self {
             batches: prepare(format!("SELECT number, count, lot {log} >= ? LIMIT ?")).await?,
             batch_before: prepare(format!(

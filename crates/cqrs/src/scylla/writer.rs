@@ -56,7 +56,12 @@ struct PlannedWrite {
 impl Writer {
     /// Creates a writer for a shard whose index is complete up to `end`.
     pub(super) fn new(shard: u32, end: u64) -> Self {
-        Self { shard, end, is_current: true, heads: HashMap::new() }
+        Self {
+            shard,
+            end,
+            is_current: true,
+            heads: HashMap::new(),
+        }
     }
 
     /// Appends as many jobs as possible, and answers all of them.
@@ -68,6 +73,7 @@ impl Writer {
                 return fail(jobs, BACKEND, &error);
             }
         };
+
         for (job, answer) in jobs.into_iter().zip(answers) {
             let _ = job.answer.send(answer);
         }
@@ -80,9 +86,11 @@ impl Writer {
                 let most = PAUSE.min(Duration::from_millis(1) * losses).as_micros() as u64;
                 sleep(Duration::from_micros(hash_of(&CommandId::unique()) % most)).await;
             }
+
             if !self.is_current {
                 self.catch_up(inner).await?;
             }
+
             let plan = self.plan(inner, jobs).await?;
             if plan.end == self.end {
                 // A refusal is only valid if the log has not changed since it was read.
@@ -92,14 +100,16 @@ impl Writer {
                 self.is_current = false;
                 continue;
             }
+
             let row = large::put(&inner.tables, plan.id, plan.batch.clone()).await?;
             if !self.insert(inner, plan.end, &row).await? {
                 large::discard(&inner.tables, &row).await;
                 self.is_current = false;
                 continue;
             }
-            // The events are in the log, so the append has succeeded. If indexing fails, the next process that needs the
-            // entries writes them.
+
+            // The events are in the log, so the append has succeeded. If indexing fails, the next process
+            // that needs the entries writes them.
             match inner.tables.index(self.end + 1, &row, &plan.batch).await {
                 Ok(()) => {
                     if self.heads.len() + plan.heads.len() > HEADS {
@@ -110,21 +120,33 @@ impl Writer {
                 }
                 Err(_) => self.is_current = false,
             }
+
             inner.saw(self.shard, plan.end);
             return Ok(plan.answers);
         }
+
         let text = format!("{LOSSES} appends of others came first");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "append", text))
     }
 
     /// Inserts a batch at the end of the log. Returns `false` if another writer was first.
     async fn insert(&self, inner: &Inner, last: u64, row: &[u8]) -> Result<bool> {
-        let (tables, first) = (&inner.tables, self.end + 1);
+        let tables = &inner.tables;
+        let first = self.end + 1;
         let count = (last - self.end).cast_signed();
         let shard = self.shard.cast_signed();
+
         let mut last_error: Option<Error> = None;
         for _ in 0..ATTEMPTS {
-            let values = (tables.store, shard, segment(first), first.cast_signed(), count, row);
+            let values = (
+                tables.store,
+                shard,
+                segment(first),
+                first.cast_signed(),
+                count,
+                row,
+            );
+
             match tables.cql.transact("append", &tables.by.add_batch, values).await {
                 Ok(true) => return Ok(true),
                 // An earlier attempt may have succeeded although it returned an error.
@@ -132,23 +154,29 @@ impl Writer {
                 Err(error) if error.retry() == Retry::Ambiguous => last_error = Some(error),
                 Err(error) => return Err(last_error.unwrap_or(error)),
             }
+
             match Rows::new(tables, Source::Log(self.shard), first, 0).next().await {
                 Ok(Some(found)) => return Ok(found.batch == row),
-                // A node may still be working on it. Inserting the same batch at the same number again is harmless.
+                // A node may still be working on it. Inserting the same batch at the same number again is
+                // harmless.
                 Ok(None) => {}
                 Err(error) => last_error = Some(error.with_retry(Retry::Ambiguous)),
             }
         }
+
         let unknown = || Error::new(ErrorKind::Timeout, BACKEND, "append", "no attempt was decided");
         Err(last_error.unwrap_or_else(unknown))
     }
 
-    /// Finds the end of the log, and indexes the last batch, whose writer may have died before it could. All earlier batches
-    /// are in the index, since writers complete it before they append.
+    /// Finds the end of the log, and indexes the last batch, whose writer may have died before it could. All
+    /// earlier batches are in the index, since writers complete it before they append.
     pub(super) async fn catch_up(&mut self, inner: &Inner) -> Result<()> {
-        let (tables, mut end) = (&inner.tables, self.end);
+        let tables = &inner.tables;
+        let mut end = self.end;
         let mut rows = Rows::new(tables, Source::Log(self.shard), end + 1, usize::MAX);
-        let (mut last, mut batches) = (None, 0);
+        let mut last = None;
+
+        let mut batches = 0;
         while let Some(mut row) = rows.next().await? {
             let stored = row.batch.clone();
             let whole = row.whole(tables).await?;
@@ -156,18 +184,22 @@ impl Writer {
             end = row.last;
             last = Some((row.number, stored, whole));
             batches += 1;
+
             if batches == FAR
                 && let Some(noted) = inner.noted_end(self.shard).await?
                 && noted > end
             {
                 self.heads.clear();
                 rows.skip_to(noted + 1);
-                (end, last) = (noted, None);
+                end = noted;
+                last = None;
             }
         }
+
         if let Some((first, row, whole)) = last {
             tables.index(first, &row, &whole).await?;
         }
+
         self.is_current = true;
         self.advance_to(inner, end);
         inner.saw(self.shard, end);
@@ -181,9 +213,13 @@ impl Writer {
             number += append.count;
             let (category, key) = append.stream.split_once('-').ok_or_else(damaged)?;
             if let Entry::Occupied(mut head) = self.heads.entry(StreamId::new(category, key)?) {
-                head.insert(StreamHead { version: append.before + append.count, number });
+                head.insert(StreamHead {
+                    version: append.before + append.count,
+                    number,
+                });
             }
         }
+
         Ok(())
     }
 
@@ -191,7 +227,9 @@ impl Writer {
     fn advance_to(&mut self, inner: &Inner, end: u64) {
         if end > self.end {
             self.end = end;
-            inner.shards[self.shard as usize].indexed.store(end, Ordering::Release);
+            inner.shards[self.shard as usize]
+                .indexed
+                .store(end, Ordering::Release);
         }
     }
 
@@ -199,6 +237,7 @@ impl Writer {
     async fn plan(&mut self, inner: &Inner, jobs: &[PendingAppend]) -> Result<PlannedWrite> {
         let (mut heads, mut commands) = self.look_up(inner, jobs).await?;
         let id = CommandId::unique().0;
+
         let mut plan = PlannedWrite {
             id,
             batch: stored_append::begin(id),
@@ -206,39 +245,68 @@ impl Writer {
             answers: Vec::new(),
             heads: HashMap::new(),
         };
-        for PendingAppend { stream, expected, events, .. } in jobs {
+
+        for PendingAppend {
+            stream,
+            expected,
+            events,
+            ..
+        } in jobs
+        {
             let head = heads.entry(stream).or_default();
             let repeated = events
                 .commands()
                 .find_map(|(command, _)| Some((command, *commands.get(&(stream, command))?)));
+
             plan.answers.push(if let Some((command, first)) = repeated {
-                Err(AppendError::Repeated { command, first: first.of_shard(self.shard) })
+                Err(AppendError::Repeated {
+                    command,
+                    first: first.of_shard(self.shard),
+                })
             } else if head.version != *expected {
-                Err(AppendError::Conflict { version: head.version })
+                Err(AppendError::Conflict {
+                    version: head.version,
+                })
             } else {
                 if !events.is_empty() {
                     stored_append::add(&mut plan.batch, stream, *expected, events);
                     plan.end += events.len() as u64;
-                    *head = StreamHead { version: expected + events.len() as u64, number: plan.end };
+                    *head = StreamHead {
+                        version: expected + events.len() as u64,
+                        number: plan.end,
+                    };
                     plan.heads.insert(stream.clone(), *head);
                 }
+
                 let appended = head.of_shard(self.shard);
                 for (command, count) in events.commands() {
                     let Appended { version, position } = within(appended, events.len(), count);
-                    commands.insert((stream, command), StreamHead { version, number: position.number });
+                    commands.insert(
+                        (stream, command),
+                        StreamHead {
+                            version,
+                            number: position.number,
+                        },
+                    );
                 }
+
                 Ok(appended)
             });
         }
+
         Ok(plan)
     }
 
-    /// Returns the last events of the streams of these appends, and those of their commands that were appended before.
+    /// Returns the last events of the streams of these appends, and those of their commands that were
+    /// appended before.
     async fn look_up<'a>(
         &mut self,
         inner: &Inner,
         jobs: &'a [PendingAppend],
-    ) -> Result<(HashMap<&'a StreamId, StreamHead>, HashMap<(&'a StreamId, CommandId), StreamHead>)> {
+    ) -> Result<(
+        HashMap<&'a StreamId, StreamHead>,
+        HashMap<(&'a StreamId, CommandId), StreamHead>,
+    )> {
         let mut heads: HashMap<&StreamId, StreamHead> = HashMap::new();
         let mut unknown = Vec::new();
         for PendingAppend { stream, .. } in jobs {
@@ -252,15 +320,18 @@ impl Writer {
                 }
             }
         }
+
         let find_heads = unknown
             .into_iter()
             .map(async |stream| Ok::<_, Error>((stream, inner.tables.head(stream.as_str()).await?)));
-        let asked =
-            jobs.iter().flat_map(|job| job.events.commands().map(|(command, _)| (&job.stream, command)));
+        let asked = jobs
+            .iter()
+            .flat_map(|job| job.events.commands().map(|(command, _)| (&job.stream, command)));
         let find_commands = asked.map(async |(stream, command)| {
             let found = inner.tables.command(stream.as_str(), command).await?;
             Ok::<_, Error>(found.map(|head| ((stream, command), head)))
         });
+
         let (found, commands) = join(try_join_all(find_heads), try_join_all(find_commands)).await;
         heads.extend(found?);
         Ok((heads, commands?.into_iter().flatten().collect()))

@@ -15,27 +15,46 @@ fn rules_are_told_as_scenarios() {
     given().when(Ask::Withdraw(70)).then([Happened::Withdrawn(70)]);
     given().when(Ask::Withdraw(71)).then_refused(TooLittle);
     given().when(Ask::Reach(70)).then([]);
-    given().when(Ask::Deposit(5)).then_state(|account| account.balance == 75);
+    given()
+        .when(Ask::Deposit(5))
+        .then_state(|account| account.balance == 75);
 }
 
 #[test]
 #[should_panic(expected = "the command was refused: TooLittle")]
 fn a_scenario_that_does_not_hold_says_why() {
-    Scenario::<Account>::given([]).when(Ask::Withdraw(1)).then([Happened::Withdrawn(1)]);
+    Scenario::<Account>::given([])
+        .when(Ask::Withdraw(1))
+        .then([Happened::Withdrawn(1)]);
 }
 
 #[tokio::test]
 async fn a_command_tells_what_happened_and_where() {
     let accounts = Aggregates::<Account, _>::new(&Memory::new());
     let first = accounts.execute("a", Ask::Deposit(10)).await.unwrap();
-    assert_eq!((first.events, first.version, first.repeated), (vec![Happened::Deposited(10)], 1, false));
-    assert!(matches!(accounts.execute("a", Ask::Withdraw(11)).await, Err(CommandError::Refused(TooLittle))));
+    assert_eq!(
+        (first.events, first.version, first.repeated),
+        (vec![Happened::Deposited(10)], 1, false)
+    );
+    assert!(matches!(
+        accounts.execute("a", Ask::Withdraw(11)).await,
+        Err(CommandError::Refused(TooLittle))
+    ));
+
     // There is nothing to do. The position still covers the state on which this was decided.
     let nothing = accounts.execute("a", Ask::Reach(5)).await.unwrap();
-    assert_eq!((nothing.events, nothing.version, nothing.position), (vec![], 1, first.position));
+    assert_eq!(
+        (nothing.events, nothing.version, nothing.position),
+        (vec![], 1, first.position)
+    );
+
     let current = accounts.current("a").await.unwrap();
-    assert_eq!((current.state.balance, current.version, current.position), (10, 1, first.position));
+    assert_eq!(
+        (current.state.balance, current.version, current.position),
+        (10, 1, first.position)
+    );
     assert_eq!(accounts.current("b").await.unwrap(), cqrs::Current::default());
+
     let error = accounts.execute("", Ask::Deposit(1)).await.unwrap_err();
     assert!(matches!(error, CommandError::Failed(error) if error.kind() == ErrorKind::Invalid));
 }
@@ -44,8 +63,13 @@ async fn a_command_tells_what_happened_and_where() {
 fn a_refusal_and_a_broken_store_are_told_apart_by_other_crates() {
     let refused: CommandError<&str> = CommandError::Refused("sold out");
     assert!(Error::is_refusal(&refused));
+
     let error = Error::from(refused);
-    assert_eq!((error.kind(), error.to_string()), (ErrorKind::Invalid, "sold out (invalid)".to_owned()));
+    assert_eq!(
+        (error.kind(), error.to_string()),
+        (ErrorKind::Invalid, "sold out (invalid)".to_owned())
+    );
+
     let broken: CommandError<&str> =
         Error::new(ErrorKind::Unavailable, "redis", "append", "no answer").into();
     assert!(!Error::is_refusal(&broken));
@@ -66,14 +90,27 @@ async fn a_panic_of_a_rule_reaches_only_its_caller() {
 async fn states_that_were_forgotten_are_made_anew() {
     let store = Memory::with_shards(3);
     let accounts = Aggregates::<Account, _>::builder(&store).capacity(100).build();
+
     for round in 1..=3 {
         for account in 0..2_000_u64 {
-            let done = accounts.execute(&account.to_string(), Ask::Deposit(account)).await.unwrap();
+            let done = accounts
+                .execute(&account.to_string(), Ask::Deposit(account))
+                .await
+                .unwrap();
             assert_eq!(done.version, round);
         }
     }
+
     for account in [0, 7, 1_999] {
-        assert_eq!(accounts.current(&account.to_string()).await.unwrap().state.balance, 3 * account);
+        assert_eq!(
+            accounts
+                .current(&account.to_string())
+                .await
+                .unwrap()
+                .state
+                .balance,
+            3 * account
+        );
     }
 }
 
@@ -114,7 +151,9 @@ impl<const S: u32> Snapshot for Counting<S> {
 
 /// Returns how many events a new service applies to load `a`, whose balance must be 250.
 async fn applied<const S: u32>(store: &Memory) -> u64 {
-    let accounts = Aggregates::<Counting<S>, _>::builder(store).snapshots(store, 100).build();
+    let accounts = Aggregates::<Counting<S>, _>::builder(store)
+        .snapshots(store, 100)
+        .build();
     let before = APPLIED.load(Ordering::Relaxed);
     assert_eq!(accounts.current("a").await.unwrap().state.0.balance, 250);
     APPLIED.load(Ordering::Relaxed) - before
@@ -123,15 +162,28 @@ async fn applied<const S: u32>(store: &Memory) -> u64 {
 #[tokio::test]
 async fn a_snapshot_is_a_cache() {
     let store = Memory::new();
-    let accounts = Aggregates::<Counting<1>, _>::builder(&store).snapshots(&store, 100).build();
+    let accounts = Aggregates::<Counting<1>, _>::builder(&store)
+        .snapshots(&store, 100)
+        .build();
+
     for _ in 0..250 {
         accounts.execute("a", Ask::Deposit(1)).await.unwrap();
     }
+
     assert_eq!(applied::<1>(&store).await, 50);
     // A snapshot of another schema, or a damaged one, is ignored.
     assert_eq!(applied::<2>(&store).await, 250);
+
     let register = store.load("snapshot/account-a").await.unwrap().unwrap();
-    store.save("snapshot/account-a", register.revision, register.value[..9].to_vec()).await.unwrap();
+    store
+        .save(
+            "snapshot/account-a",
+            register.revision,
+            register.value[..9].to_vec(),
+        )
+        .await
+        .unwrap();
+
     assert_eq!(applied::<1>(&store).await, 250);
 }
 
@@ -140,8 +192,13 @@ async fn direct_writes_to_the_store_are_seen() {
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
     accounts.execute("a", Ask::Deposit(1)).await.unwrap();
+
     let mut events = NewEvents::new();
-    events.add(&[Happened::Deposited(10)], Some(CommandId::from_text("bonus"))).unwrap();
-    store.append_now(&StreamId::new("account", "a").unwrap(), 1, &events).unwrap();
+    events
+        .add(&[Happened::Deposited(10)], Some(CommandId::from_text("bonus")))
+        .unwrap();
+    store
+        .append_now(&StreamId::new("account", "a").unwrap(), 1, &events)
+        .unwrap();
     assert_eq!(accounts.execute("a", Ask::Withdraw(11)).await.unwrap().version, 3);
 }

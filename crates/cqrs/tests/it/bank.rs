@@ -118,11 +118,13 @@ impl Projection for Balances {
         if amount == self.cursed.load(Ordering::Relaxed) {
             return Err(EventError::new("this amount is cursed"));
         }
+
         let balance = self.accounts.entry(event.key().to_owned()).or_default();
         match happened {
             Happened::Deposited(amount) => (*balance, self.total) = (*balance + amount, self.total + amount),
             Happened::Withdrawn(amount) => (*balance, self.total) = (*balance - amount, self.total - amount),
         }
+
         self.events += 1;
         Ok(())
     }

@@ -62,6 +62,7 @@ impl EventStore for Doubtful {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         tokio::task::yield_now().await;
+
         match self.chance() {
             0 => Err(lost().into()),
             1 => {
@@ -77,7 +78,11 @@ impl EventStore for Doubtful {
     }
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
-        if self.chance() == 0 { Err(lost()) } else { self.store.find(stream, command).await }
+        if self.chance() == 0 {
+            Err(lost())
+        } else {
+            self.store.find(stream, command).await
+        }
     }
 }
 
@@ -85,9 +90,14 @@ impl EventStore for Doubtful {
 #[tokio::test(start_paused = true)]
 async fn a_lost_answer_is_neither_a_loss_nor_a_repetition() {
     const EACH: u64 = 40;
-    let store = Doubtful { store: Memory::new(), count: Arc::default() };
+
+    let store = Doubtful {
+        store: Memory::new(),
+        count: Arc::default(),
+    };
     let service = || Aggregates::<Account, _>::builder(&store).retries(10_000).build();
     let services = [service(), service()];
+
     let mut tasks = JoinSet::new();
     for task in 0..16 {
         let accounts = services[task % 2].clone();
@@ -100,11 +110,14 @@ async fn a_lost_answer_is_neither_a_loss_nor_a_repetition() {
                     let id = CommandId::from_text(&format!("{task}/{n}"));
                     accounts.execute_once(id, "a", Ask::Deposit(1)).await
                 };
+
                 versions.push(done.unwrap().version);
             }
+
             versions
         });
     }
+
     let mut versions = tasks.join_all().await.concat();
     versions.sort_unstable();
     assert!(versions.into_iter().eq(1..=16 * EACH));
@@ -113,12 +126,17 @@ async fn a_lost_answer_is_neither_a_loss_nor_a_repetition() {
 
 #[tokio::test]
 async fn a_store_that_would_drop_metadata_gets_no_events() {
-    let store = Doubtful { store: Memory::new(), count: Arc::default() };
+    let store = Doubtful {
+        store: Memory::new(),
+        count: Arc::default(),
+    };
+
     let accounts = Aggregates::<Account, _>::new(&store).with_metadata(&Metadata::new().with("user", "ann"));
 
     let Err(CommandError::Failed(error)) = accounts.execute("a", Ask::Deposit(1)).await else {
         panic!("it was done")
     };
+
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert_eq!(accounts.current("a").await.unwrap().version, 0);
 }

@@ -33,8 +33,15 @@ struct Bonus(Aggregates<Account, DiskStore>);
 
 impl Reaction for Bonus {
     async fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> Result<()> {
-        let Some(client) = event.key().strip_prefix("client-") else { return Ok(()) };
-        match self.0.execute_once(ids.command(0), &format!("bonus-{client}"), Ask::Deposit(1)).await {
+        let Some(client) = event.key().strip_prefix("client-") else {
+            return Ok(());
+        };
+
+        match self
+            .0
+            .execute_once(ids.command(0), &format!("bonus-{client}"), Ask::Deposit(1))
+            .await
+        {
             Err(CommandError::Failed(error)) => Err(error),
             _ => Ok(()),
         }
@@ -55,8 +62,17 @@ impl Service {
         let store = DiskStore::open(&disk, "bank").await.unwrap();
         let accounts = Aggregates::builder(&store).snapshots(&store, 16).build();
         let tables = Tables::follow(&store, Rows::<1>::default()).await.unwrap();
-        let reactor = Reactor::start("bonus", &store, &store, Bonus(accounts.clone())).await.unwrap();
-        Self { disk, store, accounts, tables, reactor }
+        let reactor = Reactor::start("bonus", &store, &store, Bonus(accounts.clone()))
+            .await
+            .unwrap();
+
+        Self {
+            disk,
+            store,
+            accounts,
+            tables,
+            reactor,
+        }
     }
 }
 
@@ -66,8 +82,12 @@ async fn serves_until_it_is_killed(folder: &str, clients: &str) {
     let service = Service::start(folder.as_ref()).await;
     println!("\nstarted 0 0");
     let accounts = Arc::new(service.accounts.clone());
-    let clients =
-        clients.split(',').map(|told| told.parse::<u64>().unwrap()).enumerate().map(|(client, told)| {
+
+    let clients = clients
+        .split(',')
+        .map(|told| told.parse::<u64>().unwrap())
+        .enumerate()
+        .map(|(client, told)| {
             let accounts = Arc::clone(&accounts);
             tokio::spawn(async move {
                 // A deposit that was not acknowledged is sent again, since it may have been executed.
@@ -77,11 +97,13 @@ async fn serves_until_it_is_killed(folder: &str, clients: &str) {
                         .execute_once(id, &format!("client-{client}"), Ask::Deposit(n))
                         .await
                         .unwrap();
+
                     assert_eq!(done.version, n);
                     println!("\ndone {client} {n}");
                 }
             })
         });
+
     for client in clients.collect::<Vec<_>>() {
         client.await.unwrap();
     }
@@ -101,6 +123,7 @@ fn serve(folder: &Path, told: &mut [u64], lines: u64) {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
+
     let mut count = 0;
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
@@ -109,13 +132,17 @@ fn serve(folder: &Path, told: &mut [u64], lines: u64) {
         else {
             continue;
         };
-        let (client, n): (usize, u64) = (client.parse().unwrap(), n.parse().unwrap());
+
+        let client: usize = client.parse().unwrap();
+        let n: u64 = n.parse().unwrap();
         told[client] = told[client].max(n);
         count += 1;
+
         if count == lines {
             child.kill().unwrap();
         }
     }
+
     child.wait().unwrap();
     assert!(count >= lines, "the service ended by itself after {count} lines");
 }
@@ -129,43 +156,75 @@ async fn nothing_is_lost_skipped_or_done_twice_by_a_service_that_is_killed() {
     let kills = env::var(KILLS).map_or(FEW_KILLS, |kills| kills.parse().unwrap());
     let scratch = Scratch::new().unwrap();
     let mut told = [0; 8];
+
     let mut random = SplitMix64(19);
     for _ in 0..kills {
         let lines = random.below(300) + 1;
         tokio::task::block_in_place(|| serve(scratch.path(), &mut told, lines));
     }
-    let Service { disk, store, accounts, tables, reactor } = Service::start(scratch.path()).await;
+
+    let Service {
+        disk,
+        store,
+        accounts,
+        tables,
+        reactor,
+    } = Service::start(scratch.path()).await;
+
     let mut expected = Vec::new();
     let mut deposits = 0;
     for (client, told) in told.into_iter().enumerate() {
         // One deposit more than the client was told of may have been executed.
         let key = format!("client-{client}");
         let current = accounts.current(&key).await.unwrap();
+
         assert!(
             (told..=told + 1).contains(&current.version),
             "{key}: told {told}, stored {}",
             current.version
         );
+
         let mut stored = Vec::new();
         loop {
             let after = stored.len() as u64;
-            let batch = store.read(&StreamId::new("account", &key).unwrap(), after, 500).await.unwrap();
+            let batch = store
+                .read(&StreamId::new("account", &key).unwrap(), after, 500)
+                .await
+                .unwrap();
+
             stored.extend(batch.iter().map(|event| event.decode::<Happened>().unwrap()));
             if batch.is_end() {
                 break;
             }
         }
-        assert!(stored.into_iter().eq((1..=current.version).map(Happened::Deposited)));
+
+        assert!(
+            stored
+                .into_iter()
+                .eq((1..=current.version).map(Happened::Deposited))
+        );
+
         assert_eq!(current.state.balance, current.version * (current.version + 1) / 2);
         reactor.wait(current.position, SOON).await.unwrap();
         let bonus = accounts.current(&format!("bonus-{client}")).await.unwrap();
-        assert_eq!(bonus.version, current.version, "the commands that follow from the deposits of {key}");
+        assert_eq!(
+            bonus.version, current.version,
+            "the commands that follow from the deposits of {key}"
+        );
         expected.push((key, current.state.balance as i64, current.version as i64));
-        expected.push((format!("bonus-{client}"), bonus.version as i64, bonus.version as i64));
+
+        expected.push((
+            format!("bonus-{client}"),
+            bonus.version as i64,
+            bonus.version as i64,
+        ));
+
         deposits += current.version;
     }
+
     expected.retain(|row| row.2 > 0);
     expected.sort_unstable();
+
     // Every position, without a gap.
     let mut seen = Token::default();
     loop {
@@ -174,10 +233,12 @@ async fn nothing_is_lost_skipped_or_done_twice_by_a_service_that_is_killed() {
             assert_eq!(event.position().number, seen.total() + 1);
             seen.see(event.position());
         });
+
         if batch.is_end() {
             break;
         }
     }
+
     assert_eq!(seen.total(), 2 * deposits);
     tables.wait(seen, SOON).await.unwrap();
     assert_eq!(rows(&disk).await, expected);

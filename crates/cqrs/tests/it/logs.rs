@@ -55,7 +55,13 @@ struct Mails(Mutex<u32>);
 impl Reaction for Mails {
     async fn react(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
         *self.0.lock() += 1;
-        let kind = if *self.0.lock() <= 2 { ErrorKind::Unavailable } else { ErrorKind::Invalid };
+
+        let kind = if *self.0.lock() <= 2 {
+            ErrorKind::Unavailable
+        } else {
+            ErrorKind::Invalid
+        };
+
         Err(Error::new(kind, "mail", "send", "no such mailbox"))
     }
 }
@@ -65,16 +71,21 @@ async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
     // With a single subscriber, threads without one would decide for all whether an event is created.
     let _second = tracing::Dispatch::new(Lines::default());
     let lines = Lines::default();
+
     // All tasks run on this thread.
     let _guard = tracing::subscriber::set_default(lines.clone());
     let store = Memory::new();
-    let reactor = Reactor::start("mails", &store, &store, Mails::default()).await.unwrap();
+    let reactor = Reactor::start("mails", &store, &store, Mails::default())
+        .await
+        .unwrap();
     let accounts = Aggregates::<Account, _>::new(&store);
     let position = accounts.execute("alice", Ask::Deposit(1)).await.unwrap().position;
+
     reactor.wait(position, SOON).await.unwrap_err();
     let lines = lines.0.lock();
     let levels: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(levels, ["WARN", "WARN", "ERROR"], "{lines:#?}");
+
     let position = position.to_string();
     for part in ["mails", "account-alice", &position, "no such mailbox"] {
         assert!(lines.iter().all(|line| line.contains(part)), "{part}: {lines:#?}");

@@ -26,7 +26,11 @@ async fn a_view_sees_the_metadata_of_each_handle_and_no_other() {
     let done = as_ann.clone().execute("a", Ask::Deposit(1)).await.unwrap();
 
     let audit = View::follow(&store, Audit::default());
-    let users = audit.read_after(done.position, SOON, |audit| audit.0.clone()).await.unwrap();
+    let users = audit
+        .read_after(done.position, SOON, |audit| audit.0.clone())
+        .await
+        .unwrap();
+
     assert_eq!(users, [Some("ann".to_owned()), None, Some("ann".to_owned())]);
 }
 
@@ -38,7 +42,11 @@ async fn too_much_metadata_fails_the_command() {
     let Err(CommandError::Failed(error)) = accounts.execute("a", Ask::Deposit(1)).await else {
         panic!("it was done")
     };
+
     assert_eq!(error.kind(), ErrorKind::Invalid);
-    assert!(error.to_string().contains("the metadata has 8193 bytes"), "{error}");
+    assert!(
+        error.to_string().contains("the metadata has 8193 bytes"),
+        "{error}"
+    );
     assert_eq!(accounts.current("a").await.unwrap().version, 0);
 }

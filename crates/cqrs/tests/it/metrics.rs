@@ -10,15 +10,21 @@ fn commands_are_counted_by_how_they_ended() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+
     metrics::with_local_recorder(&recorder, || {
         runtime.block_on(async {
             let accounts = Aggregates::<Account, _>::new(&Memory::new());
             for _ in 0..3 {
-                accounts.execute_once(CommandId(1), "a", Ask::Deposit(1)).await.unwrap();
+                accounts
+                    .execute_once(CommandId(1), "a", Ask::Deposit(1))
+                    .await
+                    .unwrap();
             }
+
             accounts.execute("a", Ask::Withdraw(2)).await.unwrap_err();
         });
     });
+
     let counters = snapshotter.snapshot().into_vec();
     let counted = |outcome: &str| {
         let found = counters.iter().find(|(key, ..)| {
@@ -27,10 +33,15 @@ fn commands_are_counted_by_how_they_ended() {
                 && has("outcome", outcome)
                 && has("backend", "memory")
         });
+
         match found {
             Some((.., DebugValue::Counter(count))) => *count,
             _ => 0,
         }
     };
-    assert_eq!((counted("ok"), counted("repeated"), counted("refused")), (1, 2, 1));
+
+    assert_eq!(
+        (counted("ok"), counted("repeated"), counted("refused")),
+        (1, 2, 1)
+    );
 }

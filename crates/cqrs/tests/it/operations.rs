@@ -36,7 +36,11 @@ struct Bank {
 impl Bank {
     fn new() -> Self {
         let store = Memory::new();
-        Self { accounts: Aggregates::new(&store), store, written: Token::default() }
+        Self {
+            accounts: Aggregates::new(&store),
+            store,
+            written: Token::default(),
+        }
     }
 }
 
@@ -44,18 +48,27 @@ impl Service for Bank {
     type Instance = Reactor;
 
     fn guarantees(&self) -> Guarantees {
-        Guarantees { is_ordered: true, ..Guarantees::default() }
+        Guarantees {
+            is_ordered: true,
+            ..Guarantees::default()
+        }
     }
 
     async fn start(&mut self, process: Process) -> Result<Reactor, Failed> {
-        let store = Remote { store: self.store.clone(), process: process.clone() };
+        let store = Remote {
+            store: self.store.clone(),
+            process: process.clone(),
+        };
         Ok(Reactor::start("broker", &store, &store, Broker(process)).await?)
     }
 
     /// A reactor has no other clean stop than to catch up first.
     async fn stop(&mut self, reactor: Reactor) -> Result<(), Failed> {
         loop {
-            let waited = reactor.wait(self.written.clone(), Duration::from_secs(1_800)).await;
+            let waited = reactor
+                .wait(self.written.clone(), Duration::from_secs(1_800))
+                .await;
+
             match waited {
                 Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error.into()),
                 _ if reactor.replay().await? == 0 => return Ok(()),
@@ -66,10 +79,18 @@ impl Service for Bank {
 
     async fn append(&mut self, _: Option<&Reactor>, items: &[Item]) -> Vec<Receipt> {
         for item in items {
-            let account = item.key.map_or_else(|| format!("alone{}", item.id), |key| key.to_string());
-            let done = self.accounts.execute(&account, Ask::Deposit(item.id as u64 + 1)).await.unwrap();
+            let account = item
+                .key
+                .map_or_else(|| format!("alone{}", item.id), |key| key.to_string());
+
+            let done = self
+                .accounts
+                .execute(&account, Ask::Deposit(item.id as u64 + 1))
+                .await
+                .unwrap();
             self.written.see(done.position);
         }
+
         vec![Receipt::Accepted; items.len()]
     }
 
@@ -83,7 +104,11 @@ impl Service for Bank {
     async fn check_idle(&mut self, reactor: &Reactor) -> Result<(), Failed> {
         let status = reactor.status();
         let is_idle = status.seen.covers(&self.written) && status.parked + status.waiting == 0;
-        if is_idle && status.trouble.is_none() { Ok(()) } else { Err(format!("{status:?}").into()) }
+        if is_idle && status.trouble.is_none() {
+            Ok(())
+        } else {
+            Err(format!("{status:?}").into())
+        }
     }
 }
 
@@ -91,7 +116,9 @@ struct Broker(Process);
 
 impl Reaction for Broker {
     async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
-        let Ok(Happened::Deposited(amount)) = event.decode() else { panic!("{event:?} is no deposit") };
+        let Ok(Happened::Deposited(amount)) = event.decode() else {
+            panic!("{event:?} is no deposit")
+        };
 
         match self.0.handle(amount as usize - 1, None).await {
             Outcome::Done => Ok(()),
@@ -115,7 +142,10 @@ impl Feed for Remote {
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
-        self.process.request(self.store.read_shard(shard, after, limit)).await.map_err(error)?
+        self.process
+            .request(self.store.read_shard(shard, after, limit))
+            .await
+            .map_err(error)?
     }
 
     async fn news(&self, seen: &Token) -> Result<()> {
@@ -137,7 +167,10 @@ impl Registers for Remote {
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
-        self.process.request(self.store.save(name, revision, value)).await.map_err(error)?
+        self.process
+            .request(self.store.save(name, revision, value))
+            .await
+            .map_err(error)?
     }
 }
 

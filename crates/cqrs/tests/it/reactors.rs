@@ -31,7 +31,11 @@ struct Broker {
 impl Broker {
     fn new(refuses_for: Duration) -> Self {
         let refuses_until = Instant::now() + refuses_for;
-        Self { taken: Arc::default(), refuses_until, refuses_b: Arc::default() }
+        Self {
+            taken: Arc::default(),
+            refuses_until,
+            refuses_b: Arc::default(),
+        }
     }
 
     fn versions(&self, stream: &str) -> Vec<u64> {
@@ -44,13 +48,21 @@ impl Reaction for Broker {
         // Stands for a round trip.
         tokio::time::sleep(Duration::from_millis(1)).await;
         let refused = |kind| Err(Error::new(kind, "broker", "publish", "not now"));
+
         if Instant::now() < self.refuses_until {
             return refused(ErrorKind::Unavailable);
         }
+
         if event.key() == "b" && self.refuses_b.load(Ordering::Relaxed) {
             return refused(ErrorKind::Invalid);
         }
-        self.taken.lock().entry(event.stream().to_owned()).or_default().push(event.version());
+
+        self.taken
+            .lock()
+            .entry(event.stream().to_owned())
+            .or_default()
+            .push(event.version());
+
         Ok(())
     }
 }
@@ -60,19 +72,33 @@ async fn what_a_broker_refuses_for_a_minute_is_published_in_order() {
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
     let broker = Broker::new(Duration::from_secs(60));
-    let reactor = Reactor::start("broker", &store, &store, broker.clone()).await.unwrap();
+    let reactor = Reactor::start("broker", &store, &store, broker.clone())
+        .await
+        .unwrap();
+
     let mut all = Token::default();
     for round in 0..100 {
         for account in 0..30 {
-            let done = accounts.execute(&account.to_string(), Ask::Deposit(round)).await.unwrap();
+            let done = accounts
+                .execute(&account.to_string(), Ask::Deposit(round))
+                .await
+                .unwrap();
             all.see(done.position);
         }
+
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(round > 55 || broker.taken.lock().is_empty());
     }
+
     reactor.wait(all, Duration::from_secs(600)).await.unwrap();
+
     for account in 0..30 {
-        assert!(broker.versions(&format!("account-{account}")).into_iter().eq(1..=100));
+        assert!(
+            broker
+                .versions(&format!("account-{account}"))
+                .into_iter()
+                .eq(1..=100)
+        );
     }
 }
 
@@ -82,21 +108,33 @@ async fn a_reactor_goes_on_where_it_was_and_keeps_what_it_has_parked() {
     let accounts = Aggregates::<Account, _>::new(&store);
     let broker = Broker::new(Duration::ZERO);
     broker.refuses_b.store(true, Ordering::Relaxed);
+
     for round in 1..=3 {
-        let reactor = Reactor::start("broker", &store, &store, broker.clone()).await.unwrap();
+        let reactor = Reactor::start("broker", &store, &store, broker.clone())
+            .await
+            .unwrap();
+
         for account in ["a", "b"] {
             accounts.execute(account, Ask::Deposit(round)).await.unwrap();
         }
+
         let last = accounts.execute("a", Ask::Deposit(round)).await.unwrap();
         reactor.wait(last.position, SOON).await.unwrap();
         let b = accounts.current("b").await.unwrap().position;
-        assert_eq!(reactor.wait(b, SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            reactor.wait(b, SOON).await.unwrap_err().kind(),
+            ErrorKind::Corrupt
+        );
         assert_eq!(reactor.parked().len(), 1);
     }
+
     assert_eq!(broker.versions("account-a"), [1, 2, 3, 4, 5, 6]);
     assert!(broker.versions("account-b").is_empty());
+
     // Parked streams are retried once at each start, and by `replay`.
-    let reactor = Reactor::start("broker", &store, &store, broker.clone()).await.unwrap();
+    let reactor = Reactor::start("broker", &store, &store, broker.clone())
+        .await
+        .unwrap();
     assert_eq!(reactor.replay().await.unwrap(), 1);
     broker.refuses_b.store(false, Ordering::Relaxed);
     assert_eq!(reactor.replay().await.unwrap(), 0);
@@ -109,12 +147,21 @@ async fn a_start_handles_new_events_before_it_retries_what_is_parked() {
     let accounts = Aggregates::<Account, _>::new(&store);
     let broker = Broker::new(Duration::ZERO);
     broker.refuses_b.store(true, Ordering::Relaxed);
-    let old = Reactor::start("broker", &store, &store, broker.clone()).await.unwrap();
+
+    let old = Reactor::start("broker", &store, &store, broker.clone())
+        .await
+        .unwrap();
     let parked = accounts.execute("b", Ask::Deposit(1)).await.unwrap().position;
-    assert_eq!(old.wait(parked, SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        old.wait(parked, SOON).await.unwrap_err().kind(),
+        ErrorKind::Corrupt
+    );
     drop(old);
     broker.refuses_b.store(false, Ordering::Relaxed);
-    let new = Reactor::start("broker", &store, &store, broker.clone()).await.unwrap();
+
+    let new = Reactor::start("broker", &store, &store, broker.clone())
+        .await
+        .unwrap();
     let next = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
     new.wait(next, SOON).await.unwrap();
     assert!(broker.versions("account-b").is_empty());
@@ -128,15 +175,22 @@ async fn the_next_release_goes_on_with_what_the_last_one_has_parked() {
     let accounts = Aggregates::<Account, _>::new(&store);
     let broker = Broker::new(Duration::ZERO);
     broker.refuses_b.store(true, Ordering::Relaxed);
-    let old = Reactor::start("broker", &store, &store, broker.clone()).await.unwrap();
+
+    let old = Reactor::start("broker", &store, &store, broker.clone())
+        .await
+        .unwrap();
     let mut last = accounts.execute("b", Ask::Deposit(1)).await.unwrap().position;
     assert_eq!(old.wait(last, SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
     drop(old);
+
     for _ in 0..3_000 {
         last = accounts.execute("b", Ask::Deposit(1)).await.unwrap().position;
     }
+
     broker.refuses_b.store(false, Ordering::Relaxed);
-    let new = Reactor::start("broker", &store, &store, broker.clone()).await.unwrap();
+    let new = Reactor::start("broker", &store, &store, broker.clone())
+        .await
+        .unwrap();
     new.wait(last, SOON).await.unwrap();
     assert!(broker.versions("account-b").into_iter().eq(1..=3_001));
     assert_eq!(new.status().parked, 0);
@@ -160,7 +214,12 @@ impl Reaction for Hooks {
         let trouble = self.down.lock().get(event.key()).copied();
         match trouble {
             Some(Trouble::Refused) => {
-                return Err(Error::new(ErrorKind::Unavailable, "hook", "post", "connection refused"));
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    "hook",
+                    "post",
+                    "connection refused",
+                ));
             }
             Some(Trouble::Hangs) => {
                 tokio::time::sleep(Duration::from_secs(60)).await;
@@ -168,7 +227,13 @@ impl Reaction for Hooks {
             }
             None => {}
         }
-        self.taken.lock().entry(event.key().to_owned()).or_default().push(event.version());
+
+        self.taken
+            .lock()
+            .entry(event.key().to_owned())
+            .or_default()
+            .push(event.version());
+
         Ok(())
     }
 }
@@ -178,34 +243,56 @@ async fn a_stream_that_fails_holds_up_no_other() {
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
     let hooks = Hooks::default();
+
     for (round, trouble) in (1..).zip([Trouble::Refused, Trouble::Hangs]) {
         let customers = 200;
         let acme = format!("acme-{round}");
         hooks.down.lock().insert(acme.clone(), trouble);
-        let reactor = Reactor::start("hooks", &store, &store, hooks.clone()).await.unwrap();
+
+        let reactor = Reactor::start("hooks", &store, &store, hooks.clone())
+            .await
+            .unwrap();
         let first = accounts.execute(&acme, Ask::Deposit(1)).await.unwrap().position;
+
         for customer in 0..customers {
             accounts.execute(&acme, Ask::Deposit(1)).await.unwrap();
-            let done = accounts.execute(&customer.to_string(), Ask::Deposit(1)).await.unwrap();
+            let done = accounts
+                .execute(&customer.to_string(), Ask::Deposit(1))
+                .await
+                .unwrap();
             reactor.wait(done.position, SOON).await.unwrap();
         }
+
         let status = reactor.status();
         assert_eq!((status.parked, status.waiting), (0, 1));
+
         let trouble = status.trouble.unwrap();
         assert!(trouble.contains(&acme) && (trouble.contains("refused") || trouble.contains("no answer")));
+
         let error = reactor.wait(first, Duration::from_secs(1)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Timeout);
         assert!(error.to_string().contains(&acme), "{error}");
+
         // A restart neither repeats nor skips events.
         drop(reactor);
-        let reactor = Reactor::start("hooks", &store, &store, hooks.clone()).await.unwrap();
+        let reactor = Reactor::start("hooks", &store, &store, hooks.clone())
+            .await
+            .unwrap();
         hooks.down.lock().clear();
+
         let last = accounts.execute(&acme, Ask::Deposit(1)).await.unwrap().position;
         reactor.wait(last, 4 * SOON).await.unwrap();
         assert!(hooks.taken.lock()[&acme].iter().copied().eq(1..=customers + 2));
+
         for customer in 0..customers {
-            assert!(hooks.taken.lock()[&customer.to_string()].iter().copied().eq(1..=round));
+            assert!(
+                hooks.taken.lock()[&customer.to_string()]
+                    .iter()
+                    .copied()
+                    .eq(1..=round)
+            );
         }
+
         let status = reactor.status();
         assert_eq!((status.waiting, status.trouble), (0, None));
     }
@@ -223,12 +310,19 @@ impl Reaction for Moody {
         if mood == 0 {
             tokio::time::sleep(Duration::from_secs(20)).await;
         }
+
         match mood {
             1..8 => return Err(Error::new(ErrorKind::Unavailable, "moody", "react", "not now")),
             8..10 => return Err(Error::new(ErrorKind::Invalid, "moody", "react", "never")),
             _ => {}
         }
-        self.taken.lock().entry(event.key().to_owned()).or_default().push(event.version());
+
+        self.taken
+            .lock()
+            .entry(event.key().to_owned())
+            .or_default()
+            .push(event.version());
+
         Ok(())
     }
 }
@@ -236,24 +330,52 @@ impl Reaction for Moody {
 #[tokio::test(start_paused = true)]
 async fn whatever_fails_each_stream_is_done_once_and_in_its_order() {
     for seed in 0..20 {
-        let (store, taken) = (Memory::with_shards(1 + seed as u32 % 3), Arc::default());
+        let store = Memory::with_shards(1 + seed as u32 % 3);
+        let taken = Arc::default();
         let accounts = Aggregates::<Account, _>::new(&store);
-        let moody = Moody { random: Mutex::new(SplitMix64(seed)), taken: Arc::clone(&taken) };
+        let moody = Moody {
+            random: Mutex::new(SplitMix64(seed)),
+            taken: Arc::clone(&taken),
+        };
         let reactor = Reactor::start("moody", &store, &store, moody).await.unwrap();
-        let (mut random, mut all, mut counts) = (SplitMix64(!seed), Token::default(), [0; 20]);
+
+        let mut random = SplitMix64(!seed);
+        let mut all = Token::default();
+
+        let mut counts = [0; 20];
         for _ in 0..600 {
             let account = random.below(20);
-            all.see(accounts.execute(&account.to_string(), Ask::Deposit(1)).await.unwrap().position);
+            all.see(
+                accounts
+                    .execute(&account.to_string(), Ask::Deposit(1))
+                    .await
+                    .unwrap()
+                    .position,
+            );
+
             counts[account as usize] += 1;
             if random.below(50) == 0 {
                 tokio::time::sleep(Duration::from_secs(random.below(10))).await;
             }
         }
-        reactor.wait(all, Duration::from_secs(100_000)).await.unwrap_or(());
+
+        reactor
+            .wait(all, Duration::from_secs(100_000))
+            .await
+            .unwrap_or(());
         while reactor.replay().await.unwrap() > 0 {}
+
         for (account, count) in counts.into_iter().enumerate() {
-            let taken = taken.lock().get(&account.to_string()).cloned().unwrap_or_default();
-            assert!(taken.iter().copied().eq(1..=count), "seed {seed}, account {account}: {taken:?}");
+            let taken = taken
+                .lock()
+                .get(&account.to_string())
+                .cloned()
+                .unwrap_or_default();
+
+            assert!(
+                taken.iter().copied().eq(1..=count),
+                "seed {seed}, account {account}: {taken:?}"
+            );
         }
     }
 }
@@ -263,17 +385,25 @@ struct Bonus(Aggregates<Account>);
 
 impl Reaction for Bonus {
     async fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> Result<()> {
-        let Some(account) = event.key().strip_prefix("of-") else { return Ok(()) };
+        let Some(account) = event.key().strip_prefix("of-") else {
+            return Ok(());
+        };
+
         if let Ok(Happened::Deposited(_)) = event.decode() {
             for (index, key) in [account, "bank"].into_iter().enumerate() {
                 let id = ids.command(index as u16);
-                match self.0.execute_once(id, &format!("bonus-{key}"), Ask::Deposit(1)).await {
+                match self
+                    .0
+                    .execute_once(id, &format!("bonus-{key}"), Ask::Deposit(1))
+                    .await
+                {
                     Ok(_) | Err(CommandError::Refused(_)) => {}
                     Err(CommandError::Failed(error)) => return Err(error),
                     Err(_) => return Ok(()),
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -282,11 +412,16 @@ impl Reaction for Bonus {
 async fn commands_that_follow_are_done_once_however_often_they_are_sent() {
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
+
     for round in 0..10 {
         for account in 0..20 {
-            accounts.execute(&format!("of-{account}"), Ask::Deposit(round)).await.unwrap();
+            accounts
+                .execute(&format!("of-{account}"), Ask::Deposit(round))
+                .await
+                .unwrap();
         }
     }
+
     let all: Token = {
         let mut all = Token::default();
         for account in 0..20 {
@@ -294,13 +429,25 @@ async fn commands_that_follow_are_done_once_however_often_they_are_sent() {
         }
         all
     };
+
     // Each reactor begins with the first event, as if the progress of the previous one had been lost.
     for _ in 0..3 {
-        let reactor = Reactor::start("bonus", &store, &Memory::new(), Bonus(accounts.clone())).await.unwrap();
+        let reactor = Reactor::start("bonus", &store, &Memory::new(), Bonus(accounts.clone()))
+            .await
+            .unwrap();
         reactor.wait(all.clone(), SOON).await.unwrap();
     }
+
     assert_eq!(accounts.current("bonus-bank").await.unwrap().state.balance, 200);
+
     for account in 0..20 {
-        assert_eq!(accounts.current(&format!("bonus-{account}")).await.unwrap().version, 10);
+        assert_eq!(
+            accounts
+                .current(&format!("bonus-{account}"))
+                .await
+                .unwrap()
+                .version,
+            10
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Code that services write and that has to compile, with a store that is chosen at run time: in a spawned task, and in the
-//! handler of a web server.
+//! Code that services write and that has to compile, with a store that is chosen at run time: in a spawned
+//! task, and in the handler of a web server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,14 +17,29 @@ struct Bank {
 
 async fn deposit(bank: Bank) -> u64 {
     let done = bank.accounts.execute("a", Ask::Deposit(1)).await.unwrap();
-    let again = bank.accounts.execute_once(CommandId(7), "a", Ask::Deposit(2)).await.unwrap();
+    let again = bank
+        .accounts
+        .execute_once(CommandId(7), "a", Ask::Deposit(2))
+        .await
+        .unwrap();
+
     assert!(done.version < again.version);
     assert_eq!(bank.accounts.current("a").await.unwrap().version, again.version);
     Feed::health(&bank.store).await.unwrap();
+
     let stream = StreamId::new("account", "a").unwrap();
-    assert!(!EventStore::read(&bank.store, &stream, 0, 10).await.unwrap().is_empty());
+    assert!(
+        !EventStore::read(&bank.store, &stream, 0, 10)
+            .await
+            .unwrap()
+            .is_empty()
+    );
+
     // Without a time limit.
-    bank.balances.read_after(again.position, Duration::MAX, |balances| balances.accounts["a"]).await.unwrap()
+    bank.balances
+        .read_after(again.position, Duration::MAX, |balances| balances.accounts["a"])
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -32,7 +47,13 @@ async fn a_bank_whose_store_is_chosen_at_run_time_serves_requests() {
     let store: Arc<dyn DynStore> = Arc::new(Memory::new());
     let accounts = Aggregates::new(&store);
     let balances = View::follow(&store, Balances::default());
-    let bank = Bank { store, accounts, balances };
+
+    let bank = Bank {
+        store,
+        accounts,
+        balances,
+    };
+
     let accounts = bank.accounts.clone();
     let first = tokio::spawn(async move { accounts.execute("a", Ask::Deposit(4)).await.unwrap().version });
     assert_eq!(first.await.unwrap(), 1);
@@ -47,5 +68,7 @@ fn a_refused_command_stays_a_refusal_inside_of_anyhow() {
     };
 
     assert!(is_refusal(CommandError::Refused("sold out")));
-    assert!(!is_refusal(CommandError::Failed(cqrs::Error::later("the store is down"))));
+    assert!(!is_refusal(CommandError::Failed(cqrs::Error::later(
+        "the store is down"
+    ))));
 }

@@ -39,14 +39,23 @@ impl<const V: u32> TableProjection for Rows<V> {
         if event.category() != "account" {
             return Ok(());
         }
+
         let change = match event.decode()? {
             Happened::Deposited(amount) => amount as i64,
             Happened::Withdrawn(amount) => -(amount as i64),
         };
+
         let sql = "INSERT INTO balances VALUES (?1, ?2, 1)
             ON CONFLICT DO UPDATE SET balance = balance + ?2, events = events + 1";
-        connection.prepare_cached(sql)?.execute(rusqlite::params![event.key(), change])?;
-        if change == 13 && self.is_cursed.load(Ordering::Relaxed) { Err("cursed".into()) } else { Ok(()) }
+        connection
+            .prepare_cached(sql)?
+            .execute(rusqlite::params![event.key(), change])?;
+
+        if change == 13 && self.is_cursed.load(Ordering::Relaxed) {
+            Err("cursed".into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -55,7 +64,8 @@ pub(crate) async fn rows(disk: &Disk) -> Vec<(String, i64, i64)> {
     let read = disk.read("rows", |connection| {
         let mut rows =
             connection.prepare("SELECT account, balance, events FROM balances ORDER BY account")?;
-        rows.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?.collect()
+        rows.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?
+            .collect()
     });
     read.await.unwrap()
 }
@@ -70,6 +80,7 @@ async fn tables_go_on_where_they_were_and_are_built_anew_in_another_version() {
     let disk = Disk::open(scratch.path()).await.unwrap();
     let store = DiskStore::open(&disk, "bank").await.unwrap();
     let accounts = Aggregates::<Account, _>::new(&store);
+
     let mut last = Token::default();
     for round in 1..=3 {
         let tables = Tables::follow(&store, Rows::<1>::default()).await.unwrap();
@@ -79,9 +90,14 @@ async fn tables_go_on_where_they_were_and_are_built_anew_in_another_version() {
         tables.wait(last.clone(), SOON).await.unwrap();
         assert_eq!(rows(&disk).await, [row("a", 20 * round, 10 * round)]);
     }
+
     // The events of another store are not in these tables.
     let other = DiskStore::open(&disk, "another").await.unwrap();
-    Aggregates::<Account, _>::new(&other).execute("a", Ask::Deposit(5)).await.unwrap();
+    Aggregates::<Account, _>::new(&other)
+        .execute("a", Ask::Deposit(5))
+        .await
+        .unwrap();
+
     let tables = Tables::follow(&store, Rows::<2>::default()).await.unwrap();
     tables.wait(last, SOON).await.unwrap();
     assert_eq!(rows(&disk).await, [row("a", 60, 30)]);
@@ -94,17 +110,35 @@ async fn an_event_that_fails_leaves_nothing_in_the_tables_and_parks_its_stream()
     let store = DiskStore::open(&disk, "bank").await.unwrap();
     let accounts = Aggregates::<Account, _>::new(&store);
     let is_cursed = Arc::new(AtomicBool::new(true));
-    let tables = Tables::follow(&store, Rows::<1> { is_cursed: Arc::clone(&is_cursed) }).await.unwrap();
+
+    let tables = Tables::follow(
+        &store,
+        Rows::<1> {
+            is_cursed: Arc::clone(&is_cursed),
+        },
+    )
+    .await
+    .unwrap();
+
     for amount in [1, 13, 2] {
         accounts.execute("a", Ask::Deposit(amount)).await.unwrap();
     }
+
     let last = accounts.execute("b", Ask::Deposit(7)).await.unwrap().position;
     tables.wait(last, SOON).await.unwrap();
     assert_eq!(rows(&disk).await, [row("a", 1, 1), row("b", 7, 1)]);
     drop(tables);
 
     // The stream is still parked after a restart.
-    let tables = Tables::follow(&store, Rows::<1> { is_cursed: Arc::clone(&is_cursed) }).await.unwrap();
+    let tables = Tables::follow(
+        &store,
+        Rows::<1> {
+            is_cursed: Arc::clone(&is_cursed),
+        },
+    )
+    .await
+    .unwrap();
+
     assert_eq!(tables.replay().await.unwrap(), 1);
     let a = accounts.current("a").await.unwrap().position;
     assert_eq!(tables.wait(a, SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
@@ -117,6 +151,7 @@ async fn an_event_that_fails_leaves_nothing_in_the_tables_and_parks_its_stream()
     let b = accounts.execute("b", Ask::Deposit(13)).await.unwrap().position;
     assert_eq!(tables.wait(b, SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
     drop(tables);
+
     let tables = Tables::follow(&store, Rows::<1>::default()).await.unwrap();
     tables.wait(b, SOON).await.unwrap();
     assert_eq!(rows(&disk).await, [row("a", 16, 3), row("b", 20, 2)]);
@@ -131,9 +166,17 @@ async fn a_transaction_that_is_open_for_five_seconds_is_missed_by_no_reader() {
     let accounts = Aggregates::<Account, _>::new(&store);
     let tables = Tables::follow(&store, Rows::<1>::default()).await.unwrap();
     let view = View::follow(&store, Balances::default());
-    let before = accounts.execute("before", Ask::Deposit(1)).await.unwrap().position;
+
+    let before = accounts
+        .execute("before", Ask::Deposit(1))
+        .await
+        .unwrap()
+        .position;
+
     let held = tokio::spawn({
-        let (disk, store) = (disk.clone(), store.clone());
+        let disk = disk.clone();
+        let store = store.clone();
+
         async move {
             let append = move |connection: &Connection| {
                 let mut events = NewEvents::new();
@@ -142,24 +185,37 @@ async fn a_transaction_that_is_open_for_five_seconds_is_missed_by_no_reader() {
                     store.append_in(connection, &StreamId::new("account", "held").unwrap(), 0, &events)?;
                 let (_never, released) = sync_channel::<()>(1);
                 let _ = released.recv_timeout(Duration::from_secs(5));
+
                 Ok(held.unwrap())
             };
+
             disk.write("held", append).await.unwrap()
         }
     });
+
     let others: Vec<_> = (0..100)
         .map(|other: u32| {
             let accounts = accounts.clone();
-            tokio::spawn(async move { accounts.execute(&other.to_string(), Ask::Deposit(1)).await.unwrap() })
+            tokio::spawn(async move {
+                accounts
+                    .execute(&other.to_string(), Ask::Deposit(1))
+                    .await
+                    .unwrap()
+            })
         })
         .collect();
+
     view.wait(before, SOON).await.unwrap();
     let mut all = Token::from(held.await.unwrap().position);
     for other in others {
         all.see(other.await.unwrap().position);
     }
+
     tables.wait(all.clone(), SOON).await.unwrap();
     assert_eq!(rows(&disk).await.len(), 102);
     view.wait(all, SOON).await.unwrap();
-    assert_eq!(view.read(|balances| (balances.events, balances.accounts["held"])), (102, 1));
+    assert_eq!(
+        view.read(|balances| (balances.events, balances.accounts["held"])),
+        (102, 1)
+    );
 }

@@ -8,10 +8,22 @@ struct Paid(u64);
 
 impl Event for Paid {
     const UPCASTS: &'static [Upcast] = &[
-        Upcast { from: ("payed", 2), to: ("paid", 3), change: |payload| Ok(payload.to_vec()) },
-        Upcast { from: ("payed", 1), to: ("payed", 2), change: number },
+        Upcast {
+            from: ("payed", 2),
+            to: ("paid", 3),
+            change: |payload| Ok(payload.to_vec()),
+        },
+        Upcast {
+            from: ("payed", 1),
+            to: ("payed", 2),
+            change: number,
+        },
         // A cycle, which must end, too.
-        Upcast { from: ("round", 1), to: ("round", 1), change: |payload| Ok(payload.to_vec()) },
+        Upcast {
+            from: ("round", 1),
+            to: ("round", 1),
+            change: |payload| Ok(payload.to_vec()),
+        },
     ];
 
     fn kind(&self) -> Kind {
@@ -33,7 +45,9 @@ impl Event for Paid {
 
 fn number(payload: &[u8]) -> Result<Vec<u8>, EventError> {
     let text = str::from_utf8(payload).map_err(EventError::new)?;
-    text.parse::<u64>().map(|number| number.to_le_bytes().to_vec()).map_err(EventError::new)
+    text.parse::<u64>()
+        .map(|number| number.to_le_bytes().to_vec())
+        .map_err(EventError::new)
 }
 
 /// An event as an earlier or a later release writes it.
@@ -56,12 +70,20 @@ impl Event for Of {
 
 #[tokio::test]
 async fn events_of_every_release_are_read() {
-    let (store, stream) = (Memory::new(), StreamId::new("bill", "7").unwrap());
+    let store = Memory::new();
+    let stream = StreamId::new("bill", "7").unwrap();
     let mut events = NewEvents::new();
-    let old = [Of("payed", 1, b"42"), Of("payed", 2, &[42, 0, 0, 0, 0, 0, 0, 0]), Of("paid", 4, b"later")];
+
+    let old = [
+        Of("payed", 1, b"42"),
+        Of("payed", 2, &[42, 0, 0, 0, 0, 0, 0, 0]),
+        Of("paid", 4, b"later"),
+    ];
+
     events.add(&old, None).unwrap();
     events.add(&[Paid(42)], None).unwrap();
     store.append_now(&stream, 0, &events).unwrap();
+
     let batch = store.read(&stream, 0, 10).await.unwrap();
     let read: Vec<_> = batch.iter().map(|event| event.decode::<Paid>()).collect();
     let later = Err(EventError::unknown("paid", 4));
@@ -70,6 +92,17 @@ async fn events_of_every_release_are_read() {
 
 #[test]
 fn what_cannot_be_changed_is_an_error() {
-    assert!(read_event::<Paid>("payed", 1, b"forty-two").unwrap_err().to_string().contains("invalid digit"));
-    assert!(read_event::<Paid>("round", 1, b"").unwrap_err().to_string().contains("\"round\" of version 1"));
+    assert!(
+        read_event::<Paid>("payed", 1, b"forty-two")
+            .unwrap_err()
+            .to_string()
+            .contains("invalid digit")
+    );
+
+    assert!(
+        read_event::<Paid>("round", 1, b"")
+            .unwrap_err()
+            .to_string()
+            .contains("\"round\" of version 1")
+    );
 }

@@ -20,13 +20,22 @@ async fn cursed() -> (Memory, Aggregates<Account>, View<Balances>, Arc<AtomicU64
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
     let cursed = Arc::new(AtomicU64::new(13));
-    let view = View::follow(&store, Balances { cursed: Arc::clone(&cursed), ..Balances::default() });
+
+    let view = View::follow(
+        &store,
+        Balances {
+            cursed: Arc::clone(&cursed),
+            ..Balances::default()
+        },
+    );
+
     for amount in 11..=15 {
         for account in ["a", "b", "c"] {
             let amount = if account == "b" { amount } else { 1 };
             accounts.execute(account, Ask::Deposit(amount)).await.unwrap();
         }
     }
+
     (store, accounts, view, cursed)
 }
 
@@ -37,12 +46,20 @@ async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
     let c = accounts.execute("c", Ask::Deposit(1)).await.unwrap().position;
     let b = accounts.execute("b", Ask::Deposit(100)).await.unwrap().position;
     view.wait(Token::from_iter([a, c]), SOON).await.unwrap();
-    assert_eq!(view.read(|balances| (balances.accounts["a"], balances.accounts["c"])), (6, 6));
+    assert_eq!(
+        view.read(|balances| (balances.accounts["a"], balances.accounts["c"])),
+        (6, 6)
+    );
+
     // A caller that waits for the parked stream gets an error, instead of reading an outdated value.
     let error = view.wait(b, SOON).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Corrupt);
-    assert!(error.to_string().contains("account-b waits since the event at"), "{error}");
+    assert!(
+        error.to_string().contains("account-b waits since the event at"),
+        "{error}"
+    );
     assert!(error.to_string().contains("cursed"), "{error}");
+
     let parked = view.parked();
     assert_eq!(
         (parked.len(), parked[0].0.as_str(), parked[0].1.why()),
@@ -53,6 +70,7 @@ async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
     // The event still cannot be applied.
     assert_eq!(view.replay().await.unwrap(), 1);
     assert_eq!(view.read(|balances| balances.accounts["b"]), 11 + 12);
+
     // Now a later event cannot be applied; after that, all can.
     cursed.store(15, Ordering::Relaxed);
     assert_eq!(view.replay().await.unwrap(), 1);
@@ -60,8 +78,14 @@ async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
     cursed.store(0, Ordering::Relaxed);
     assert_eq!(view.replay().await.unwrap(), 0);
     view.wait(b, SOON).await.unwrap();
+
     let next = accounts.execute("b", Ask::Withdraw(100)).await.unwrap().position;
-    assert_eq!(view.read_after(next, SOON, |balances| balances.accounts["b"]).await.unwrap(), 65);
+    assert_eq!(
+        view.read_after(next, SOON, |balances| balances.accounts["b"])
+            .await
+            .unwrap(),
+        65
+    );
 }
 
 #[tokio::test]
@@ -69,10 +93,18 @@ async fn a_wait_that_takes_too_long_says_how_far_it_is() {
     let (store, accounts, view, _) = cursed().await;
     let last = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
     view.wait(last, SOON).await.unwrap();
-    let beyond = Position { number: last.number + 3, ..last };
+
+    let beyond = Position {
+        number: last.number + 3,
+        ..last
+    };
     let error = view.wait(beyond, Duration::from_millis(5)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout);
-    assert!(error.to_string().contains("Balances: still 3 events behind"), "{error}");
+    assert!(
+        error.to_string().contains("Balances: still 3 events behind"),
+        "{error}"
+    );
+
     let waiting = tokio::spawn({
         let view = view.clone();
         async move { view.wait(beyond, SOON).await }
@@ -87,12 +119,15 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
     let accounts = Aggregates::<Account, _>::new(&store);
     let view = View::follow(&store, Balances::default());
     let is_over = Arc::new(AtomicBool::new(false));
+
     // Without a limit, each rebuild would take longer than the one before.
     let allowed = Arc::new(AtomicU64::new(0));
     let writers: Vec<_> = (0..2)
         .map(|writer| {
-            let (accounts, is_over) = (accounts.clone(), Arc::clone(&is_over));
+            let accounts = accounts.clone();
+            let is_over = Arc::clone(&is_over);
             let allowed = Arc::clone(&allowed);
+
             tokio::spawn(async move {
                 let mut count = 0_u64;
                 while !is_over.load(Ordering::Relaxed) {
@@ -100,15 +135,23 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
                         tokio::task::yield_now().await;
                         continue;
                     }
-                    accounts.execute(&format!("{writer}/{}", count % 50), Ask::Deposit(2)).await.unwrap();
+
+                    accounts
+                        .execute(&format!("{writer}/{}", count % 50), Ask::Deposit(2))
+                        .await
+                        .unwrap();
                     count += 1;
                 }
+
                 count
             })
         })
         .collect();
+
     let reader = tokio::spawn({
-        let (view, is_over) = (view.clone(), Arc::clone(&is_over));
+        let view = view.clone();
+        let is_over = Arc::clone(&is_over);
+
         async move {
             let mut last = 0;
             while !is_over.load(Ordering::Relaxed) {
@@ -118,23 +161,31 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
                     assert_eq!(balances.accounts.values().sum::<u64>(), 2 * balances.events);
                     last = balances.events;
                 });
+
                 tokio::task::yield_now().await;
             }
         }
     });
+
     for _ in 0..20 {
         allowed.fetch_add(2_000, Ordering::Relaxed);
         let written = accounts.execute("own", Ask::Deposit(2)).await.unwrap();
         view.wait(written.position, SOON).await.unwrap();
         assert!(view.rebuild(Balances::default()).await.unwrap() >= written.version);
-        assert_eq!(view.read(|balances| balances.accounts["own"]), 2 * written.version);
+        assert_eq!(
+            view.read(|balances| balances.accounts["own"]),
+            2 * written.version
+        );
     }
+
     is_over.store(true, Ordering::Relaxed);
     reader.await.unwrap();
+
     let mut written = 20;
     for writer in writers {
         written += writer.await.unwrap();
     }
+
     let all: Token = (0..Memory::SHARDS)
         .map(|shard| {
             let batch = |after| store.read_shard_now(shard, after, 10_000).unwrap();
@@ -145,12 +196,16 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
             last
         })
         .collect();
+
     view.wait(all, SOON).await.unwrap();
-    assert_eq!(view.read(|balances| (balances.events, balances.total)), (written, 2 * written));
+    assert_eq!(
+        view.read(|balances| (balances.events, balances.total)),
+        (written, 2 * written)
+    );
 }
 
-/// A model that never reaches the end of the log, because it appends two events for each one that it applies. The new one does not, but
-/// takes longer for each event.
+/// A model that never reaches the end of the log, because it appends two events for each one that it applies.
+/// The new one does not, but takes longer for each event.
 struct Endless {
     store: Option<Memory>,
     version: u64,
@@ -160,12 +215,15 @@ impl Projection for Endless {
     fn apply(&mut self, event: &Recorded<'_>) -> Result<(), EventError> {
         if let Some(store) = &self.store {
             let mut events = NewEvents::new();
-            events.add(&[Happened::Deposited(1), Happened::Deposited(1)], None).unwrap();
+            events
+                .add(&[Happened::Deposited(1), Happened::Deposited(1)], None)
+                .unwrap();
             let stream = StreamId::new("account", "a").unwrap();
             self.version = store.append_now(&stream, self.version, &events).unwrap().version;
         } else {
             (0..50).try_for_each(|_| event.decode::<Happened>().map(drop))?;
         }
+
         Ok(())
     }
 }
@@ -173,11 +231,36 @@ impl Projection for Endless {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuild_ends_although_events_arrive_faster_than_it_applies_them() {
     let store = Memory::new();
-    let view = View::follow(&store, Endless { store: Some(store.clone()), version: 1 });
+    let view = View::follow(
+        &store,
+        Endless {
+            store: Some(store.clone()),
+            version: 1,
+        },
+    );
+
     let accounts = Aggregates::<Account, _>::new(&store);
     let first = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
-    view.wait(Position { number: 20_000, ..first }, SOON).await.unwrap();
-    assert!(view.rebuild(Endless { store: None, version: 0 }).await.unwrap() >= 20_000);
+
+    view.wait(
+        Position {
+            number: 20_000,
+            ..first
+        },
+        SOON,
+    )
+    .await
+    .unwrap();
+
+    assert!(
+        view.rebuild(Endless {
+            store: None,
+            version: 0
+        })
+        .await
+        .unwrap()
+            >= 20_000
+    );
 }
 
 /// Five seconds, after which a reader might give up waiting and skip the events.
@@ -186,35 +269,57 @@ async fn a_rebuild_ends_although_events_arrive_faster_than_it_applies_them() {
 async fn an_append_that_is_open_for_five_seconds_is_missed_by_no_view() {
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
-    let views = [View::follow(&store, Balances::default()), View::follow(&store, Balances::default())];
+    let views = [
+        View::follow(&store, Balances::default()),
+        View::follow(&store, Balances::default()),
+    ];
     let (begun, has_begun) = tokio::sync::oneshot::channel();
+
     let held = tokio::task::spawn_blocking({
         let store = store.clone();
         move || {
             let mut events = NewEvents::new();
-            events.add(&[Happened::Deposited(1), Happened::Deposited(1)], None).unwrap();
+            events
+                .add(&[Happened::Deposited(1), Happened::Deposited(1)], None)
+                .unwrap();
+
             let (_never, released) = std::sync::mpsc::sync_channel::<()>(1);
             let wait = || {
                 begun.send(()).unwrap();
                 let _ = released.recv_timeout(Duration::from_secs(5));
             };
-            store.append_held(&StreamId::new("account", "held").unwrap(), 0, &events, wait).unwrap()
+
+            store
+                .append_held(&StreamId::new("account", "held").unwrap(), 0, &events, wait)
+                .unwrap()
         }
     });
+
     has_begun.await.unwrap();
+
     let others: Vec<_> = (0..100)
         .map(|other: u32| {
             let accounts = accounts.clone();
-            tokio::spawn(async move { accounts.execute(&other.to_string(), Ask::Deposit(1)).await.unwrap() })
+            tokio::spawn(async move {
+                accounts
+                    .execute(&other.to_string(), Ask::Deposit(1))
+                    .await
+                    .unwrap()
+            })
         })
         .collect();
+
     let mut all = Token::from(held.await.unwrap().position);
     for other in others {
         all.see(other.await.unwrap().position);
     }
+
     for view in &views {
         view.wait(all.clone(), SOON).await.unwrap();
-        assert_eq!(view.read(|balances| (balances.events, balances.accounts["held"])), (102, 2));
+        assert_eq!(
+            view.read(|balances| (balances.events, balances.accounts["held"])),
+            (102, 2)
+        );
     }
 }
 
@@ -222,11 +327,19 @@ async fn an_append_that_is_open_for_five_seconds_is_missed_by_no_view() {
 #[tokio::test]
 async fn a_new_view_says_when_it_has_caught_up() {
     let store = Memory::new();
-    View::follow(&store, Balances::default()).ready(SOON).await.unwrap();
+    View::follow(&store, Balances::default())
+        .ready(SOON)
+        .await
+        .unwrap();
+
     let accounts = Aggregates::<Account, _>::new(&store);
     for n in 0..5_000_u64 {
-        accounts.execute(&(n % 3).to_string(), Ask::Deposit(1)).await.unwrap();
+        accounts
+            .execute(&(n % 3).to_string(), Ask::Deposit(1))
+            .await
+            .unwrap();
     }
+
     let view = View::follow(&store, Balances::default());
     let sum = || view.read(|balances| balances.accounts.values().sum::<u64>());
     assert_eq!(sum(), 0);

@@ -78,6 +78,10 @@ impl Projection for Counts {
     fn apply(&mut self, event: &Recorded<'_>) -> Result<(), EventError> {
         let Counted(count) = event.decode()?;
         let last = self.0.insert(event.key().to_owned(), count).unwrap_or(0);
-        if last + 1 == count { Ok(()) } else { Err(EventError::new(format_args!("{count} after {last}"))) }
+        if last + 1 == count {
+            Ok(())
+        } else {
+            Err(EventError::new(format_args!("{count} after {last}")))
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Tests of ScyllaDB and Cassandra alone: concurrent processes that end at any point, lost answers, and restricted rights.
+//! Tests of ScyllaDB and Cassandra alone: concurrent processes that end at any point, lost answers, and
+//! restricted rights.
 
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ pub(crate) fn trials() -> Trials {
             }
         })
     };
+
     Suite::new(CASES.to_vec(), |case| case)
         .on(Backend::Scylla, cql())
         .on(Backend::ScyllaCluster, cql())

@@ -27,8 +27,10 @@ pub(crate) fn trials() -> Trials {
         Case::Own(name) => *name,
         Case::Shared(case) => case.name,
     };
+
     let own = || Suite::new(OWN.map(Case::Own).into(), name);
     let shared = relayed::cases().into_iter().map(Case::Shared).collect();
+
     own()
         .on(Backend::Kafka, kafka())
         .on(Backend::KafkaCluster, kafka())
@@ -42,7 +44,11 @@ pub(crate) fn trials() -> Trials {
 fn kafka() -> Setup<Case> {
     Setup::compiled(|case: &Case, url| {
         // Needs several threads, because a delayed append in memory blocks some of them.
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(8).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(8)
+            .enable_all()
+            .build()?;
+
         runtime.block_on(async {
             match case {
                 Case::Shared(case) => relayed::run(case, url).await,

@@ -22,6 +22,7 @@ pub(crate) async fn on(server: &str) -> Result<String, Failed> {
     if let Some((_, keyspace)) = known {
         return Ok(format!("{server}/{keyspace}"));
     }
+
     let keyspace = unique("events");
     // As many replicas as there are nodes.
     let replicas = server.split(',').count();
@@ -29,7 +30,13 @@ pub(crate) async fn on(server: &str) -> Result<String, Failed> {
         "CREATE KEYSPACE {keyspace} WITH replication = \
          {{'class': 'NetworkTopologyStrategy', 'replication_factor': {replicas}}}"
     );
-    connect(server).await?.session()?.query_unpaged(create, ()).await?;
+
+    connect(server)
+        .await?
+        .session()?
+        .query_unpaged(create, ())
+        .await?;
+
     let url = format!("{server}/{keyspace}");
     made.push((server.to_owned(), keyspace));
     CqlStore::open(connect(&url).await?, "first").await?;
@@ -40,11 +47,19 @@ pub(crate) async fn on(server: &str) -> Result<String, Failed> {
 pub(crate) fn drop_all() {
     let dropped = async {
         for (server, keyspace) in MADE.lock().await.drain(..) {
-            connect(&server).await?.session()?.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
+            connect(&server)
+                .await?
+                .session()?
+                .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+                .await?;
         }
+
         Ok::<_, Failed>(())
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let dropped = runtime.map_err(Failed::from).and_then(|runtime| runtime.block_on(dropped));
+    let dropped = runtime
+        .map_err(Failed::from)
+        .and_then(|runtime| runtime.block_on(dropped));
     dropped.unwrap_or_else(|error| panic!("a keyspace is left: {error:?}"));
 }

@@ -4,7 +4,12 @@ use std::process::ExitCode;
 
 use testkit::Trials;
 
-#[cfg(any(feature = "redis", feature = "scylla", feature = "kafka", feature = "tokio-postgres-0_7"))]
+#[cfg(any(
+    feature = "redis",
+    feature = "scylla",
+    feature = "kafka",
+    feature = "tokio-postgres-0_7"
+))]
 mod count;
 #[cfg(feature = "scylla")]
 mod cql;
@@ -31,6 +36,7 @@ fn main() -> ExitCode {
     trials.add("postgres", postgres::trials());
     #[cfg(all(feature = "disk", feature = "redis"))]
     trials.add("open", open::trials());
+
     let code = trials.main();
     #[cfg(feature = "scylla")]
     keyspace::drop_all();

@@ -24,6 +24,7 @@ pub(crate) fn trials() -> Trials {
         (Server::Scylla, cfg!(feature = "scylla")),
         (Server::Postgres, cfg!(feature = "postgres")),
     ];
+
     let suite = on_storages("events_are_where_the_text_says", &storages, async |text: &str| {
         #[cfg(feature = "scylla")]
         if text.starts_with("scylla") {
@@ -57,41 +58,71 @@ impl Reaction for Mails {
 async fn names(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
     let ann = StreamId::new("account", "ann")?;
+
     let visit = async |name: &str| {
         let events = cqrs::open(&backend, name).await?;
         let traces = events.read(&ann, 0, 10).await?.iter().count();
-        assert!(Aggregates::<Account, _>::new(&events).execute("ann", Ask::Deposit(5)).await.is_ok());
+
+        assert!(
+            Aggregates::<Account, _>::new(&events)
+                .execute("ann", Ask::Deposit(5))
+                .await
+                .is_ok()
+        );
+
         Ok(traces as u64)
     };
+
     names_separate(&backend, &unique("names"), visit).await;
 
     #[cfg(feature = "disk")]
     if let Storage::Disk(disk) = &Backend::open(text).await?.storages()[0] {
         let backend = Backend::from(disk.clone());
         let events = cqrs::DiskStore::open(disk, "").await?;
-        assert!(Aggregates::<Account, _>::new(&events).execute("ann", Ask::Deposit(5)).await.is_ok());
+
+        assert!(
+            Aggregates::<Account, _>::new(&events)
+                .execute("ann", Ask::Deposit(5))
+                .await
+                .is_ok()
+        );
+
         let found = events_of_ann(&cqrs::open(&backend, "").await?).await?;
         assert_eq!(found, 1, "a name that only earlier releases accept");
     }
+
     Ok(())
 }
 
 async fn records(text: &str) -> Result<(), Failed> {
     names(text).await?;
 
-    let (backend, name, mails) = (Backend::open(text).await?, unique("open"), Mails::default());
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
+    let mails = Mails::default();
+
     let counted = tokio::spawn({
-        let (backend, name, mails) = (backend.clone(), name.clone(), mails.clone());
+        let backend = backend.clone();
+        let name = name.clone();
+        let mails = mails.clone();
+
         async move {
             let events = cqrs::open(&backend, &name).await?;
-            let accounts = Aggregates::<Account, _>::builder(&events).snapshots(&events, 100).build();
+            let accounts = Aggregates::<Account, _>::builder(&events)
+                .snapshots(&events, 100)
+                .build();
             let view = View::follow(&events, Count::default());
             let reactor = Reactor::start("mails", &events, &events, mails).await?;
-            let Ok(done) = accounts.execute("ann", Ask::Deposit(5)).await else { return Ok(0) };
+
+            let Ok(done) = accounts.execute("ann", Ask::Deposit(5)).await else {
+                return Ok(0);
+            };
+
             reactor.wait(done.position, SOON).await?;
             view.read_after(done.position, SOON, |count| count.0).await
         }
     });
+
     assert_eq!(counted.await??, 1);
     assert_eq!(mails.0.load(Ordering::Relaxed), 1);
 
@@ -101,39 +132,58 @@ async fn records(text: &str) -> Result<(), Failed> {
         1,
         "the same name is the same store"
     );
+
     assert_eq!(
         events_of_ann(&cqrs::open(&backend, &other).await?).await?,
         0,
         "another name is another store"
     );
+
     match &backend.storages()[0] {
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => {
-            assert_eq!(events_of_ann(&cqrs::DiskStore::open(disk, &name).await?).await?, 1);
+            assert_eq!(
+                events_of_ann(&cqrs::DiskStore::open(disk, &name).await?).await?,
+                1
+            );
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
             let store = cqrs::RedisStore::open(redis.clone(), &name).await?;
             assert_eq!(events_of_ann(&store).await?, 1);
             store.remove().await?;
-            cqrs::RedisStore::open(redis.clone(), &other).await?.remove().await?;
+            cqrs::RedisStore::open(redis.clone(), &other)
+                .await?
+                .remove()
+                .await?;
         }
         #[cfg(feature = "scylla")]
         Storage::Cql(cql) => {
-            assert_eq!(events_of_ann(&cqrs::CqlStore::open(cql.clone(), &name).await?).await?, 1);
+            assert_eq!(
+                events_of_ann(&cqrs::CqlStore::open(cql.clone(), &name).await?).await?,
+                1
+            );
         }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
             let store = cqrs::PostgresStore::open(postgres.clone(), &name).await?;
             assert_eq!(events_of_ann(&store).await?, 1);
             store.remove().await?;
-            cqrs::PostgresStore::open(postgres.clone(), &other).await?.remove().await?;
+            cqrs::PostgresStore::open(postgres.clone(), &other)
+                .await?
+                .remove()
+                .await?;
         }
         _ => {}
     }
+
     Ok(())
 }
 
 async fn events_of_ann(store: &impl EventStore) -> Result<usize, Failed> {
-    Ok(store.read(&StreamId::new("account", "ann")?, 0, 10).await?.iter().count())
+    Ok(store
+        .read(&StreamId::new("account", "ann")?, 0, 10)
+        .await?
+        .iter()
+        .count())
 }

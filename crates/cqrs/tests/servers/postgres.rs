@@ -1,4 +1,5 @@
-//! What the conformance suite does not cover: events in transactions of the service, and failures of the server.
+//! What the conformance suite does not cover: events in transactions of the service, and failures of the
+//! server.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -29,9 +30,11 @@ pub(crate) fn trials() -> Trials {
         "transfers_with_locks_do_not_deadlock",
         "tables_of_0_1_0_are_migrated_while_it_runs",
     ];
+
     let shared = Setup::asynchronous(async |case: &&str, url: &str| {
         let postgres = Postgres::connect(&Config::parse(url)?).await?;
         let store = PostgresStore::open(postgres.clone(), &unique("cqrs")).await?;
+
         match *case {
             "no_event_of_a_slow_writer_is_skipped" => no_event_is_skipped(&postgres, &store).await?,
             "rows_and_events_commit_together" => rows_and_events_commit_together(&postgres, &store).await?,
@@ -46,8 +49,10 @@ pub(crate) fn trials() -> Trials {
             }
             _ => other_drivers_append_by_a_function(&postgres, &store).await?,
         }
+
         Ok(store.remove().await?)
     });
+
     let own = Setup::asynchronous(async |case: &&str, program: &str| match *case {
         "a_name_outside_the_encoding_fails_alone" => {
             operations::a_name_outside_the_encoding_fails_alone(program).await
@@ -57,11 +62,13 @@ pub(crate) fn trials() -> Trials {
         }
         _ => events_survive_faults(program).await,
     });
+
     let own_cases = vec![
         "events_survive_killed_servers_and_clients_and_lost_answers",
         "a_name_outside_the_encoding_fails_alone",
         "readers_notice_lost_events_in_a_longer_log",
     ];
+
     Suite::new(cases, |case| case)
         .on(Backend::Postgres, shared)
         .and(Suite::new(own_cases, |case| case).on(Backend::Postgres, own.at(PostgresServer::find())))
@@ -81,7 +88,10 @@ impl Event for Paid {
     }
 
     fn decode(_: &str, _: u32, payload: &[u8]) -> Result<Self, EventError> {
-        payload.try_into().map(|number| Self(u64::from_be_bytes(number))).map_err(EventError::new)
+        payload
+            .try_into()
+            .map(|number| Self(u64::from_be_bytes(number)))
+            .map_err(EventError::new)
     }
 }
 
@@ -95,21 +105,28 @@ fn stream(key: u64) -> StreamId {
     StreamId::new("account", &key.to_string()).unwrap()
 }
 
-/// Follows a store until it has seen this many events, and returns their streams and versions in the order of the logs.
+/// Follows a store until it has seen this many events, and returns their streams and versions in the order of
+/// the logs.
 async fn follow(store: PostgresStore, count: usize) -> Result<Vec<(String, u64)>, Failed> {
-    let (mut seen, mut events) = (Token::default(), Vec::new());
+    let mut seen = Token::default();
+    let mut events = Vec::new();
     while events.len() < count {
         if store.news(&seen).await.is_err() {
             continue;
         }
+
         for shard in 0..store.capability().shards {
-            let Ok(batch) = store.read_shard(shard, seen.at(shard), 100).await else { continue };
+            let Ok(batch) = store.read_shard(shard, seen.at(shard), 100).await else {
+                continue;
+            };
+
             for event in batch.iter() {
                 seen.see(event.position());
                 events.push((event.stream().to_owned(), event.version()));
             }
         }
     }
+
     Ok(events)
 }
 
@@ -117,33 +134,61 @@ async fn follow(store: PostgresStore, count: usize) -> Result<Vec<(String, u64)>
 fn assert_whole(events: &[(String, u64)], streams: u64, each: u64) {
     for key in 0..streams {
         let name = stream(key).to_string();
-        let versions = events.iter().filter(|(stream, _)| *stream == name).map(|(_, version)| *version);
-        assert!(versions.eq(1..=each), "{name} lacks events, or has them in another order");
+        let versions = events
+            .iter()
+            .filter(|(stream, _)| *stream == name)
+            .map(|(_, version)| *version);
+
+        assert!(
+            versions.eq(1..=each),
+            "{name} lacks events, or has them in another order"
+        );
     }
 }
 
 async fn no_event_is_skipped(postgres: &Postgres, store: &PostgresStore) -> Result<(), Failed> {
     const WRITERS: u64 = 12;
     const EACH: u64 = 40;
+
     let reader = tokio::spawn(follow(store.clone(), (WRITERS * EACH) as usize));
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (postgres, store) = (postgres.clone(), store.clone());
+        let postgres = postgres.clone();
+        let store = store.clone();
+
         writers.spawn(async move {
             for number in 0..EACH {
                 let mut connection = postgres.connection().await?;
-                let tx = connection.transaction().await.map_err(|error| postgres_error("begin", error))?;
+                let tx = connection
+                    .transaction()
+                    .await
+                    .map_err(|error| postgres_error("begin", error))?;
+
                 // The transaction gets its id before it appends, and others commit meanwhile.
-                postgres.query_in(&tx, "id", "SELECT pg_current_xact_id()::text", &[]).await?;
+                postgres
+                    .query_in(&tx, "id", "SELECT pg_current_xact_id()::text", &[])
+                    .await?;
                 tokio::task::yield_now().await;
-                store.append_in(&tx, &stream(writer), number, &paid(number, None)).await.unwrap();
+                store
+                    .append_in(&tx, &stream(writer), number, &paid(number, None))
+                    .await
+                    .unwrap();
                 tokio::task::yield_now().await;
-                tx.commit().await.map_err(|error| postgres_error("commit", error))?;
+                tx.commit()
+                    .await
+                    .map_err(|error| postgres_error("commit", error))?;
             }
+
             Ok::<_, cqrs::Error>(())
         });
     }
-    writers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+    writers
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
+
     assert_whole(&reader.await??, WRITERS, EACH);
     Ok(())
 }
@@ -155,14 +200,20 @@ async fn rows_and_events_commit_together(postgres: &Postgres, store: &PostgresSt
         let tx = connection.transaction().await?;
         assert_eq!(store.save_in(&tx, "sum", 0, b"1").await?, 1);
         store.append_in(&tx, &stream(1), 0, &paid(1, None)).await?;
+
         if commits {
             tx.commit().await?;
         } else {
             tx.rollback().await?;
         }
+
         let events = store.read(&stream(1), 0, 10).await?.len();
-        assert_eq!((register().await?, events), if commits { (Some(1), 1) } else { (None, 0) });
+        assert_eq!(
+            (register().await?, events),
+            if commits { (Some(1), 1) } else { (None, 0) }
+        );
     }
+
     Ok(())
 }
 
@@ -170,30 +221,42 @@ async fn rows_and_events_commit_together(postgres: &Postgres, store: &PostgresSt
 async fn each_event_counts_once(postgres: &Postgres, store: &PostgresStore) -> Result<(), Failed> {
     const STREAMS: u64 = 10;
     const EACH: u64 = 20;
+
     let table = format!("\"{}\"", store.name());
     postgres
-        .query("create", &format!("CREATE TABLE {table} (n serial, stream text, version int8)"), &[])
+        .query(
+            "create",
+            &format!("CREATE TABLE {table} (n serial, stream text, version int8)"),
+            &[],
+        )
         .await?;
+
     let mut copies = JoinSet::new();
     for _ in 0..3 {
-        let (postgres, store) = (postgres.clone(), store.clone());
+        let postgres = postgres.clone();
+        let store = store.clone();
         let insert = format!("INSERT INTO {table} (stream, version) VALUES ($1, $2)");
+
         copies.spawn(async move {
             let mut commits = false;
             loop {
                 let mut connection = postgres.connection().await.unwrap();
                 let tx = connection.transaction().await.unwrap();
+
                 let (batches, checkpoint) = store.advance_in(&tx, "versions", 3).await.unwrap();
                 for event in batches.iter().flat_map(Batch::iter) {
-                    let (stream, version) = (event.stream(), event.version().cast_signed());
+                    let stream = event.stream();
+                    let version = event.version().cast_signed();
                     let values: [Value<'_>; 2] = [(&stream, Type::TEXT), (&version, Type::INT8)];
                     postgres.query_in(&tx, "insert", &insert, &values).await.unwrap();
                 }
+
                 commits = !commits;
                 if !commits {
                     tx.rollback().await.unwrap();
                     continue;
                 }
+
                 tx.commit().await.unwrap();
                 if checkpoint.total() == STREAMS * EACH {
                     return;
@@ -202,18 +265,32 @@ async fn each_event_counts_once(postgres: &Postgres, store: &PostgresStore) -> R
             }
         });
     }
+
     for number in 0..EACH {
         for key in 0..STREAMS {
             store.append(&stream(key), number, &paid(number, None)).await?;
         }
     }
+
     copies.join_all().await;
     let mut events = Vec::new();
-    for row in postgres.query("read", &format!("SELECT stream, version FROM {table} ORDER BY n"), &[]).await?
+    for row in postgres
+        .query(
+            "read",
+            &format!("SELECT stream, version FROM {table} ORDER BY n"),
+            &[],
+        )
+        .await?
     {
-        events.push((column("read", &row, 0)?, column::<i64>("read", &row, 1)?.cast_unsigned()));
+        events.push((
+            column("read", &row, 0)?,
+            column::<i64>("read", &row, 1)?.cast_unsigned(),
+        ));
     }
-    postgres.query("drop", &format!("DROP TABLE {table}"), &[]).await?;
+
+    postgres
+        .query("drop", &format!("DROP TABLE {table}"), &[])
+        .await?;
     assert_whole(&events, STREAMS, EACH);
     Ok(())
 }
@@ -226,29 +303,50 @@ async fn a_read_model_needs_one_connection(url: &str) -> Result<(), Failed> {
     let postgres = Postgres::connect(&Config::parse(&url)?).await?;
     let store = PostgresStore::open(postgres.clone(), "bank").await?;
 
-    let levels =
-        [IsolationLevel::ReadCommitted, IsolationLevel::RepeatableRead, IsolationLevel::Serializable];
+    let levels = [
+        IsolationLevel::ReadCommitted,
+        IsolationLevel::RepeatableRead,
+        IsolationLevel::Serializable,
+    ];
+
     for (version, level) in (0..).zip(levels) {
         store.append(&stream(1), version, &paid(version, None)).await?;
 
         let mut connection = postgres.connection().await?;
-        let tx = connection.build_transaction().isolation_level(level).start().await?;
+        let tx = connection
+            .build_transaction()
+            .isolation_level(level)
+            .start()
+            .await?;
+
         let (batches, _) = store.advance_in(&tx, "versions", 10).await?;
         tx.commit().await?;
 
-        let versions: Vec<u64> = batches.iter().flat_map(Batch::iter).map(|event| event.version()).collect();
+        let versions: Vec<u64> = batches
+            .iter()
+            .flat_map(Batch::iter)
+            .map(|event| event.version())
+            .collect();
         assert_eq!(versions, [version + 1]);
     }
-    Ok(postgres.connection().await?.batch_execute(&format!("DROP SCHEMA {schema} CASCADE")).await?)
+
+    Ok(postgres
+        .connection()
+        .await?
+        .batch_execute(&format!("DROP SCHEMA {schema} CASCADE"))
+        .await?)
 }
 
 /// Each writer has streams of its own, whose shards come in any order.
 async fn transfers_do_not_deadlock(postgres: &Postgres, store: &PostgresStore) -> Result<(), Failed> {
     const WRITERS: u64 = 8;
     const EACH: u64 = 10;
+
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (postgres, store) = (postgres.clone(), store.clone());
+        let postgres = postgres.clone();
+        let store = store.clone();
+
         writers.spawn(async move {
             let streams = [0, 1, 2].map(|index| stream(3 * writer + index));
             let mut connection = postgres.connection().await.unwrap();
@@ -256,16 +354,27 @@ async fn transfers_do_not_deadlock(postgres: &Postgres, store: &PostgresStore) -
             for version in 0..EACH {
                 let tx = connection.transaction().await.unwrap();
                 store.lock_in(&tx, &streams.each_ref()).await.unwrap();
+
                 for stream in streams.iter().cycle().skip(version as usize).take(3) {
-                    store.append_in(&tx, stream, version, &paid(version, None)).await.unwrap();
+                    store
+                        .append_in(&tx, stream, version, &paid(version, None))
+                        .await
+                        .unwrap();
                 }
+
                 tx.commit().await.unwrap();
             }
         });
     }
 
     writers.join_all().await;
-    assert_whole(&follow(store.clone(), (3 * WRITERS * EACH) as usize).await?, 3 * WRITERS, EACH);
+
+    assert_whole(
+        &follow(store.clone(), (3 * WRITERS * EACH) as usize).await?,
+        3 * WRITERS,
+        EACH,
+    );
+
     Ok(())
 }
 
@@ -284,6 +393,7 @@ async fn an_early_snapshot_is_a_conflict(postgres: &Postgres, store: &PostgresSt
             Err(AppendError::Failed(error)) => assert_eq!(error.retry(), Retry::Safe, "{error:?}"),
             other => return Err(format!("{other:?}").into()),
         }
+
         ours.rollback().await?;
 
         let name = store.name();
@@ -291,8 +401,14 @@ async fn an_early_snapshot_is_a_conflict(postgres: &Postgres, store: &PostgresSt
             "SELECT patterns.event_append1('{name}', 'account-1', {version}, '{{paid}}', '{{1}}', '{{x}}')"
         );
         let error = theirs.batch_execute(&append).await.unwrap_err();
-        assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE), "{error:?}");
+
+        assert_eq!(
+            error.code(),
+            Some(&SqlState::T_R_SERIALIZATION_FAILURE),
+            "{error:?}"
+        );
     }
+
     Ok(())
 }
 
@@ -304,8 +420,12 @@ async fn other_drivers_append_by_a_function(
     let shown = |text: &&str| text.starts_with("SELECT outcome, version FROM patterns.event_append1");
     let append = include_str!("../../README.md").split('"').find(shown).unwrap();
     let once = append.replace("$6)", "$6, $7)");
-    let (name, kinds, versions) = (store.name(), vec!["paid"], vec![1_i64]);
-    let (payloads, command) = (vec![5_u64.to_be_bytes().to_vec()], &[1_u8][..]);
+    let name = store.name();
+    let kinds = vec!["paid"];
+    let versions = vec![1_i64];
+    let payloads = vec![5_u64.to_be_bytes().to_vec()];
+    let command = &[1_u8][..];
+
     let mut values: Vec<Value<'_>> = vec![
         (&name, Type::TEXT),
         (&"account-7", Type::TEXT),
@@ -314,34 +434,56 @@ async fn other_drivers_append_by_a_function(
         (&versions, Type::INT8_ARRAY),
         (&payloads, Type::BYTEA_ARRAY),
     ];
+
     let mut outcomes = Vec::new();
     for (append, with_command) in [(&*once, true), (&once, true), (append, false)] {
         values.truncate(6);
         values.extend(with_command.then_some::<Value<'_>>((&command, Type::BYTEA)));
         let rows = postgres.query("append", append, &values).await?;
-        outcomes.push((column::<i32>("append", &rows[0], 0)?, column::<i64>("append", &rows[0], 1)?));
+        outcomes.push((
+            column::<i32>("append", &rows[0], 0)?,
+            column::<i64>("append", &rows[0], 1)?,
+        ));
     }
+
     // Appended, repeated, and too late.
     assert_eq!(outcomes, [(0, 1), (2, 1), (1, 1)]);
     // The reader finds the stream in its shard.
     assert_eq!(follow(store.clone(), 1).await?, [("account-7".to_owned(), 1)]);
+
     let read = store.read(&stream(7), 0, 10).await?;
     assert_eq!(read.get(0).unwrap().decode::<Paid>()?.0, 5);
     store.append(&stream(7), 1, &paid(6, None)).await?;
     Ok(())
 }
 
-/// Stores a row of the service together with its event. Returns at the second call if the first one succeeded without an answer.
+/// Stores a row of the service together with its event. Returns at the second call if the first one succeeded
+/// without an answer.
 async fn pay(
     (postgres, store): (&Postgres, &PostgresStore),
     (writer, number): (u64, u64),
     events: &NewEvents,
 ) -> Result<(), AppendError> {
     let mut connection = postgres.connection().await?;
-    let tx = connection.transaction().await.map_err(|error| postgres_error("begin", error))?;
-    postgres.query_in(&tx, "insert", &format!("INSERT INTO payments VALUES ({writer})"), &[]).await?;
+    let tx = connection
+        .transaction()
+        .await
+        .map_err(|error| postgres_error("begin", error))?;
+
+    postgres
+        .query_in(
+            &tx,
+            "insert",
+            &format!("INSERT INTO payments VALUES ({writer})"),
+            &[],
+        )
+        .await?;
+
     store.append_in(&tx, &stream(writer), number, events).await?;
-    Ok(tx.commit().await.map_err(|error| postgres_error("commit", error))?)
+    Ok(tx
+        .commit()
+        .await
+        .map_err(|error| postgres_error("commit", error))?)
 }
 
 async fn events_survive_faults(program: &str) -> Result<(), Failed> {
@@ -349,23 +491,36 @@ async fn events_survive_faults(program: &str) -> Result<(), Failed> {
     const READERS: usize = 8;
     const EACH: u64 = 8;
     const FAULTS: u64 = 4;
-    let mut server =
-        PostgresServer::start(program, &["max_connections=200"], "host all all 127.0.0.1/32 trust")?;
+
+    let mut server = PostgresServer::start(
+        program,
+        &["max_connections=200"],
+        "host all all 127.0.0.1/32 trust",
+    )?;
+
     let direct = Postgres::connect(&Config::parse(&server.url())?).await?;
-    direct.query("create", "CREATE TABLE payments (writer bigint)", &[]).await?;
+    direct
+        .query("create", "CREATE TABLE payments (writer bigint)", &[])
+        .await?;
+
     let proxy = FaultProxy::start(server.addr())?;
     let through = format!("postgres://{}/postgres?max_connections=100", proxy.addr());
     let postgres = Postgres::connect(&Config::parse(&through)?).await?;
     let store = PostgresStore::sized(postgres.clone(), "bank", 4).await?;
+
     let mut readers = JoinSet::new();
     for _ in 0..READERS {
         let own = PostgresStore::open(direct.clone(), "bank").await?;
         readers.spawn(follow(own, (WRITERS * EACH) as usize));
     }
+
     let (written, mut progress) = watch::channel(0);
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (postgres, store, written) = (postgres.clone(), store.clone(), written.clone());
+        let postgres = postgres.clone();
+        let store = store.clone();
+        let written = written.clone();
+
         writers.spawn(async move {
             for number in 0..EACH {
                 let events = paid(number, Some(CommandId::unique()));
@@ -374,6 +529,7 @@ async fn events_survive_faults(program: &str) -> Result<(), Failed> {
                         0 => store.append(&stream(writer), number, &events).await.map(drop),
                         _ => pay((&postgres, &store), (writer, number), &events).await,
                     };
+
                     match done {
                         Ok(()) | Err(AppendError::Repeated { .. }) => break,
                         Err(AppendError::Failed(error)) => {
@@ -382,12 +538,17 @@ async fn events_survive_faults(program: &str) -> Result<(), Failed> {
                         Err(error) => panic!("{error}"),
                     }
                 }
+
                 written.send_modify(|count| *count += 1);
             }
         });
     }
+
     for fault in 1..=FAULTS {
-        progress.wait_for(|count| *count >= fault * WRITERS * EACH / (FAULTS + 2)).await?;
+        progress
+            .wait_for(|count| *count >= fault * WRITERS * EACH / (FAULTS + 2))
+            .await?;
+
         if fault % 2 == 0 {
             tokio::task::block_in_place(|| server.restart())?;
         } else {
@@ -398,17 +559,21 @@ async fn events_survive_faults(program: &str) -> Result<(), Failed> {
             proxy.heal();
         }
     }
+
     writers.join_all().await;
     for events in readers.join_all().await {
         assert_whole(&events?, WRITERS, EACH);
     }
+
     let each = "SELECT count(*), min(count), max(count) FROM (SELECT count(*) FROM payments GROUP BY writer) payments";
     let rows = direct.query("count", each, &[]).await?;
     let number = |place| column::<i64>("count", &rows[0], place).map(i64::cast_unsigned);
+
     assert_eq!(
         (number(0)?, number(1)?, number(2)?),
         (WRITERS / 2, EACH, EACH),
         "a row was lost, or stored twice"
     );
+
     Ok(())
 }

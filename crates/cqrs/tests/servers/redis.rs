@@ -1,5 +1,5 @@
-//! Tests of Redis and Valkey alone: servers that are killed, lose their data or restrict the user, and several stores on one
-//! server.
+//! Tests of Redis and Valkey alone: servers that are killed, lose their data or restrict the user, and
+//! several stores on one server.
 
 use testkit::{Backend, Setup, Suite, Trials};
 
@@ -29,6 +29,7 @@ pub(crate) fn trials() -> Trials {
             _ => shared::followed(url).await,
         })
     };
+
     let own = || {
         Setup::asynchronous(async |case: &&str, program| match *case {
             "an_append_whose_answer_was_lost_is_safe_to_repeat" => testkit::block_on(own::lost(program)),
@@ -37,6 +38,7 @@ pub(crate) fn trials() -> Trials {
             _ => own::narrow(program).await,
         })
     };
+
     Suite::new(SHARED.to_vec(), |case| case)
         .on(Backend::Redis, shared())
         .on(Backend::Valkey, shared())

@@ -1,9 +1,9 @@
-//! Maps a key to a block and to the bits that it sets there. Stored and hosted filters depend on this mapping, so it
-//! must never change.
+//! Maps a key to a block and to the bits that it sets there. Stored and hosted filters depend on this
+//! mapping, so it must never change.
 
 use crate::bloom::reduce;
-/// A block is a cache line. Bit `b` of it is bit `b % 64` of word `b / 64`. A stored block consists of its words in order,
-/// each in little-endian order.
+/// A block is a cache line. Bit `b` of it is bit `b % 64` of word `b / 64`. A stored block consists of its
+/// words in order, each in little-endian order.
 pub(crate) use crate::lines::{BITS, WORDS};
 
 /// The width of a bit number below [`BITS`], and how many of them one mixed hash provides.
@@ -19,33 +19,40 @@ pub(crate) struct Block {
     pub(crate) bits: [u64; WORDS],
 }
 
-/// Returns the place of the key with this `hash` in a filter of `blocks` blocks, where each key sets `positions` bits.
+/// Returns the place of the key with this `hash` in a filter of `blocks` blocks, where each key sets
+/// `positions` bits.
 #[inline]
 pub(crate) fn block(hash: u64, blocks: u64, positions: u32) -> Block {
     let mut bits = [0; WORDS];
     places(hash, positions, |word, bit| bits[word] |= 1 << bit);
-    Block { index: reduce(hash, blocks), bits }
+    Block {
+        index: reduce(hash, blocks),
+        bits,
+    }
 }
 
-/// Calls `each` with the word, and the number of the bit in it, for every position of the key with this `hash`.
+/// Calls `each` with the word, and the number of the bit in it, for every position of the key with this
+/// `hash`.
 #[inline(always)]
 pub(crate) fn places(hash: u64, positions: u32, mut each: impl FnMut(usize, u32)) {
-    let (mut left, mut mixed) = (positions, hash);
+    let mut left = positions;
+    let mut mixed = hash;
     while left > 0 {
-        // The high bits of the hash choose the block, so only the low bits distinguish keys within a block. Mix them
-        // into all bits.
+        // The high bits of the hash choose the block, so only the low bits distinguish keys within a block.
+        // Mix them into all bits.
         mixed = mix(mixed);
         let now = left.min(FROM_ONE);
         for index in 0..now {
             let place = mixed >> (index * WIDTH);
             each((place >> 6) as usize % WORDS, (place % 64) as u32);
         }
+
         left -= now;
     }
 }
 
-/// Moves the low bits up, then folds both halves of a 128-bit product. Over 100M absent keys, the false-positive rates
-/// equal those with the finaliser of SplitMix64, which needs two multiplications.
+/// Moves the low bits up, then folds both halves of a 128-bit product. Over 100M absent keys, the
+/// false-positive rates equal those with the finaliser of SplitMix64, which needs two multiplications.
 const fn mix(hash: u64) -> u64 {
     let product = hash.rotate_left(32) as u128 * 0xD6E8_FEB8_6659_FD93;
     (product >> 64) as u64 ^ product as u64
@@ -72,6 +79,7 @@ mod tests {
                 calls += 1;
             });
             assert_eq!(calls, positions);
+
             let set: u32 = block(u64::from(positions) << 40, 7, positions)
                 .bits
                 .iter()

@@ -32,7 +32,9 @@ impl<'de> Visitor<'de> for FilterVisitor {
     }
 
     fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<BloomFilter, E> {
-        let (seed, table) = bytes.split_first_chunk().ok_or_else(|| E::invalid_length(bytes.len(), &self))?;
+        let (seed, table) = bytes
+            .split_first_chunk()
+            .ok_or_else(|| E::invalid_length(bytes.len(), &self))?;
         BloomFilter::decode(table, u64::from_le_bytes(*seed)).map_err(E::custom)
     }
 

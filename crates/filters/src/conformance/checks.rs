@@ -24,7 +24,14 @@ pub(super) fn cases() -> Vec<Case> {
 async fn nothing_is_known_at_first(f: Fixture) {
     f.finds(&strangers()).await;
     let state = f.state().await;
-    assert_eq!(state, State { unsettled: state.unsettled, ..State::none() });
+
+    assert_eq!(
+        state,
+        State {
+            unsettled: state.unsettled,
+            ..State::none()
+        }
+    );
 }
 
 async fn an_announced_key_is_found_without_a_filter(f: Fixture) {
@@ -43,19 +50,27 @@ async fn strangers_are_denied_at_the_planned_rate(f: Fixture) {
     f.rebuild(20_000, keys(1, 20_000)).await;
     let strangers = keys(2, 20_000);
     let positives = (f.share(&strangers).await * 20_000.0).round() as u64;
-    let (least, _) = Observed { positives, trials: 20_000 }.interval();
+
+    let (least, _) = Observed {
+        positives,
+        trials: 20_000,
+    }
+    .interval();
+
     // A blocked filter has a rate that is higher by a third.
     assert!(least < 0.015, "{positives} of 20000");
 }
 
 async fn an_announced_key_is_found_at_once(f: Fixture) {
     f.rebuild(1_000, keys(1, 500)).await;
+
     for key in keys(2, 200) {
         let announced = f.announce(&[key]).await;
         assert_eq!(f.check(&[key]).await, [Answer::Maybe]);
         announced.settle();
         assert_eq!(f.check(&[key]).await, [Answer::Maybe]);
     }
+
     f.finds(&keys(1, 500)).await;
     f.finds(&keys(2, 200)).await;
 }
@@ -69,14 +84,24 @@ async fn an_announcement_denies_no_one_else(f: Fixture) {
 
 async fn answers_come_in_the_order_of_the_keys(f: Fixture) {
     f.rebuild(100_000, keys(1, 1_000)).await;
-    let (known, strangers) = (keys(1, 1_000), strangers());
-    let mixed: Vec<_> =
-        known.iter().zip(&strangers).flat_map(|(known, stranger)| [*known, *stranger, *known]).collect();
+    let known = keys(1, 1_000);
+    let strangers = strangers();
+
+    let mixed: Vec<_> = known
+        .iter()
+        .zip(&strangers)
+        .flat_map(|(known, stranger)| [*known, *stranger, *known])
+        .collect();
+
     let answers = f.check(&mixed).await;
     for answers in answers.chunks(3) {
         assert_eq!((answers[0], answers[2]), (Answer::Maybe, Answer::Maybe));
     }
-    let denied = answers.chunks(3).filter(|answers| answers[1] == Answer::Absent).count();
+
+    let denied = answers
+        .chunks(3)
+        .filter(|answers| answers[1] == Answer::Absent)
+        .count();
     assert!(denied > 950, "{denied}");
 }
 
@@ -87,6 +112,7 @@ async fn many_keys_are_announced_at_once(f: Fixture) {
     f.announce(&many).await.settle();
     f.finds(&many).await;
     f.denies(&strangers()).await;
+
     let state = f.state().await;
     assert!((27_000..33_000).contains(&state.len), "{state:?}");
 }
@@ -106,16 +132,26 @@ async fn a_filter_tells_what_it_is_like(f: Fixture) {
     assert!(!state.rebuilding && !state.is_overloaded());
     assert_eq!((state.epoch, state.planned), (1, 20_000));
     assert!((9_500..=10_500).contains(&state.len), "{state:?}");
-    assert!(state.size_bytes >= 20_000 && state.size_bytes < 200_000, "{state:?}");
-    assert!(state.expected_rate > 0.0 && state.expected_rate < 0.015, "{state:?}");
+    assert!(
+        state.size_bytes >= 20_000 && state.size_bytes < 200_000,
+        "{state:?}"
+    );
+    assert!(
+        state.expected_rate > 0.0 && state.expected_rate < 0.015,
+        "{state:?}"
+    );
 }
 
 async fn a_filter_tells_that_it_has_too_many_keys(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
     let before = f.state().await;
     f.announce(&keys(2, 4_000)).await.settle();
+
     let after = f.state().await;
-    assert!(after.is_overloaded() && after.expected_rate > before.expected_rate, "{before:?} {after:?}");
+    assert!(
+        after.is_overloaded() && after.expected_rate > before.expected_rate,
+        "{before:?} {after:?}"
+    );
     f.finds(&keys(1, 1_000)).await;
     f.finds(&keys(2, 4_000)).await;
 }
@@ -130,14 +166,24 @@ async fn a_filter_tells_that_a_write_is_not_settled(f: Fixture) {
 async fn after_close_everything_is_closed(f: Fixture) {
     f.rebuild(10, keys(1, 10)).await;
     let filter = &f.filter;
+
     for _ in 0..2 {
         filter.close().await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(kind_of(filter.check(&keys(1, 1)).await), ErrorKind::Closed);
+
         // A closed handle learns of no more rows.
-        assert!(strangers().into_iter().all(|hash| filter.look(hash) != Some(Answer::Absent)));
+        assert!(
+            strangers()
+                .into_iter()
+                .all(|hash| filter.look(hash) != Some(Answer::Absent))
+        );
+
         assert_eq!(kind_of(filter.announce(&keys(1, 1)).await), ErrorKind::Closed);
         assert_eq!(kind_of(filter.announce(&[]).await), ErrorKind::Closed);
         assert_eq!(kind_of(filter.state().await), ErrorKind::Closed);
-        assert_eq!(kind_of(filter.rebuild(plan(10), &mut Steps::default()).await), ErrorKind::Closed);
+        assert_eq!(
+            kind_of(filter.rebuild(plan(10), &mut Steps::default()).await),
+            ErrorKind::Closed
+        );
     }
 }

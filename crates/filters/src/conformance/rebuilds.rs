@@ -71,9 +71,13 @@ async fn the_smallest_filter_works(f: Fixture) {
 }
 
 async fn rows_that_a_scan_gives_twice_count_once(f: Fixture) {
-    let twice = Steps::from(keys(1, 5_000)).batch(keys(1, 5_000)).batch(Vec::new()).batch(keys(1, 10));
+    let twice = Steps::from(keys(1, 5_000))
+        .batch(keys(1, 5_000))
+        .batch(Vec::new())
+        .batch(keys(1, 10));
     f.rebuild(10_000, twice).await;
     f.finds(&keys(1, 5_000)).await;
+
     let state = f.state().await;
     assert!((4_700..=5_300).contains(&state.len), "{state:?}");
 }
@@ -89,7 +93,12 @@ impl Scan for SingleBatchScan {
 }
 
 async fn rows_that_come_with_the_end_of_a_scan_are_found(f: Fixture) {
-    let rebuilt = done(f.filter.rebuild(plan(1_000), &mut SingleBatchScan(keys(1, 1_000))).await);
+    let rebuilt = done(
+        f.filter
+            .rebuild(plan(1_000), &mut SingleBatchScan(keys(1, 1_000)))
+            .await,
+    );
+
     assert_eq!(rebuilt.scanned, 1_000);
     f.finds(&keys(1, 1_000)).await;
     f.denies(&strangers()).await;
@@ -98,6 +107,7 @@ async fn rows_that_come_with_the_end_of_a_scan_are_found(f: Fixture) {
 async fn the_old_filter_serves_while_the_next_is_built(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
     let during = f.clone();
+
     let scan = Steps::default().batch(keys(2, 500)).doing(move || async move {
         during.finds(&keys(1, 1_000)).await;
         during.denies(&strangers()).await;
@@ -106,6 +116,7 @@ async fn the_old_filter_serves_while_the_next_is_built(f: Fixture) {
         assert!(state.rebuilding && state.epoch == 1, "{state:?}");
         Ok(keys(2, 1_000))
     });
+
     f.rebuild(1_000, scan).await;
     f.finds(&keys(2, 1_000)).await;
     f.denies(&keys(1, 1_000)).await;
@@ -115,12 +126,14 @@ async fn the_old_filter_serves_while_the_next_is_built(f: Fixture) {
 async fn a_key_announced_during_a_rebuild_is_found_before_and_after(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
     let during = f.clone();
+
     let scan = Steps::default().batch(keys(1, 500)).doing(move || async move {
         let announced = during.announce(&keys(2, 100)).await;
         during.finds(&keys(2, 100)).await;
         announced.settle();
         Ok(keys(1, 1_000))
     });
+
     f.rebuild(1_000, scan).await;
     f.finds(&keys(2, 100)).await;
     f.finds(&keys(1, 1_000)).await;
@@ -139,6 +152,7 @@ async fn keys_announced_at_every_step_of_a_rebuild_are_found(f: Fixture) {
                 Ok(keys(1, 50))
             });
         }
+
         f.rebuild(items, scan).await;
         for step in 0..20 {
             f.finds(&keys(100 + step, 50)).await;
@@ -168,6 +182,7 @@ async fn a_write_in_doubt_is_carried_over(f: Fixture) {
 async fn an_unsettled_write_is_carried_over_twice(f: Fixture) {
     f.rebuild(1_000, keys(1, 100)).await;
     let announced = f.announce(&keys(2, 10)).await;
+
     for _ in 0..2 {
         f.rebuild(1_000, keys(1, 100)).await;
         f.finds(&keys(2, 10)).await;
@@ -187,8 +202,12 @@ async fn a_failed_scan_leaves_the_old_filter(f: Fixture) {
     f.rebuild(1_000, keys(1, 1_000)).await;
     let failed = f.try_rebuild(9_000, Steps::from(keys(2, 3_000)).failing()).await;
     assert_eq!(kind_of(failed), ErrorKind::Unavailable);
+
     let state = f.state().await;
-    assert!(!state.rebuilding && state.epoch == 1 && state.planned == 1_000, "{state:?}");
+    assert!(
+        !state.rebuilding && state.epoch == 1 && state.planned == 1_000,
+        "{state:?}"
+    );
     f.finds(&keys(1, 1_000)).await;
     f.denies(&keys(2, 3_000)).await;
     f.rebuild(9_000, keys(2, 3_000)).await;
@@ -200,6 +219,7 @@ async fn a_failed_first_scan_leaves_nothing_known(f: Fixture) {
     let failed = f.try_rebuild(9_000, Steps::from(keys(2, 3_000)).failing()).await;
     assert_eq!(kind_of(failed), ErrorKind::Unavailable);
     f.finds(&strangers()).await;
+
     let state = f.state().await;
     assert!(state.epoch == 0 && !state.rebuilding, "{state:?}");
     f.rebuild(100, keys(1, 100)).await;
@@ -213,7 +233,11 @@ async fn a_key_announced_during_a_failed_rebuild_is_found(f: Fixture) {
         during.announce(&keys(2, 100)).await.settle();
         Ok(keys(1, 100))
     });
-    assert_eq!(kind_of(f.try_rebuild(1_000, scan.failing()).await), ErrorKind::Unavailable);
+
+    assert_eq!(
+        kind_of(f.try_rebuild(1_000, scan.failing()).await),
+        ErrorKind::Unavailable
+    );
     f.finds(&keys(2, 100)).await;
     f.announce(&keys(3, 100)).await.settle();
     f.finds(&keys(3, 100)).await;
@@ -227,10 +251,19 @@ async fn dropped(f: &Fixture, items: u64, step: Steps) {
         flag.store(true, Ordering::Relaxed);
         std::future::pending()
     });
+
     let mut rebuild = pin!(f.filter.rebuild(plan(items), &mut scan));
     poll_fn(|context| {
-        assert!(rebuild.as_mut().poll(context).is_pending(), "its scan does not end");
-        if reached.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
+        assert!(
+            rebuild.as_mut().poll(context).is_pending(),
+            "its scan does not end"
+        );
+
+        if reached.load(Ordering::Relaxed) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
 }
@@ -254,6 +287,7 @@ async fn a_key_announced_during_a_dropped_rebuild_is_found(f: Fixture) {
         during.announce(&keys(2, 100)).await.settle();
         Ok(Vec::new())
     });
+
     dropped(&f, 9_000, step).await;
     f.finds(&keys(2, 100)).await;
     f.announce(&keys(4, 100)).await.settle();
@@ -265,9 +299,13 @@ async fn a_key_announced_during_a_dropped_rebuild_is_found(f: Fixture) {
 async fn a_second_rebuild_is_a_conflict(f: Fixture) {
     let during = f.clone();
     let scan = Steps::default().doing(move || async move {
-        assert_eq!(kind_of(during.try_rebuild(10, keys(2, 10)).await), ErrorKind::Conflict);
+        assert_eq!(
+            kind_of(during.try_rebuild(10, keys(2, 10)).await),
+            ErrorKind::Conflict
+        );
         Ok(keys(1, 100))
     });
+
     assert_eq!(f.rebuild(100, scan).await.epoch, 1);
     f.finds(&keys(1, 100)).await;
     done(f.try_rebuild(10, keys(2, 10)).await);
@@ -284,5 +322,6 @@ async fn a_filter_grows_and_shrinks(f: Fixture) {
         assert_eq!(state.planned, items);
         sizes.push(state.size_bytes);
     }
+
     assert!(sizes[1] > sizes[0] && sizes[1] > sizes[2], "{sizes:?}");
 }

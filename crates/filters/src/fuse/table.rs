@@ -1,5 +1,5 @@
-//! The table of a binary fuse filter. Stored filters depend on how it maps a hash to places and to a fingerprint, so that
-//! must never change.
+//! The table of a binary fuse filter. Stored filters depend on how it maps a hash to places and to a
+//! fingerprint, so that must never change.
 
 use std::ops::BitXor;
 
@@ -9,7 +9,8 @@ use crate::{bloom::reduce, bytes, ribbon::partition::Segments, sync::Zero};
 
 /// The maximum length of a segment.
 const MAX_SEGMENT: u32 = 1 << 18;
-/// The number of seeds to try. The first one works in most cases, except for duplicates and maliciously chosen hashes.
+/// The number of seeds to try. The first one works in most cases, except for duplicates and maliciously
+/// chosen hashes.
 const SEEDS: u64 = 1_000;
 
 /// A fingerprint.
@@ -46,19 +47,29 @@ impl Shape {
     fn of(keys: usize) -> Self {
         let keys = keys as f64;
         if keys < 2.0 {
-            return Self { segment: 4, firsts: 4 };
+            return Self {
+                segment: 4,
+                firsts: 4,
+            };
         }
+
         let exponent = (keys.ln() / 3.33f64.ln() + 2.25).floor() as u32;
         let segment = (1 << exponent.min(31)).min(MAX_SEGMENT);
         let factor = (0.875 + 0.25 * 1e6f64.ln() / keys.ln()).max(1.125);
         let segments = ((keys * factor).round() as u32).div_ceil(segment);
-        Self { segment, firsts: segments.saturating_sub(2).max(1) * segment }
+        Self {
+            segment,
+            firsts: segments.saturating_sub(2).max(1) * segment,
+        }
     }
 
-    /// Returns a shape of the same size with segments of half the length. For some numbers of keys, the usual length is
-    /// too large.
+    /// Returns a shape of the same size with segments of half the length. For some numbers of keys, the usual
+    /// length is too large.
     const fn halved(self) -> Self {
-        Self { segment: self.segment / 2, firsts: self.firsts + self.segment }
+        Self {
+            segment: self.segment / 2,
+            firsts: self.firsts + self.segment,
+        }
     }
 
     /// Returns whether the places of all keys lie in a table of `size` fingerprints.
@@ -78,8 +89,10 @@ impl Shape {
     #[inline(always)]
     const fn places(self, mixed: u64) -> [usize; 3] {
         let first = reduce(mixed, self.firsts as u64) as u32;
-        let (second, mask) = (first + self.segment, self.segment - 1);
+        let second = first + self.segment;
+        let mask = self.segment - 1;
         let third = second + self.segment;
+
         [
             first as usize,
             (second ^ (mixed >> 18) as u32 & mask) as usize,
@@ -120,11 +133,15 @@ impl<T: Print> Table<T> {
         if let Some(table) = Self::attempt(hashes, shape, 0)? {
             return Ok(Some((table, hashes.len() as u64)));
         }
+
         // Duplicates never have a place of their own, so the first attempt fails if there are any.
         let mut distinct = hashes.to_vec();
         distinct.sort_unstable();
         distinct.dedup();
-        let (is_same, shape) = (distinct.len() == hashes.len(), Shape::of(distinct.len()));
+
+        let is_same = distinct.len() == hashes.len();
+        let shape = Shape::of(distinct.len());
+
         for attempt in u64::from(is_same)..SEEDS {
             let is_halved = attempt % 4 == 1 && (5..1_000_000).contains(&distinct.len());
             let shape = if is_halved { shape.halved() } else { shape };
@@ -132,6 +149,7 @@ impl<T: Print> Table<T> {
                 return Ok(Some((table, distinct.len() as u64)));
             }
         }
+
         Ok(None)
     }
 
@@ -139,15 +157,18 @@ impl<T: Print> Table<T> {
         let seed = seed(attempt);
         // Neighbours in this order have neighbouring places, which are then in a cache.
         let mut keys = Segments::new(hashes, shape.firsts.into(), |hash| mix(hash, seed))?.into_mixed();
+
         let mut places = bytes::zeros(keys.len() as u64)?;
         if !peel(&mut keys, &mut places, shape)? {
             return Ok(None);
         }
+
         let mut prints: Box<[T]> = bytes::zeros(shape.size())?;
         for (mixed, place) in keys.iter().zip(&places).rev() {
             let [own, second, third] = from(shape.places(*mixed), *place);
             prints[own] = T::of(*mixed) ^ prints[second] ^ prints[third];
         }
+
         Ok(Some(Self { seed, shape, prints }))
     }
 
@@ -169,13 +190,15 @@ fn from([first, second, third]: [usize; 3], number: u8) -> [usize; 3] {
     }
 }
 
-/// Sorts `keys` so that each has a place that no later one has, and writes the number of that place to `places`. Returns
-/// `false` if there is no such order.
+/// Sorts `keys` so that each has a place that no later one has, and writes the number of that place to
+/// `places`. Returns `false` if there is no such order.
 fn peel(keys: &mut [u64], places: &mut [u8], shape: Shape) -> Result<bool> {
     let size = shape.size();
-    // For each place, the exclusive or of its keys, and their number times four, with the exclusive or of the numbers of
-    // the place. With one key left, that is the key and its number.
-    let (mut sums, mut counts): (Box<[u64]>, Box<[u8]>) = (bytes::zeros(size)?, bytes::zeros(size)?);
+    // For each place, the exclusive or of its keys, and their number times four, with the exclusive or of the
+    // numbers of the place. With one key left, that is the key and its number.
+    let mut sums: Box<[u64]> = bytes::zeros(size)?;
+    let mut counts: Box<[u8]> = bytes::zeros(size)?;
+
     let mut is_overfull = false;
     for mixed in &*keys {
         for (number, place) in (0..).zip(shape.places(*mixed)) {
@@ -184,9 +207,11 @@ fn peel(keys: &mut [u64], places: &mut [u8], shape: Shape) -> Result<bool> {
             sums[place] ^= mixed;
         }
     }
+
     if is_overfull {
         return Ok(false);
     }
+
     let mut alone: Box<[u32]> = bytes::zeros(size + 1)?;
     let mut left = 0;
     for (place, count) in (0..).zip(&counts) {
@@ -194,6 +219,7 @@ fn peel(keys: &mut [u64], places: &mut [u8], shape: Shape) -> Result<bool> {
         alone[left] = place;
         left += usize::from(count >> 2 == 1);
     }
+
     let mut done = 0;
     while left > 0 {
         left -= 1;
@@ -201,9 +227,13 @@ fn peel(keys: &mut [u64], places: &mut [u8], shape: Shape) -> Result<bool> {
         if counts[place] >> 2 != 1 {
             continue;
         }
-        let (mixed, number) = (sums[place], counts[place] & 3);
-        (keys[done], places[done]) = (mixed, number);
+
+        let mixed = sums[place];
+        let number = counts[place] & 3;
+        keys[done] = mixed;
+        places[done] = number;
         done += 1;
+
         let [_, second, third] = from(shape.places(mixed), number);
         for (number, place) in [(number + 1, second), (number + 2, third)] {
             alone[left] = place as u32;
@@ -212,6 +242,7 @@ fn peel(keys: &mut [u64], places: &mut [u8], shape: Shape) -> Result<bool> {
             sums[place] ^= mixed;
         }
     }
+
     Ok(done == keys.len())
 }
 
@@ -223,6 +254,7 @@ mod tests {
     fn segments_that_lead_out_of_the_table_are_refused() {
         let is_sound = |segment, firsts, size| Shape { segment, firsts }.is_sound(size);
         assert!(is_sound(4, 8, 16) && is_sound(1, 1, 3));
+
         for (length, count, size) in [
             (0, 8, 8),
             (4, 8, 15),
@@ -234,6 +266,7 @@ mod tests {
         ] {
             assert!(!is_sound(length, count, size), "{length} {count} {size}");
         }
+
         let most = u32::MAX - 3;
         assert!(!is_sound(4, most, u64::from(most) + 8));
     }

@@ -6,8 +6,8 @@ use backends::Result;
 
 use crate::{AnyFilter, Filter, Kind, Plan};
 
-/// The bits per key for keys added to a static filter after it was built. Journals depend on this value, so it must
-/// never change.
+/// The bits per key for keys added to a static filter after it was built. Journals depend on this value, so
+/// it must never change.
 const LATE_BITS: f64 = 16.0;
 
 /// The filters that are current at one time.
@@ -40,7 +40,12 @@ impl Epoch {
         } else {
             AnyFilter::build(kind, plan, &[])?
         };
-        Ok(Self { number, base: OnceLock::new(), live })
+
+        Ok(Self {
+            number,
+            base: OnceLock::new(),
+            live,
+        })
     }
 
     /// Restores a stored filter, and adds the keys that arrived `later`.
@@ -51,8 +56,9 @@ impl Epoch {
         } else {
             (OnceLock::new(), filter)
         };
-        // Add all of them, even those that the static part contains. Some were added before that part was built, and
-        // other keys without a journal record rely on their bits.
+
+        // Add all of them, even those that the static part contains. Some were added before that part was
+        // built, and other keys without a journal record rely on their bits.
         if let Some(live) = live.as_insert() {
             later.iter().for_each(|hash| _ = live.insert_hash(*hash));
         }
@@ -67,6 +73,7 @@ impl Epoch {
 
     pub(super) fn contains_many(&self, hashes: &[u64], found: &mut Vec<bool>) {
         self.live.contains_hashes(hashes, found);
+
         if let Some(base) = self.base.get() {
             let mut more = Vec::with_capacity(hashes.len());
             base.contains_hashes(hashes, &mut more);
@@ -100,7 +107,8 @@ impl Epoch {
         self.live.len() + self.base.get().map_or(0, Filter::len)
     }
 
-    /// Returns the number of keys that the filter may have. For a static kind, these are the built and the later keys.
+    /// Returns the number of keys that the filter may have. For a static kind, these are the built and the
+    /// later keys.
     pub(super) fn planned(&self) -> u64 {
         self.live.planned() + self.base.get().map_or(0, Filter::len)
     }

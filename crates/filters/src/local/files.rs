@@ -1,8 +1,9 @@
 //! The files in which a filter survives the process.
 //!
 //! `current` contains the number of the valid epoch. `<epoch>.filter` is the filter as it came into use, and
-//! `<epoch>.journal` contains the keys added since it was created. `ledger` contains the keys of unsettled writes.
-//! `hasher` identifies the hasher of the caller, if the builder did not set one. Files of other epochs are obsolete.
+//! `<epoch>.journal` contains the keys added since it was created. `ledger` contains the keys of unsettled
+//! writes. `hasher` identifies the hasher of the caller, if the builder did not set one. Files of other
+//! epochs are obsolete.
 
 use std::{
     fs::{self, File},
@@ -44,8 +45,8 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a child process that was just started also has it open until it runs another
-        // program.
+        // Closing the file is not enough: a child process that was just started also has it open until it
+        // runs another program.
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
@@ -62,7 +63,10 @@ pub(super) struct Journals {
 impl Journals {
     /// Accepts no more keys, because it is unknown which of them are on disk.
     pub(super) fn give_up(&mut self) {
-        [&mut self.serving, &mut self.next].into_iter().flatten().for_each(Journal::give_up);
+        [&mut self.serving, &mut self.next]
+            .into_iter()
+            .flatten()
+            .for_each(Journal::give_up);
     }
 }
 
@@ -86,23 +90,52 @@ impl FilterFolder {
     pub(super) fn open(folder: &Path, hasher: u64, synced: bool) -> Result<(Self, Option<StoredFilter>)> {
         fs::create_dir_all(folder).map_err(|error| failed("open", folder, error))?;
         let lock = Lock::take(folder)?;
-        let name = JournalHeader { epoch: 0, boot: boot(), hasher, late: 0, synced };
-        let mut files = Self { folder: folder.to_owned(), name, journals: Mutex::default(), _lock: lock };
+
+        let name = JournalHeader {
+            epoch: 0,
+            boot: boot(),
+            hasher,
+            late: 0,
+            synced,
+        };
+
+        let mut files = Self {
+            folder: folder.to_owned(),
+            name,
+            journals: Mutex::default(),
+            _lock: lock,
+        };
+
         let found = files.find().map_err(|error| failed("open", folder, error))?;
         Ok((files, found))
     }
 
     fn find(&mut self) -> io::Result<Option<StoredFilter>> {
         let current = fs::read_to_string(self.folder.join("current"));
-        let Some(epoch) = current.ok().and_then(|epoch| epoch.trim().parse().ok()) else { return Ok(None) };
+        let Some(epoch) = current.ok().and_then(|epoch| epoch.trim().parse().ok()) else {
+            return Ok(None);
+        };
+
         // If a file is missing or damaged, there is no usable filter until the next rebuild.
-        let Ok(bytes) = fs::read(self.path(epoch, "filter")) else { return Ok(None) };
-        let Ok(filter) = AnyFilter::decode(&bytes, self.name.hasher) else { return Ok(None) };
+        let Ok(bytes) = fs::read(self.path(epoch, "filter")) else {
+            return Ok(None);
+        };
+
+        let Ok(filter) = AnyFilter::decode(&bytes, self.name.hasher) else {
+            return Ok(None);
+        };
+
         let name = JournalHeader { epoch, ..self.name };
         match Journal::open(&self.path(epoch, "journal"), name) {
             Ok(Some((journal, JournalHeader { late, .. }, later))) => {
                 self.journals.get_mut().serving = Some(journal);
-                Ok(Some(StoredFilter { epoch, filter, late, later }))
+
+                Ok(Some(StoredFilter {
+                    epoch,
+                    filter,
+                    late,
+                    later,
+                }))
             }
             Ok(None) => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -110,10 +143,12 @@ impl FilterFolder {
         }
     }
 
-    /// Returns whether the folder belongs to this `hasher`. The first hasher is recorded if the folder has none.
+    /// Returns whether the folder belongs to this `hasher`. The first hasher is recorded if the folder has
+    /// none.
     pub(super) fn is_of(&self, hasher: u64) -> Result<bool> {
         let path = self.folder.join("hasher");
         let own = format!("{hasher:016x}\n");
+
         match fs::read_to_string(&path) {
             Ok(known) => Ok(known == own),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -125,18 +160,29 @@ impl FilterFolder {
 
     /// Returns the highest epoch for which there are files.
     pub(super) fn last_epoch(&self) -> u64 {
-        let epochs = fs::read_dir(&self.folder).into_iter().flatten().filter_map(|entry| {
-            let name = entry.ok()?.file_name().into_string().ok()?;
-            name.split_once('.')?.0.parse().ok()
-        });
+        let epochs = fs::read_dir(&self.folder)
+            .into_iter()
+            .flatten()
+            .filter_map(|entry| {
+                let name = entry.ok()?.file_name().into_string().ok()?;
+                name.split_once('.')?.0.parse().ok()
+            });
         epochs.max().unwrap_or(0)
     }
 
     /// Creates the journal of a new epoch, with room for `late` keys.
     pub(super) fn begin(&self, epoch: u64, late: u64) -> Result<()> {
         let path = self.path(epoch, "journal");
-        let journal = Journal::create(&path, JournalHeader { epoch, late, ..self.name })
-            .map_err(|error| failed("rebuild", &path, error))?;
+        let journal = Journal::create(
+            &path,
+            JournalHeader {
+                epoch,
+                late,
+                ..self.name
+            },
+        )
+        .map_err(|error| failed("rebuild", &path, error))?;
+
         self.journals.lock().next = Some(journal);
         Ok(())
     }
@@ -156,8 +202,11 @@ impl FilterFolder {
     pub(super) fn sweep(&self, kept: u64) {
         for entry in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            let epoch: Option<u64> =
-                name.to_str().and_then(|name| name.split_once('.')).and_then(|(epoch, _)| epoch.parse().ok());
+            let epoch: Option<u64> = name
+                .to_str()
+                .and_then(|name| name.split_once('.'))
+                .and_then(|(epoch, _)| epoch.parse().ok());
+
             if epoch.is_some_and(|epoch| epoch != kept) {
                 // A file that cannot be removed is tried again next time.
                 let _ = fs::remove_file(entry.path());
@@ -177,8 +226,11 @@ impl FilterFolder {
     pub(super) fn close(&self) -> Result<()> {
         let mut journals = self.journals.lock();
         journals.next = None;
+
         journals.serving.take().map_or(Ok(()), |mut journal| {
-            journal.close().map_err(|error| failed("close", &self.folder, error))
+            journal
+                .close()
+                .map_err(|error| failed("close", &self.folder, error))
         })
     }
 
@@ -196,6 +248,7 @@ impl FilterFolder {
             fs::rename(&new, path)?;
             File::open(&self.folder)?.sync_all()
         };
+
         write().map_err(|error| failed("rebuild", path, error))
     }
 }

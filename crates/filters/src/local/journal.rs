@@ -1,8 +1,9 @@
 //! The journal of keys that were added after a filter was stored.
 //!
-//! A header is followed by 12 bytes per key: its hash, and a check of 32 bits. The check is taken from the XXH3 of the
-//! hash, seeded by the epoch and the position. A clean shutdown is marked by a record that contains the number of
-//! preceding records, with an inverted check. Numbers are little-endian. The header has 48 bytes:
+//! A header is followed by 12 bytes per key: its hash, and a check of 32 bits. The check is taken from the
+//! XXH3 of the hash, seeded by the epoch and the position. A clean shutdown is marked by a record that
+//! contains the number of preceding records, with an inverted check. Numbers are little-endian. The header
+//! has 48 bytes:
 //!
 //! | bytes | what |
 //! |---|---|
@@ -51,8 +52,8 @@ pub(super) struct JournalHeader {
     /// The current boot of the system; 0 if unknown.
     pub(super) boot: u64,
     pub(super) hasher: u64,
-    /// The journal must be read into a filter of this size. Keys that changed no bits of the filter have no record, and
-    /// might be missing in a filter of another size.
+    /// The journal must be read into a filter of this size. Keys that changed no bits of the filter have no
+    /// record, and might be missing in a filter of another size.
     pub(super) late: u64,
     /// Whether each record is on disk before it is acknowledged.
     pub(super) synced: bool,
@@ -63,9 +64,14 @@ impl JournalHeader {
         let mut header = [0; HEADER];
         header[..5].copy_from_slice(&MAGIC);
         header[5] = self.synced.into();
-        for (place, number) in [self.epoch, self.boot, self.hasher, self.late].into_iter().enumerate() {
+
+        for (place, number) in [self.epoch, self.boot, self.hasher, self.late]
+            .into_iter()
+            .enumerate()
+        {
             header[8 + place * 8..16 + place * 8].copy_from_slice(&number.to_le_bytes());
         }
+
         let check = xxh3_64(&header[..HEADER - 8]);
         header[HEADER - 8..].copy_from_slice(&check.to_le_bytes());
         header
@@ -74,8 +80,18 @@ impl JournalHeader {
     /// Parses the output of `header`. Returns `None` for anything else.
     fn read(header: &[u8; HEADER]) -> Option<Self> {
         let number = |at| header[at..].first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-        let (epoch, boot, hasher, late) = (number(8)?, number(16)?, number(24)?, number(32)?);
-        let name = Self { epoch, boot, hasher, late, synced: header[5] == 1 };
+        let epoch = number(8)?;
+        let boot = number(16)?;
+        let hasher = number(24)?;
+        let late = number(32)?;
+
+        let name = Self {
+            epoch,
+            boot,
+            hasher,
+            late,
+            synced: header[5] == 1,
+        };
         (name.header() == *header).then_some(name)
     }
 }
@@ -83,9 +99,15 @@ impl JournalHeader {
 impl Journal {
     /// Creates a journal.
     pub(super) fn create(path: &Path, name: JournalHeader) -> io::Result<Self> {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(path)?;
+
         file.write_all(&name.header())?;
         file.sync_all()?;
+
         Ok(Self {
             file,
             epoch: name.epoch,
@@ -96,15 +118,19 @@ impl Journal {
         })
     }
 
-    /// Opens an existing journal, and returns its name and keys. Returns `None`, and changes nothing, if keys may be
-    /// missing. The room for late keys is taken from the journal, not from `name`.
+    /// Opens an existing journal, and returns its name and keys. Returns `None`, and changes nothing, if keys
+    /// may be missing. The room for late keys is taken from the journal, not from `name`.
     pub(super) fn open(
         path: &Path,
         name: JournalHeader,
     ) -> io::Result<Option<(Self, JournalHeader, Vec<u64>)>> {
         let bytes = fs::read(path)?;
         let file = OpenOptions::new().write(true).open(path)?;
-        let Some((name, hashes)) = replay(&bytes, name) else { return Ok(None) };
+
+        let Some((name, hashes)) = replay(&bytes, name) else {
+            return Ok(None);
+        };
+
         let records = hashes.len() as u64;
         let mut journal = Self {
             file,
@@ -114,6 +140,7 @@ impl Journal {
             broken: false,
             buffer: Vec::new(),
         };
+
         // Remove a partial record that a killed process left, and the mark of a clean shutdown.
         journal.cut()?;
         journal.file.sync_all()?;
@@ -129,13 +156,16 @@ impl Journal {
         // Continue even without keys: a key that is already in the filter may be one whose write failed.
         self.check_whole()?;
         self.unwritten.extend_from_slice(hashes);
+
         if self.unwritten.is_empty() {
             return Ok(());
         }
+
         self.buffer.clear();
         for (place, hash) in (self.records..).zip(&self.unwritten) {
             record(&mut self.buffer, *hash, check(*hash, self.epoch, place));
         }
+
         self.write()?;
         self.records += self.unwritten.len() as u64;
         self.unwritten.clear();
@@ -146,7 +176,13 @@ impl Journal {
     pub(super) fn close(&mut self) -> io::Result<()> {
         self.append(&[])?;
         self.buffer.clear();
-        record(&mut self.buffer, self.records, !check(self.records, self.epoch, self.records));
+
+        record(
+            &mut self.buffer,
+            self.records,
+            !check(self.records, self.epoch, self.records),
+        );
+
         self.write()?;
         self.file.sync_all()
     }
@@ -164,7 +200,9 @@ impl Journal {
 
     fn check_whole(&self) -> io::Result<()> {
         if self.broken {
-            return Err(io::Error::other("an earlier write failed, and could not be undone"));
+            return Err(io::Error::other(
+                "an earlier write failed, and could not be undone",
+            ));
         }
         Ok(())
     }
@@ -196,24 +234,30 @@ pub(super) fn record(out: &mut Vec<u8>, hash: u64, check: u32) {
 /// Splits a record into its hash and its check.
 pub(super) fn split(record: &[u8; RECORD]) -> (u64, u32) {
     let [a, b, c, d, e, f, g, h, check @ ..] = *record;
-    (u64::from_le_bytes([a, b, c, d, e, f, g, h]), u32::from_le_bytes(check))
+    (
+        u64::from_le_bytes([a, b, c, d, e, f, g, h]),
+        u32::from_le_bytes(check),
+    )
 }
 
-/// Reads the name and the keys from `bytes`. Returns `None` if they are damaged, belong to another journal than `name`,
-/// or may lack keys at the end.
+/// Reads the name and the keys from `bytes`. Returns `None` if they are damaged, belong to another journal
+/// than `name`, or may lack keys at the end.
 fn replay(bytes: &[u8], name: JournalHeader) -> Option<(JournalHeader, Vec<u64>)> {
     let (header, rest) = bytes.split_first_chunk()?;
     let written = JournalHeader::read(header)?;
     if (written.epoch, written.hasher) != (name.epoch, name.hasher) {
         return None;
     }
+
     let (records, _) = rest.as_chunks::<RECORD>();
     let mut hashes = Vec::with_capacity(records.len());
+
     let mut closed = false;
     for (place, record) in (0..).zip(records) {
         let (hash, found) = split(record);
         let right = check(hash, name.epoch, place);
         let is_last = place + 1 == records.len() as u64;
+
         if found == right {
             hashes.push(hash);
         } else if found == !right && hash == place && is_last {
@@ -222,15 +266,28 @@ fn replay(bytes: &[u8], name: JournalHeader) -> Option<(JournalHeader, Vec<u64>)
             return None;
         }
     }
+
     let same_boot = written.boot == name.boot && name.boot != 0;
-    (closed || same_boot || written.synced).then_some((JournalHeader { late: written.late, ..name }, hashes))
+    (closed || same_boot || written.synced).then_some((
+        JournalHeader {
+            late: written.late,
+            ..name
+        },
+        hashes,
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const NAME: JournalHeader = JournalHeader { epoch: 3, boot: 5, hasher: 7, late: 9, synced: false };
+    const NAME: JournalHeader = JournalHeader {
+        epoch: 3,
+        boot: 5,
+        hasher: 7,
+        late: 9,
+        synced: false,
+    };
 
     fn replayed(bytes: &[u8], name: JournalHeader) -> Option<Vec<u64>> {
         replay(bytes, name).map(|(name, hashes)| {
@@ -244,6 +301,7 @@ mod tests {
         let path = scratch.path().join("journal");
         let mut journal = Journal::create(&path, name).unwrap();
         journal.append(hashes).unwrap();
+
         if close {
             journal.close().unwrap();
         }
@@ -256,16 +314,24 @@ mod tests {
         let later = JournalHeader { boot: 6, ..NAME };
         let open = written(&hashes, NAME, false);
         assert_eq!(replayed(&open, NAME), Some(hashes.clone()));
+
         assert_eq!(
             replayed(&open, later),
             None,
             "after another boot, what the disk never got may be missing"
         );
-        assert_eq!(replayed(&written(&hashes, NAME, true), later), Some(hashes.clone()), "a clean end");
+
+        assert_eq!(
+            replayed(&written(&hashes, NAME, true), later),
+            Some(hashes.clone()),
+            "a clean end"
+        );
+
         let synced = JournalHeader { synced: true, ..NAME };
         assert_eq!(replayed(&written(&hashes, synced, false), later), Some(hashes));
         assert_eq!(replayed(&open, JournalHeader { epoch: 4, ..NAME }), None);
         assert_eq!(replayed(&open, JournalHeader { hasher: 8, ..NAME }), None);
+
         let other_room = JournalHeader { late: 1, ..NAME };
         assert_eq!(
             replayed(&open, other_room),
@@ -280,9 +346,13 @@ mod tests {
         let mut journal = Journal::create(&scratch.path().join("journal"), NAME).unwrap();
         journal.append(&[1]).unwrap();
         journal.give_up();
+
         // The filter contains key 1, so announcing it again adds nothing.
         assert!(journal.append(&[]).is_err() && journal.append(&[2]).is_err());
-        assert!(journal.handle().is_err(), "nor does the disk have what it was waited for");
+        assert!(
+            journal.handle().is_err(),
+            "nor does the disk have what it was waited for"
+        );
         assert!(journal.close().is_err());
     }
 
@@ -290,7 +360,10 @@ mod tests {
     #[test]
     fn a_journal_of_the_first_format_is_not_believed() {
         let mut bytes = b"PJRN\x01\0\0\0".to_vec();
-        [NAME.epoch, NAME.boot, NAME.hasher].iter().for_each(|number| bytes.extend(number.to_le_bytes()));
+        [NAME.epoch, NAME.boot, NAME.hasher]
+            .iter()
+            .for_each(|number| bytes.extend(number.to_le_bytes()));
+
         for place in 0..3 {
             record(&mut bytes, 40 + place, check(40 + place, NAME.epoch, place));
         }
@@ -301,6 +374,7 @@ mod tests {
     fn a_torn_end_is_dropped_and_damage_is_not_believed() {
         let bytes = written(&[1, 2, 3], NAME, false);
         assert_eq!(replayed(&bytes[..bytes.len() - 5], NAME), Some(vec![1, 2]));
+
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 4;
@@ -315,11 +389,13 @@ mod tests {
         let mut journal = Journal::create(&path, NAME).unwrap();
         journal.append(&[1, 2]).unwrap();
         journal.close().unwrap();
+
         let later = JournalHeader { boot: 6, ..NAME };
         let (mut journal, _, hashes) = Journal::open(&path, later).unwrap().unwrap();
         assert_eq!(hashes, [1, 2]);
         journal.append(&[3]).unwrap();
         drop(journal);
+
         let (_, _, hashes) = Journal::open(&path, later).unwrap().unwrap();
         assert_eq!(hashes, [1, 2, 3]);
     }

@@ -1,9 +1,9 @@
 //! The ledger of keys in unsettled writes, which the next process reads.
 //!
-//! The file consists of slots of 12 bytes. Each is a record as in a journal, but with a check that is seeded by the
-//! fingerprint of the hasher and the number of the slot. A write occupies its slots until it is settled or its time in
-//! doubt is over. Its keys stay in the file until another write reuses the slots. The next process then carries over a
-//! few more keys than necessary.
+//! The file consists of slots of 12 bytes. Each is a record as in a journal, but with a check that is seeded
+//! by the fingerprint of the hasher and the number of the slot. A write occupies its slots until it is
+//! settled or its time in doubt is over. Its keys stay in the file until another write reuses the slots. The
+//! next process then carries over a few more keys than necessary.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -36,16 +36,24 @@ impl Ledger {
     ///
     /// # Errors
     ///
-    /// Errors of the file system. Records that are damaged or belong to another hasher are ignored, because their keys
-    /// are unknown.
+    /// Errors of the file system. Records that are damaged or belong to another hasher are ignored, because
+    /// their keys are unknown.
     pub(super) fn open(folder: &Path, hasher: u64) -> Result<(Self, Write)> {
         let path = folder.join("ledger");
         let read = || {
-            let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+            let file = OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&path)?;
             Ok((file, fs::read(&path)?))
         };
+
         let (file, bytes) = read().map_err(|error| failed("open", &path, error))?;
-        let (mut free, mut taken, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut free = Vec::new();
+        let mut taken = Vec::new();
+
+        let mut hashes = Vec::new();
         for (place, bytes) in (0..).zip(bytes.as_chunks().0) {
             let (hash, found) = split(bytes);
             if found == check(hash, hasher, place.into()) {
@@ -55,9 +63,24 @@ impl Ledger {
                 free.push(place);
             }
         }
+
         let slots = (free.len() + taken.len()) as u32;
-        let ledger = Self { path, file, hasher, free, slots, buffer: Vec::new() };
-        Ok((ledger, Write { hashes: hashes.into(), slots: taken.into() }))
+        let ledger = Self {
+            path,
+            file,
+            hasher,
+            free,
+            slots,
+            buffer: Vec::new(),
+        };
+
+        Ok((
+            ledger,
+            Write {
+                hashes: hashes.into(),
+                slots: taken.into(),
+            },
+        ))
     }
 
     /// Writes the keys of a write, and returns their slots.
@@ -66,6 +89,7 @@ impl Ledger {
         let more = self.slots..self.slots + (hashes.len() - slots.len()) as u32;
         self.slots = more.end;
         slots.extend(more);
+
         match self.write(hashes, &slots) {
             Ok(()) => Ok(slots.into()),
             Err(error) => {
@@ -89,11 +113,19 @@ impl Ledger {
         let mut hashes = hashes.iter();
         for slots in slots.chunk_by(|place, next| place + 1 == *next) {
             self.buffer.clear();
+
             for (place, hash) in slots.iter().zip(&mut hashes) {
-                record(&mut self.buffer, *hash, check(*hash, self.hasher, (*place).into()));
+                record(
+                    &mut self.buffer,
+                    *hash,
+                    check(*hash, self.hasher, (*place).into()),
+                );
             }
-            self.file.write_all_at(&self.buffer, u64::from(slots[0]) * RECORD as u64)?;
+
+            self.file
+                .write_all_at(&self.buffer, u64::from(slots[0]) * RECORD as u64)?;
         }
+
         Ok(())
     }
 }
@@ -111,12 +143,15 @@ mod tests {
             hashes.sort_unstable();
             (ledger, hashes)
         };
+
         let (mut ledger, left) = open(1);
         assert!(left.is_empty());
+
         let [one, _] = [[1, 2, 3].as_slice(), &[4, 5]].map(|hashes| ledger.enter(hashes).unwrap());
         ledger.leave(&one);
         assert_eq!(open(1).1, [1, 2, 3, 4, 5]);
         ledger.enter(&[6]).unwrap();
+
         // These use the free slots first, then new ones at the end.
         ledger.enter(&[7, 8, 9, 10]).unwrap();
         let (mut next, left) = open(1);
@@ -131,10 +166,12 @@ mod tests {
         let scratch = testkit::Scratch::new().unwrap();
         let (mut ledger, _) = Ledger::open(scratch.path(), 1).unwrap();
         ledger.enter(&[1, 2, 3]).unwrap();
+
         let path = scratch.path().join("ledger");
         let mut bytes = fs::read(&path).unwrap();
         bytes[RECORD] ^= 1;
         fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
+
         let (mut ledger, left) = Ledger::open(scratch.path(), 1).unwrap();
         assert_eq!(*left.hashes, [1]);
         ledger.enter(&[4, 5]).unwrap();

@@ -30,8 +30,8 @@ struct Writes {
     doubts: VecDeque<(Time, Write)>,
     /// The number of keys in these writes.
     keys: usize,
-    /// The writes that the last process left. They do not count towards the limit, because this process cannot settle
-    /// them.
+    /// The writes that the last process left. They do not count towards the limit, because this process
+    /// cannot settle them.
     inherited: Option<(Time, Write)>,
     /// The file from which the next process reads them; `None` without a folder.
     ledger: Option<Ledger>,
@@ -46,11 +46,16 @@ pub(super) struct Write {
 
 impl PendingWrites {
     pub(super) fn new(clock: Box<dyn Clock>, doubt: Duration, most: usize) -> Self {
-        Self { clock, doubt, most, writes: Mutex::default() }
+        Self {
+            clock,
+            doubt,
+            most,
+            writes: Mutex::default(),
+        }
     }
 
-    /// Records writes in `ledger` from now on. `left` holds the writes that the last process had started. The database
-    /// may still apply them, so they are in doubt from now on.
+    /// Records writes in `ledger` from now on. `left` holds the writes that the last process had started. The
+    /// database may still apply them, so they are in doubt from now on.
     pub(super) fn inherit(&self, (ledger, left): (Ledger, Write)) {
         let until = self.clock.now() + self.doubt;
         let mut writes = self.writes.lock();
@@ -66,30 +71,64 @@ impl PendingWrites {
     pub(super) fn enter(self: &Arc<Self>, hashes: &[u64]) -> Result<RegisteredWrite> {
         let mut writes = self.writes.lock();
         writes.forget(self.clock.now());
+
         if writes.keys + hashes.len() > self.most {
             let message = format!("{} unsettled writes, of at most {}", writes.keys, self.most);
             return Err(Error::new(ErrorKind::Overloaded, "memory", "announce", message));
         }
-        let places = writes.ledger.as_mut().map(|ledger| ledger.enter(hashes)).transpose()?;
+
+        let places = writes
+            .ledger
+            .as_mut()
+            .map(|ledger| ledger.enter(hashes))
+            .transpose()?;
+
         let id = writes.next;
         writes.next += 1;
         writes.keys += hashes.len();
-        writes.open.insert(id, Write { hashes: hashes.into(), slots: places.unwrap_or_default() });
-        Ok(RegisteredWrite { registry: Arc::clone(self), id })
+
+        writes.open.insert(
+            id,
+            Write {
+                hashes: hashes.into(),
+                slots: places.unwrap_or_default(),
+            },
+        );
+
+        Ok(RegisteredWrite {
+            registry: Arc::clone(self),
+            id,
+        })
     }
 
     /// Returns the keys of all unsettled writes.
     pub(super) fn keys(&self) -> Vec<u64> {
         let mut writes = self.writes.lock();
         writes.forget(self.clock.now());
-        let doubts = writes.doubts.iter().chain(&writes.inherited).map(|(_, write)| write);
-        writes.open.values().chain(doubts).flat_map(|write| write.hashes.iter().copied()).collect()
+
+        let doubts = writes
+            .doubts
+            .iter()
+            .chain(&writes.inherited)
+            .map(|(_, write)| write);
+
+        writes
+            .open
+            .values()
+            .chain(doubts)
+            .flat_map(|write| write.hashes.iter().copied())
+            .collect()
     }
 
     pub(super) fn len(&self) -> usize {
         let mut writes = self.writes.lock();
         writes.forget(self.clock.now());
-        writes.keys + writes.inherited.as_ref().map_or(0, |(_, write)| write.hashes.len())
+
+        writes.keys
+            + writes
+                .inherited
+                .as_ref()
+                .map_or(0, |(_, write)| write.hashes.len())
     }
 
     /// Returns a file handle for syncing the ledger, if there is one.
@@ -99,7 +138,10 @@ impl PendingWrites {
 
     fn leave(&self, id: u64, settled: bool) {
         let mut writes = self.writes.lock();
-        let Some(write) = writes.open.remove(&id) else { return };
+        let Some(write) = writes.open.remove(&id) else {
+            return;
+        };
+
         if settled {
             writes.keys -= write.hashes.len();
             writes.free(&write);
@@ -113,10 +155,13 @@ impl Writes {
     /// Removes the writes whose time in doubt is over.
     fn forget(&mut self, now: Time) {
         while self.doubts.front().is_some_and(|(until, _)| *until <= now) {
-            let Some((_, write)) = self.doubts.pop_front() else { break };
+            let Some((_, write)) = self.doubts.pop_front() else {
+                break;
+            };
             self.keys -= write.hashes.len();
             self.free(&write);
         }
+
         if let Some((_, write)) = self.inherited.take_if(|(until, _)| *until <= now) {
             self.free(&write);
         }

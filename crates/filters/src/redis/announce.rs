@@ -1,7 +1,7 @@
 //! Adds (*announces*) keys to the Bloom filter on Redis.
 //!
-//! The filter is split into segments. Each segment has a head: the record on the server that names its current table, and the one that a
-//! rebuild fills. A key is added to both.
+//! The filter is split into segments. Each segment has a head: the record on the server that names its
+//! current table, and the one that a rebuild fills. A key is added to both.
 
 use std::{future::poll_fn, ops::Range, pin::Pin, task::Poll};
 
@@ -47,67 +47,104 @@ impl HostedBloom {
         let mut hashes: Vec<_> = hashes.iter().map(|hash| (self.segment(*hash), *hash)).collect();
         hashes.sort_unstable();
         hashes.dedup();
-        let (mut pending, mut first) = (Vec::new(), 0);
+
+        let mut pending = Vec::new();
+        let mut first = 0;
         for same in hashes.chunk_by(|one, other| one.0 == other.0) {
-            pending.push(SegmentHashes { segment: same[0].0, hashes: first..first + same.len() });
+            pending.push(SegmentHashes {
+                segment: same[0].0,
+                hashes: first..first + same.len(),
+            });
             first += same.len();
         }
+
         let hashes: Vec<_> = hashes.into_iter().map(|(_, hash)| hash).collect();
         for round in 0..ROUNDS {
             if round > 0 {
                 add(&self.counters.repeated, pending.len());
             }
+
             pending = self.add_once(&hashes, &pending).await?;
             if pending.is_empty() {
                 add(&self.counters.announced, hashes.len());
                 return Ok(());
             }
         }
+
         let message = "the filter is rebuilt too often: leave more time between rebuilds";
-        Err(Error::new(ErrorKind::Conflict, self.redis.backend(), "announce", message))
+        Err(Error::new(
+            ErrorKind::Conflict,
+            self.redis.backend(),
+            "announce",
+            message,
+        ))
     }
 
     /// Adds the keys once. Returns the parts whose head has changed.
     async fn add_once(&self, hashes: &[u64], pending: &[SegmentHashes]) -> Result<Vec<SegmentHashes>> {
         let cached = self.cached.load_full();
         let at = |part: &SegmentHashes| cached[usize::from(part.segment)].clone();
-        let parts: Vec<_> = pending.iter().flat_map(|part| self.split(part, at(part).as_deref())).collect();
+        let parts: Vec<_> = pending
+            .iter()
+            .flat_map(|part| self.split(part, at(part).as_deref()))
+            .collect();
+
         let fill = |number: usize, command: &mut Cmd| {
             let part: &SegmentHashes = &parts[number];
-            self.command(part.segment, at(part).as_deref(), &hashes[part.hashes.clone()], command);
+            self.command(
+                part.segment,
+                at(part).as_deref(),
+                &hashes[part.hashes.clone()],
+                command,
+            );
         };
+
         let results = match Wait::for_ack(self.ack, self.ack_timeout) {
-            None => self.scripts.run(&self.redis, Script::Announce, parts.len(), fill).await?,
+            None => {
+                self.scripts
+                    .run(&self.redis, Script::Announce, parts.len(), fill)
+                    .await?
+            }
             Some(wait) => self.run_durably(parts.len(), fill, wait).await?,
         };
-        let (mut again, mut orphans) = (Vec::new(), Vec::new());
+
+        let mut again = Vec::new();
+        let mut orphans = Vec::new();
         for (part, result) in parts.iter().zip(results) {
             match self.outcome(part.segment, result)? {
                 Outcome::Done => continue,
                 Outcome::Again => {}
                 Outcome::Headless => {
                     let cached = at(part);
-                    let tables = cached.iter().flat_map(|cached| [&cached.serving, &cached.building]);
+                    let tables = cached
+                        .iter()
+                        .flat_map(|cached| [&cached.serving, &cached.building]);
                     orphans.extend(tables.flatten().map(|(_, name)| name.clone()));
                 }
             }
+
             again.push(part.clone());
         }
+
         self.drop_orphans(orphans).await?;
         Ok(again)
     }
 
-    /// Deletes tables whose head was lost. Other processes may still read them, although announcements no longer update
-    /// them.
+    /// Deletes tables whose head was lost. Other processes may still read them, although announcements no
+    /// longer update them.
     async fn drop_orphans(&self, mut names: Vec<String>) -> Result<()> {
         if names.is_empty() {
             return Ok(());
         }
+
         names.dedup();
-        let (unlink, mut batch) = (KeyedCommand::new(["UNLINK"]), Batch::with_capacity(names.len()));
+        let unlink = KeyedCommand::new(["UNLINK"]);
+
+        let mut batch = Batch::with_capacity(names.len());
         for name in &names {
             batch.push_keyed(&unlink, name.as_bytes());
         }
+
         let replies = self.redis.connection()?.send("announce", &batch).await;
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
@@ -119,11 +156,16 @@ impl HostedBloom {
                 |table: &Option<(Table, String)>| table.as_ref().map_or(1, |(table, _)| table.positions);
             positions(&cached.serving).max(positions(&cached.building))
         });
-        let (Range { start, end }, most) =
-            (part.hashes.clone(), MOST_WORDS / (WORDS * usize::from(positions)));
+
+        let Range { start, end } = part.hashes.clone();
+        let most = MOST_WORDS / (WORDS * usize::from(positions));
+
         let first = (start..end).step_by(most);
         first
-            .map(|first| SegmentHashes { segment: part.segment, hashes: first..end.min(first + most) })
+            .map(|first| SegmentHashes {
+                segment: part.segment,
+                hashes: first..end.min(first + most),
+            })
             .collect()
     }
 
@@ -132,22 +174,33 @@ impl HostedBloom {
         let cached = cached.unwrap_or(&self.empty);
         let tables = [&cached.serving, &cached.building];
         command.arg(&names.head);
+
         for table in tables {
             command.arg(table.as_ref().map_or(&names.head, |(_, name)| name));
         }
+
         command.arg(&names.recent[0]).arg(&names.recent[1]);
         let is_empty = cached.serving.is_none() && cached.building.is_none();
         command.arg(&cached.bytes[..]).arg(u8::from(is_empty));
         command.arg(self.settings.in_doubt_ms).arg(self.window_bytes);
+
         let packed: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         command.arg(packed);
+
         for table in tables {
             command.arg(table.as_ref().map_or(0, |(table, _)| table.bytes()));
         }
-        let bits = tables.map(|table| table.as_ref().map_or_else(Vec::new, |(table, _)| bits(table, hashes)));
+
+        let bits = tables.map(|table| {
+            table
+                .as_ref()
+                .map_or_else(Vec::new, |(table, _)| bits(table, hashes))
+        });
+
         for bits in &bits {
             command.arg(bits.len() * WORDS);
         }
+
         for bit in bits.iter().flatten() {
             command.arg("SET").arg("u1").arg(*bit).arg(1);
         }
@@ -159,47 +212,69 @@ impl HostedBloom {
             Value::Int(_) => {
                 add(&self.counters.overloaded, 1);
                 let message = "too many keys were announced lately";
-                Err(Error::new(ErrorKind::Overloaded, self.redis.backend(), "announce", message))
+
+                Err(Error::new(
+                    ErrorKind::Overloaded,
+                    self.redis.backend(),
+                    "announce",
+                    message,
+                ))
             }
             Value::BulkString(head) => {
                 self.learn(segment, &head)?;
-                Ok(if head.is_empty() { Outcome::Headless } else { Outcome::Again })
+                Ok(if head.is_empty() {
+                    Outcome::Headless
+                } else {
+                    Outcome::Again
+                })
             }
             Value::Nil => Ok(Outcome::Again),
             _ => Err(self.unlike("announce")),
         }
     }
 
-    /// Runs the calls and returns their results in order. A result is `Nil` if the call ran but its acknowledgement is
-    /// unknown.
+    /// Runs the calls and returns their results in order. A result is `Nil` if the call ran but its
+    /// acknowledgement is unknown.
     async fn run_durably(
         &self,
         count: usize,
         fill: impl Fn(usize, &mut Cmd) + Send + Sync,
         wait: Wait,
     ) -> Result<Vec<Result<Value>>> {
-        // On a single server, a replica or disk that has the last write has all earlier ones, so only the last call
-        // waits. On a cluster, each call may go to another server.
-        let first = if self.redis.backend() == "redis" { count.saturating_sub(1) } else { 0 };
+        // On a single server, a replica or disk that has the last write has all earlier ones, so only the
+        // last call waits. On a cluster, each call may go to another server.
+        let first = if self.redis.backend() == "redis" {
+            count.saturating_sub(1)
+        } else {
+            0
+        };
+
         let mut results = if first == 0 {
             Vec::with_capacity(count)
         } else {
-            self.scripts.run(&self.redis, Script::Announce, first, &fill).await?
+            self.scripts
+                .run(&self.redis, Script::Announce, first, &fill)
+                .await?
         };
+
         let durable = (first..count).map(|number| {
             let fill = &fill;
             async move {
                 let fill = move |command: &mut Cmd| fill(number, command);
-                self.scripts.run_durably(&self.redis, Script::Announce, wait, fill).await
+                self.scripts
+                    .run_durably(&self.redis, Script::Announce, wait, fill)
+                    .await
             }
         });
+
         for acknowledged in together(durable).await {
             results.push(match acknowledged {
                 Ok(acknowledged) => match lack(self.ack, &acknowledged) {
                     // A call that changed nothing needs no acknowledgement.
                     Some(lack) if acknowledged.value == Value::Int(1) => {
                         add(&self.counters.unacknowledged, 1);
-                        let (kind, backend) = (ErrorKind::Unavailable, self.redis.backend());
+                        let kind = ErrorKind::Unavailable;
+                        let backend = self.redis.backend();
                         // An announcement can be repeated safely.
                         Err(Error::new(kind, backend, "announce", lack).with_retry(Retry::Safe))
                     }
@@ -208,11 +283,15 @@ impl HostedBloom {
                 Err(error) => Err(error),
             });
         }
+
         // If the last call wrote nothing, its wait did not cover the earlier calls, so they must be repeated.
         if !matches!(results.last(), Some(Ok(Value::Int(1)))) {
-            let done = results[..first].iter_mut().filter(|result| matches!(result, Ok(Value::Int(1))));
+            let done = results[..first]
+                .iter_mut()
+                .filter(|result| matches!(result, Ok(Value::Int(1))));
             done.for_each(|result| *result = Ok(Value::Nil));
         }
+
         Ok(results)
     }
 }
@@ -230,17 +309,28 @@ fn bits(table: &Table, hashes: &[u64]) -> Vec<u64> {
             }
         }
     }
+
     bits
 }
 
 /// Describes which acknowledgement is missing, if any.
 fn lack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
-    let Acknowledged { replicas, fsynced, .. } = *acknowledged;
+    let Acknowledged {
+        replicas, fsynced, ..
+    } = *acknowledged;
+
     match ack {
         _ if ack.is_given(replicas, fsynced) => None,
-        Ack::Fsync { local, replicas: wanted } => Some(format!(
+        Ack::Fsync {
+            local,
+            replicas: wanted,
+        } => Some(format!(
             "on the disks of {replicas} of {wanted} replicas{}",
-            if local && !fsynced { ", and not on the master's" } else { "" }
+            if local && !fsynced {
+                ", and not on the master's"
+            } else {
+                ""
+            }
         )),
         _ => Some(format!("received by {replicas} replicas")),
     }
@@ -258,9 +348,15 @@ async fn together<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output>
                 *output = Some(ready);
             }
         }
-        if outputs.iter().all(Option::is_some) { Poll::Ready(()) } else { Poll::Pending }
+
+        if outputs.iter().all(Option::is_some) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
+
     outputs.into_iter().flatten().collect()
 }
 
@@ -270,18 +366,27 @@ mod tests {
 
     #[test]
     fn bits_are_where_a_server_counts_them() {
-        let table = Table { epoch: 1, token: 1, blocks: 10, planned: 100, positions: 7 };
+        let table = Table {
+            epoch: 1,
+            token: 1,
+            blocks: 10,
+            planned: 100,
+            positions: 7,
+        };
+
         for hash in (1..100_u64).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
             let block = table.block(hash);
             let mut string = vec![0_u8; 640];
             for bit in bits(&table, &[hash]) {
                 string[bit as usize / 8] |= 0x80 >> (bit % 8);
             }
+
             let mut expected = vec![0_u8; 640];
             for (word, bits) in block.bits.iter().enumerate() {
                 let at = block.index as usize * 64 + word * 8;
                 expected[at..at + 8].copy_from_slice(&bits.to_le_bytes());
             }
+
             assert_eq!(string, expected);
         }
     }

@@ -47,43 +47,53 @@ impl HostedBuilder {
         }
     }
 
-    /// Sets the prefix of all keys, such as `{prefix:0}:head`; `filter` by default. Filters on the same servers need
-    /// different prefixes.
+    /// Sets the prefix of all keys, such as `{prefix:0}:head`; `filter` by default. Filters on the same
+    /// servers need different prefixes.
     #[must_use]
     pub fn prefix(self, prefix: impl Into<String>) -> Self {
-        Self { prefix: prefix.into(), ..self }
+        Self {
+            prefix: prefix.into(),
+            ..self
+        }
     }
 
-    /// Sets the number of segments; 64 by default. Each segment lies in one slot of a cluster, and has at most 512 MiB.
-    /// All users of a filter must use the same number, which cannot be changed later.
+    /// Sets the number of segments; 64 by default. Each segment lies in one slot of a cluster, and has at
+    /// most 512 MiB. All users of a filter must use the same number, which cannot be changed later.
     #[must_use]
     pub fn segments(self, segments: u16) -> Self {
         Self { segments, ..self }
     }
 
-    /// Sets the [`fingerprint`] of the hasher that creates the hashes; by default that of [`Xxh3`] without a seed. All
-    /// users of a filter must use the same hasher.
+    /// Sets the [`fingerprint`] of the hasher that creates the hashes; by default that of [`Xxh3`] without a
+    /// seed. All users of a filter must use the same hasher.
     #[must_use]
     pub fn hasher(self, fingerprint: u64) -> Self {
-        Self { hasher: fingerprint, ..self }
+        Self {
+            hasher: fingerprint,
+            ..self
+        }
     }
 
-    /// Sets the minimum time for which announced keys are remembered; 60 s by default. The maximum is twice as long. A
-    /// write must be finished, and visible to later scans, within the minimum time after its announcement. All users of
-    /// a filter must use the same time, which cannot be changed later.
+    /// Sets the minimum time for which announced keys are remembered; 60 s by default. The maximum is twice
+    /// as long. A write must be finished, and visible to later scans, within the minimum time after its
+    /// announcement. All users of a filter must use the same time, which cannot be changed later.
     #[must_use]
     pub fn in_doubt(self, in_doubt: Duration) -> Self {
         Self { in_doubt, ..self }
     }
 
-    /// Sets the approximate maximum number of remembered keys; 8 million by default, with 8 bytes each. Further
-    /// announcements within that time fail with `Overloaded`.
+    /// Sets the approximate maximum number of remembered keys; 8 million by default, with 8 bytes each.
+    /// Further announcements within that time fail with `Overloaded`.
     #[must_use]
     pub fn unsettled(self, most: u64) -> Self {
-        Self { unsettled: most, ..self }
+        Self {
+            unsettled: most,
+            ..self
+        }
     }
 
-    /// Sets the time after which another process can rebuild if the current rebuild has died; 15 s by default.
+    /// Sets the time after which another process can rebuild if the current rebuild has died; 15 s by
+    /// default.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
@@ -95,39 +105,48 @@ impl HostedBuilder {
         Self { ack, ..self }
     }
 
-    /// Sets how long to wait for these; 1 s by default. A disk under `appendfsync everysec` takes longer, so use 2 s
-    /// then.
+    /// Sets how long to wait for these; 1 s by default. A disk under `appendfsync everysec` takes longer, so
+    /// use 2 s then.
     #[must_use]
     pub fn ack_timeout(self, timeout: Duration) -> Self {
-        Self { ack_timeout: timeout, ..self }
+        Self {
+            ack_timeout: timeout,
+            ..self
+        }
     }
 
     /// Trusts the servers when they report that a write is on disk, without the probe of
-    /// [`build_with_fsync`](Self::build_with_fsync). Use this for servers that the probe cannot judge, or where trust
-    /// is enough.
+    /// [`build_with_fsync`](Self::build_with_fsync). Use this for servers that the probe cannot judge, or
+    /// where trust is enough.
     #[must_use]
     pub fn trust_fsync(self) -> Self {
-        Self { is_fsync_trusted: true, ..self }
+        Self {
+            is_fsync_trusted: true,
+            ..self
+        }
     }
 
-    /// Builds the filter on `redis`, after a probe has verified that the server waits for its disk before it confirms a
-    /// write. [`Ack::Fsync`] is available only after this probe, or after [`trust_fsync`](Self::trust_fsync).
+    /// Builds the filter on `redis`, after a probe has verified that the server waits for its disk before it
+    /// confirms a write. [`Ack::Fsync`] is available only after this probe, or after
+    /// [`trust_fsync`](Self::trust_fsync).
     ///
-    /// The probe takes about 3 s under `appendfsync everysec`, and a round trip under `always`. On a cluster it covers
-    /// every master, but neither replicas nor servers that are promoted later.
+    /// The probe takes about 3 s under `appendfsync everysec`, and a round trip under `always`. On a cluster
+    /// it covers every master, but neither replicas nor servers that are promoted later.
     ///
     /// # Errors
     ///
-    /// Those of [`build`](Self::build). `Unsupported` for a server that confirms a write before it is on disk (as
-    /// Valkey 9 does), that has no append-only file or never syncs it, that cannot be judged, or that is older than
-    /// 7.2. Otherwise the errors of the connection.
+    /// Those of [`build`](Self::build). `Unsupported` for a server that confirms a write before it is on disk
+    /// (as Valkey 9 does), that has no append-only file or never syncs it, that cannot be judged, or that is
+    /// older than 7.2. Otherwise the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// Cancel-safe: the keys of the probe expire.
     pub async fn build_with_fsync(self, redis: Redis) -> Result<HostedBloom> {
         if !self.is_fsync_trusted {
-            redis.require_fsync("build_with_fsync", "HostedBuilder::trust_fsync").await?;
+            redis
+                .require_fsync("build_with_fsync", "HostedBuilder::trust_fsync")
+                .await?;
         }
         self.trust_fsync().build(redis)
     }
@@ -137,37 +156,54 @@ impl HostedBuilder {
     /// # Errors
     ///
     /// `Unsupported` for [`Ack::Fsync`], unless the servers are [trusted](Self::trust_fsync); see
-    /// [`build_with_fsync`](Self::build_with_fsync). `Config` for braces in the prefix, for zero or more than 4096
-    /// segments, and for invalid times or limits.
+    /// [`build_with_fsync`](Self::build_with_fsync). `Config` for braces in the prefix, for zero or more than
+    /// 4096 segments, and for invalid times or limits.
     pub fn build(self, redis: Redis) -> Result<HostedBloom> {
         let refuse = |message: &str| Err(Error::new(ErrorKind::Config, redis.backend(), "build", message));
         if matches!(self.ack, Ack::Fsync { .. }) && !self.is_fsync_trusted {
             return Err(unverified(redis.backend()));
         }
+
         if self.prefix.contains(['{', '}']) {
             return refuse("braces in the prefix would put all segments into one slot");
         }
+
         if !(1..=MOST_SEGMENTS).contains(&self.segments) {
             return refuse("1 to 4096 segments");
         }
+
         let millis = |time: Duration| u32::try_from(time.as_millis()).ok().filter(|millis| *millis > 0);
         let Some(in_doubt_ms) = millis(self.in_doubt) else {
             return refuse("the time in doubt must be from 1 ms to 49 days");
         };
+
         let Some(lease_ms) = millis(self.lease).filter(|millis| *millis >= 10) else {
             return refuse("a lease must last from 10 ms to 49 days");
         };
+
         if self.unsettled == 0 {
             return refuse("no announcement would be accepted");
         }
-        let settings = FilterSettings { segments: self.segments, in_doubt_ms, hasher: self.hasher };
-        let names: Box<[_]> =
-            (0..self.segments).map(|segment| SegmentKeys::new(&self.prefix, segment)).collect();
-        // Two windows share the room, and each has a mark of 8 bytes. Hashes are distributed unevenly, the more so the
-        // fewer there are.
+
+        let settings = FilterSettings {
+            segments: self.segments,
+            in_doubt_ms,
+            hasher: self.hasher,
+        };
+
+        let names: Box<[_]> = (0..self.segments)
+            .map(|segment| SegmentKeys::new(&self.prefix, segment))
+            .collect();
+
+        // Two windows share the room, and each has a mark of 8 bytes. Hashes are distributed unevenly, the
+        // more so the fewer there are.
         let share = self.unsettled.div_ceil(2 * u64::from(self.segments));
-        let window_bytes =
-            share.saturating_add(share / 16).saturating_mul(8).saturating_add(8).min(512 << 20);
+        let window_bytes = share
+            .saturating_add(share / 16)
+            .saturating_mul(8)
+            .saturating_add(8)
+            .min(512 << 20);
+
         Ok(HostedBloom {
             empty: CachedHead::new(Head::empty(settings), &names[0]),
             cached: ArcSwap::new(Arc::new(vec![None; names.len()])),

@@ -11,9 +11,9 @@
 //! | 16 to 49 | the table in use; zeros if there is none |
 //! | 50 to 83 | the table being built; zeros if there is none |
 //!
-//! A table is described by its epoch, its token, its number of blocks and the planned number of keys of the whole
-//! filter, with 8 bytes each, and its number of positions with 2 bytes. Heads are compared as bytes, so each has
-//! exactly one encoding.
+//! A table is described by its epoch, its token, its number of blocks and the planned number of keys of the
+//! whole filter, with 8 bytes each, and its number of positions with 2 bytes. Heads are compared as bytes, so
+//! each has exactly one encoding.
 
 use std::sync::atomic::AtomicBool;
 
@@ -65,7 +65,14 @@ impl Table {
     pub(super) fn new(plan: Plan, bits: u64, segments: u16, epoch: u64, token: u64) -> Option<Self> {
         let blocks = bits.div_ceil(rule::BITS * u64::from(segments)).max(1);
         let positions = u16::try_from(plan.positions()).ok()?;
-        let table = Self { epoch, token, blocks, planned: plan.items(), positions };
+
+        let table = Self {
+            epoch,
+            token,
+            blocks,
+            planned: plan.items(),
+            positions,
+        };
         (table.bytes() <= MAX_TABLE).then_some(table)
     }
 
@@ -78,9 +85,17 @@ impl Table {
     }
 
     fn encode(table: Option<Self>, out: &mut Vec<u8>) {
-        let Some(Self { epoch, token, blocks, planned, positions }) = table else {
+        let Some(Self {
+            epoch,
+            token,
+            blocks,
+            planned,
+            positions,
+        }) = table
+        else {
             return out.extend_from_slice(&[0; TABLE]);
         };
+
         for number in [epoch, token, blocks, planned] {
             out.extend_from_slice(&number.to_be_bytes());
         }
@@ -90,30 +105,52 @@ impl Table {
     /// Returns `Err` for invalid bytes.
     fn decode(bytes: &[u8]) -> Result<Option<Self>, ()> {
         let positions = u16::from_be_bytes([bytes[32], bytes[33]]);
-        let (epoch, token, blocks) = (number(bytes, 0), number(bytes, 8), number(bytes, 16));
+        let epoch = number(bytes, 0);
+        let token = number(bytes, 8);
+        let blocks = number(bytes, 16);
+
         if bytes.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
+
         let is_sound = epoch > 0
             && (1..=MAX_TABLE / BLOCK).contains(&blocks)
             && (1..=crate::MAX_POSITIONS).contains(&positions.into());
-        let table = Self { epoch, token, blocks, planned: number(bytes, 24), positions };
+
+        let table = Self {
+            epoch,
+            token,
+            blocks,
+            planned: number(bytes, 24),
+            positions,
+        };
         if is_sound { Ok(Some(table)) } else { Err(()) }
     }
 }
 
 fn number(bytes: &[u8], at: usize) -> u64 {
-    bytes[at..at + 8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    bytes[at..at + 8]
+        .iter()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 impl Head {
     /// Creates the head of a segment without a filter.
     pub(super) const fn empty(settings: FilterSettings) -> Self {
-        Self { settings, serving: None, building: None }
+        Self {
+            settings,
+            serving: None,
+            building: None,
+        }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let FilterSettings { segments, in_doubt_ms, hasher } = self.settings;
+        let FilterSettings {
+            segments,
+            in_doubt_ms,
+            hasher,
+        } = self.settings;
+
         let mut out = Vec::with_capacity(LEN);
         out.extend_from_slice(&[MAGIC, VERSION]);
         out.extend_from_slice(&segments.to_be_bytes());
@@ -128,8 +165,8 @@ impl Head {
     ///
     /// # Errors
     ///
-    /// `Corrupt` for bytes that are not a head, `Unsupported` for the head of a newer release, and `Config` for another
-    /// shape.
+    /// `Corrupt` for bytes that are not a head, `Unsupported` for the head of a newer release, and `Config`
+    /// for another shape.
     pub(super) fn decode(bytes: &[u8], settings: FilterSettings, backend: &'static str) -> Result<Self> {
         let error = |kind, message: String| Err(Error::new(kind, backend, "head", message));
         match bytes {
@@ -140,14 +177,20 @@ impl Head {
             }
             _ => return error(ErrorKind::Corrupt, "not the head of a filter".to_owned()),
         }
+
         let found = FilterSettings {
             segments: u16::from_be_bytes([bytes[2], bytes[3]]),
             in_doubt_ms: u32::from_be_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]),
             hasher: number(bytes, 8),
         };
+
         if found.hasher != settings.hasher {
-            return error(ErrorKind::Config, "made with another hasher, or another seed".to_owned());
+            return error(
+                ErrorKind::Config,
+                "made with another hasher, or another seed".to_owned(),
+            );
         }
+
         if found != settings {
             let message = format!(
                 "made with {} segments and {} ms in doubt, not {} and {}",
@@ -155,10 +198,18 @@ impl Head {
             );
             return error(ErrorKind::Config, message);
         }
+
         let (serving, building) = bytes[16..].split_at(TABLE);
         match (Table::decode(serving), Table::decode(building)) {
-            (Ok(serving), Ok(building)) => Ok(Self { settings, serving, building }),
-            _ => error(ErrorKind::Corrupt, "the head describes an impossible table".to_owned()),
+            (Ok(serving), Ok(building)) => Ok(Self {
+                settings,
+                serving,
+                building,
+            }),
+            _ => error(
+                ErrorKind::Corrupt,
+                "the head describes an impossible table".to_owned(),
+            ),
         }
     }
 }
@@ -179,6 +230,7 @@ impl SegmentKeys {
     pub(super) fn new(prefix: &str, segment: u16) -> Self {
         let stem = format!("{{{prefix}:{segment}}}:");
         let name = |name: &str| format!("{stem}{name}");
+
         Self {
             head: name("head"),
             recent: [name("recent:0"), name("recent:1")],
@@ -228,20 +280,50 @@ impl CachedHead {
 mod tests {
     use super::*;
 
-    const SHAPE: FilterSettings =
-        FilterSettings { segments: 64, in_doubt_ms: 60_000, hasher: 0x0102_0304_0506_0708 };
+    const SHAPE: FilterSettings = FilterSettings {
+        segments: 64,
+        in_doubt_ms: 60_000,
+        hasher: 0x0102_0304_0506_0708,
+    };
 
     fn head() -> Head {
-        let serving = Table { epoch: 7, token: u64::MAX, blocks: 300, planned: 1_000_000, positions: 7 };
-        let building = Table { epoch: 8, token: 1, blocks: 600, planned: 2_000_000, positions: 9 };
-        Head { settings: SHAPE, serving: Some(serving), building: Some(building) }
+        let serving = Table {
+            epoch: 7,
+            token: u64::MAX,
+            blocks: 300,
+            planned: 1_000_000,
+            positions: 7,
+        };
+
+        let building = Table {
+            epoch: 8,
+            token: 1,
+            blocks: 600,
+            planned: 2_000_000,
+            positions: 9,
+        };
+
+        Head {
+            settings: SHAPE,
+            serving: Some(serving),
+            building: Some(building),
+        }
     }
 
     #[test]
     fn a_head_comes_back() {
-        for head in
-            [head(), Head::empty(SHAPE), Head { building: None, ..head() }, Head { serving: None, ..head() }]
-        {
+        for head in [
+            head(),
+            Head::empty(SHAPE),
+            Head {
+                building: None,
+                ..head()
+            },
+            Head {
+                serving: None,
+                ..head()
+            },
+        ] {
             let bytes = head.encode();
             assert_eq!(bytes.len(), LEN);
             assert_eq!(Head::decode(&bytes, SHAPE, "redis").unwrap(), head);
@@ -252,20 +334,30 @@ mod tests {
     fn what_is_no_head_is_told_apart() {
         let kind =
             |bytes: &[u8], settings| Head::decode(bytes, settings, "redis").map_err(|error| error.kind());
+
         let bytes = head().encode();
         for len in 0..bytes.len() {
             assert_eq!(kind(&bytes[..len], SHAPE), Err(ErrorKind::Corrupt), "{len}");
         }
+
         let mut newer = bytes.clone();
         newer[1] = 2;
         assert_eq!(kind(&newer, SHAPE), Err(ErrorKind::Unsupported));
+
         for settings in [
-            FilterSettings { segments: 32, ..SHAPE },
+            FilterSettings {
+                segments: 32,
+                ..SHAPE
+            },
             FilterSettings { hasher: 1, ..SHAPE },
-            FilterSettings { in_doubt_ms: 1, ..SHAPE },
+            FilterSettings {
+                in_doubt_ms: 1,
+                ..SHAPE
+            },
         ] {
             assert_eq!(kind(&bytes, settings), Err(ErrorKind::Config));
         }
+
         // Zero blocks, too many blocks, zero positions, too many positions, and epoch zero.
         for (at, value) in [(32..40, 0), (32..40, 1), (48..50, 0), (48..50, 255), (16..24, 0)] {
             let mut bytes = bytes.clone();
@@ -277,8 +369,17 @@ mod tests {
     #[test]
     fn a_table_is_no_longer_than_a_string() {
         let plan = Plan::for_bits(1 << 32, 8.0).unwrap();
-        assert_eq!(Table::new(plan, plan.total_bits(), 8, 1, 1).unwrap().bytes(), MAX_TABLE);
+        assert_eq!(
+            Table::new(plan, plan.total_bits(), 8, 1, 1).unwrap().bytes(),
+            MAX_TABLE
+        );
         assert_eq!(Table::new(plan, plan.total_bits(), 7, 1, 1), None);
-        assert_eq!(Table::new(Plan::for_bits(1, 1.0).unwrap(), 1, 64, 1, 1).unwrap().blocks, 1);
+
+        assert_eq!(
+            Table::new(Plan::for_bits(1, 1.0).unwrap(), 1, 64, 1, 1)
+                .unwrap()
+                .blocks,
+            1
+        );
     }
 }

@@ -67,7 +67,10 @@ struct SegmentBits {
 
 impl SegmentBits {
     fn new(table: Table, segments: u16) -> Result<Self> {
-        Ok(Self { words: bytes::zeros(table.blocks * rule::WORDS as u64 * u64::from(segments))?, table })
+        Ok(Self {
+            words: bytes::zeros(table.blocks * rule::WORDS as u64 * u64::from(segments))?,
+            table,
+        })
     }
 
     fn words_of_segment(&self) -> usize {
@@ -96,15 +99,24 @@ impl SegmentBits {
 impl<'a> Lock<'a> {
     fn new(of: &'a HostedBloom) -> Self {
         let holder = (u128::from(of.id) << 64 | u128::from(of.token())).to_be_bytes();
-        Self { of, holder, building: None, renew_at: Instant::now(), is_over: false }
+        Self {
+            of,
+            holder,
+            building: None,
+            renew_at: Instant::now(),
+            is_over: false,
+        }
     }
 
     /// Acquires or renews the lock.
     async fn hold(&mut self) -> Result<()> {
-        let (of, holder) = (self.of, self.holder);
+        let of = self.of;
+        let holder = self.holder;
+
         let arguments = |_, command: &mut Cmd| {
             command.arg(of.names[0].lock()).arg(&holder[..]).arg(of.lease_ms);
         };
+
         match of.scripts.run(&of.redis, Script::Lock, 1, arguments).await?.pop() {
             Some(Ok(Value::Int(0))) => {}
             Some(Ok(Value::Int(for_ms))) => {
@@ -113,16 +125,18 @@ impl<'a> Lock<'a> {
             Some(Err(error)) => return Err(error),
             _ => return Err(of.unlike(OP)),
         }
+
         self.renew_at = Instant::now() + Duration::from_millis(of.lease_ms.into()) / 3;
         Ok(())
     }
 
-    /// Renews the lock when it is due. If a server does not answer, the rebuild continues: another rebuild that takes
-    /// over changes the heads, which this one detects.
+    /// Renews the lock when it is due. If a server does not answer, the rebuild continues: another rebuild
+    /// that takes over changes the heads, which this one detects.
     async fn renew(&mut self) -> Result<()> {
         if Instant::now() < self.renew_at {
             return Ok(());
         }
+
         match self.hold().await {
             Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
             Err(_) => {
@@ -144,26 +158,35 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Runs `script` like [`Hashes::run`](super::script::Hashes::run). While a slot moves, a cluster refuses scripts
-    /// that name a missing key; they are repeated until the slot has moved.
+    /// Runs `script` like [`Hashes::run`](super::script::Hashes::run). While a slot moves, a cluster refuses
+    /// scripts that name a missing key; they are repeated until the slot has moved.
     async fn run(
         &mut self,
         script: Script,
         count: usize,
         fill: impl Fn(usize, &mut Cmd) + Send + Sync,
     ) -> Result<Vec<Result<Value>>> {
-        let (of, until) = (self.of, Instant::now() + MOVE.0);
-        let mut results = self.during(of.scripts.run(&of.redis, script, count, &fill)).await??;
+        let of = self.of;
+        let until = Instant::now() + MOVE.0;
+        let mut results = self
+            .during(of.scripts.run(&of.redis, script, count, &fill))
+            .await??;
+
         loop {
             let is_refused =
                 |number: &usize| matches!(&results[*number], Err(error) if is_slot_moving(error));
+
             let refused: Vec<_> = (0..count).filter(is_refused).collect();
             if refused.is_empty() || Instant::now() >= until {
                 return Ok(results);
             }
+
             self.during(sleep(MOVE.1)).await?;
             let fill = |place: usize, command: &mut Cmd| fill(refused[place], command);
-            let again = self.during(of.scripts.run(&of.redis, script, refused.len(), fill)).await??;
+            let again = self
+                .during(of.scripts.run(&of.redis, script, refused.len(), fill))
+                .await??;
+
             for (number, result) in refused.iter().zip(again) {
                 results[*number] = result;
             }
@@ -174,16 +197,30 @@ impl<'a> Lock<'a> {
     fn end(&self) -> Batch {
         let of = self.of;
         let mut batch = Batch::with_capacity(1 + of.names.len());
+
         let cached = of.cached.load();
         for (names, cached) in of.names.iter().zip(cached.iter()) {
             let Some(table) = self.building else { break };
-            // The head differs if the segment was not started, was finished, or was taken over by another rebuild.
+            // The head differs if the segment was not started, was finished, or was taken over by another
+            // rebuild.
             let head = of.next_head(cached.as_deref(), table);
+
             batch.push(&by_text(Script::Abandon, |command| {
-                command.arg(&names.head).arg(names.building(&table)).arg(&names.filled);
-                command.arg(head.encode()).arg(Head { building: None, ..head }.encode());
+                command
+                    .arg(&names.head)
+                    .arg(names.building(&table))
+                    .arg(&names.filled);
+
+                command.arg(head.encode()).arg(
+                    Head {
+                        building: None,
+                        ..head
+                    }
+                    .encode(),
+                );
             }));
         }
+
         batch.push(&by_text(Script::Unlock, |command| {
             command.arg(of.names[0].lock()).arg(&self.holder[..]);
         }));
@@ -204,9 +241,11 @@ impl Drop for Lock<'_> {
         if self.is_over {
             return;
         }
+
         let (Ok(runtime), Ok(connection)) = (Handle::try_current(), self.of.redis.connection()) else {
             return;
         };
+
         let batch = self.end();
         runtime.spawn(async move { connection.send(OP, &batch).await });
     }
@@ -218,9 +257,11 @@ impl HostedBloom {
         if self.rebuilds.swap(true, Ordering::AcqRel) {
             return Err(self.lost_to_another("another rebuild runs".to_owned()));
         }
+
         let only = RebuildGuard(&self.rebuilds);
         let mut lock = Lock::new(self);
         lock.hold().await?;
+
         let built = self.build_locked(plan, scan, &mut lock).await;
         lock.release().await;
         drop(only);
@@ -230,8 +271,12 @@ impl HostedBloom {
     async fn build_locked(&self, plan: Plan, scan: &mut dyn Scan, lock: &mut Lock<'_>) -> Result<Rebuilt> {
         self.read_heads(OP).await?;
         let cached = self.cached.load_full();
-        let last = cached.iter().flatten().flat_map(|cached| [cached.head.serving, cached.head.building]);
+        let last = cached
+            .iter()
+            .flatten()
+            .flat_map(|cached| [cached.head.serving, cached.head.building]);
         let epoch = last.flatten().map(|table| table.epoch).max().unwrap_or(0) + 1;
+
         let total_bits = plan.table_bits(crate::Kind::Blocked)?;
         let Some(table) = Table::new(plan, total_bits, self.settings.segments, epoch, self.token()) else {
             let message = format!(
@@ -240,6 +285,7 @@ impl HostedBloom {
             );
             return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), OP, message));
         };
+
         let mut bits = SegmentBits::new(table, self.settings.segments)?;
         lock.building = Some(table);
         let built = self.fill_and_swap(&mut bits, scan, lock).await?;
@@ -254,58 +300,77 @@ impl HostedBloom {
         lock: &mut Lock<'_>,
     ) -> Result<Rebuilt> {
         let (segments, carried) = self.open(bits, lock).await?;
-        let (mut batch, mut scanned) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+
+        let mut scanned = 0;
         loop {
             lock.renew().await?;
             batch.clear();
             let more = lock.during(scan.next(&mut batch)).await??;
             scanned += batch.len() as u64;
             batch.iter().for_each(|hash| bits.set(self.segment(*hash), *hash));
+
             if !more {
                 break;
             }
         }
+
         let pieces: Vec<_> = (0..self.settings.segments)
             .flat_map(|segment| bits.pieces(segment).map(move |piece| (segment, piece)))
             .collect();
+
         for pieces in pieces.chunks(TOGETHER) {
             lock.renew().await?;
             self.send(bits, &segments, pieces, lock).await?;
         }
+
         lock.renew().await?;
         self.swap(bits, &segments, lock).await?;
         Ok(Rebuilt::new(bits.table.epoch, scanned, carried))
     }
 
-    /// Creates the new table of each segment, and carries over the recently announced keys. From then on, announcements
-    /// add their keys to the new table as well.
+    /// Creates the new table of each segment, and carries over the recently announced keys. From then on,
+    /// announcements add their keys to the new table as well.
     ///
     /// Returns the current head of each segment, and the number of carried keys.
     async fn open(&self, bits: &mut SegmentBits, lock: &mut Lock<'_>) -> Result<(Vec<Arc<CachedHead>>, u64)> {
         let mut pending: Vec<u16> = (0..self.settings.segments).collect();
         let mut opened = vec![None; pending.len()];
+
         let mut carried = Vec::new();
         for _ in 0..ROUNDS {
             let all = self.cached.load_full();
             let with = |segment: u16| self.next_head(all[usize::from(segment)].as_deref(), bits.table);
+
             let fill = |number: usize, command: &mut Cmd| {
                 let names = &self.names[usize::from(pending[number])];
                 let cached = all[usize::from(pending[number])].as_deref();
                 let stale = cached.and_then(|cached| cached.building.as_ref());
-                command.arg(&names.head).arg(stale.map_or(&names.head, |(_, name)| name));
-                command.arg(names.building(&bits.table)).arg(&names.recent[0]).arg(&names.recent[1]);
+                command
+                    .arg(&names.head)
+                    .arg(stale.map_or(&names.head, |(_, name)| name));
+                command
+                    .arg(names.building(&bits.table))
+                    .arg(&names.recent[0])
+                    .arg(&names.recent[1]);
                 command.arg(&names.filled);
                 command.arg(cached.map_or(&[][..], |cached| &cached.bytes));
-                command.arg(with(pending[number]).encode()).arg(bits.table.bytes());
+                command
+                    .arg(with(pending[number]).encode())
+                    .arg(bits.table.bytes());
             };
+
             let results = lock.run(Script::Open, pending.len(), fill).await?;
             let mut again = Vec::new();
             for (&segment, result) in pending.iter().zip(results) {
                 match result? {
                     Value::Array(windows) => {
                         opened[usize::from(segment)] = Some(self.install(segment, with(segment)));
+
                         for window in windows {
-                            let Value::BulkString(window) = window else { return Err(self.unlike(OP)) };
+                            let Value::BulkString(window) = window else {
+                                return Err(self.unlike(OP));
+                            };
                             // The first eight bytes are the mark of the window.
                             let hashes = window.as_chunks().0.iter().skip(1);
                             carried.extend(hashes.map(|hash| (segment, u64::from_be_bytes(*hash))));
@@ -318,14 +383,19 @@ impl HostedBloom {
                     _ => return Err(self.unlike(OP)),
                 }
             }
+
             pending = again;
+
             if pending.is_empty() {
                 carried.sort_unstable();
                 carried.dedup();
-                carried.iter().for_each(|(segment, hash)| bits.set(*segment, *hash));
+                carried
+                    .iter()
+                    .for_each(|(segment, hash)| bits.set(*segment, *hash));
                 return Ok((opened.into_iter().flatten().collect(), carried.len() as u64));
             }
         }
+
         Err(self.lost_to_another("the heads change as fast as they are read".to_owned()))
     }
 
@@ -342,27 +412,56 @@ impl HostedBloom {
             let words = &bits.words[piece.clone()];
             command.arg(&names.head).arg(names.building(&bits.table));
             command.arg(&names.scratch).arg(&names.filled);
-            command.arg(&all[usize::from(*segment)].bytes[..]).arg(bits.table.bytes());
+            command
+                .arg(&all[usize::from(*segment)].bytes[..])
+                .arg(bits.table.bytes());
+
             let first = piece.start - usize::from(*segment) * bits.words_of_segment();
             command.arg(first * 8);
-            command.arg(words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<u8>>());
+
+            command.arg(
+                words
+                    .iter()
+                    .flat_map(|word| word.to_le_bytes())
+                    .collect::<Vec<u8>>(),
+            );
+
             command.arg(first / PIECE);
         };
+
         let results = lock.run(Script::Fill, pieces.len(), fill).await?;
-        results.into_iter().try_for_each(|result| self.went_well(&result?))
+        results
+            .into_iter()
+            .try_for_each(|result| self.went_well(&result?))
     }
 
     async fn swap(&self, bits: &SegmentBits, all: &[Arc<CachedHead>], lock: &mut Lock<'_>) -> Result<()> {
         let table = bits.table;
-        let next = |segment: usize| Head { serving: Some(table), building: None, ..all[segment].head };
+        let next = |segment: usize| Head {
+            serving: Some(table),
+            building: None,
+            ..all[segment].head
+        };
+
         let fill = |segment: usize, command: &mut Cmd| {
-            let (names, cached) = (&self.names[segment], &all[segment]);
+            let names = &self.names[segment];
+            let cached = &all[segment];
             let old = cached.serving.as_ref().map_or(&names.head, |(_, name)| name);
-            command.arg(&names.head).arg(old).arg(names.building(&table)).arg(names.serving(&table));
+
+            command
+                .arg(&names.head)
+                .arg(old)
+                .arg(names.building(&table))
+                .arg(names.serving(&table));
+
             command.arg(&names.filled);
-            command.arg(&cached.bytes[..]).arg(next(segment).encode()).arg(table.bytes());
+            command
+                .arg(&cached.bytes[..])
+                .arg(next(segment).encode())
+                .arg(table.bytes());
             command.arg(bits.pieces(segment as u16).count());
         };
+
         let results = lock.run(Script::Swap, all.len(), fill).await?;
         let mut swapped = Ok(());
         for (segment, result) in (0..).zip(results) {
@@ -371,13 +470,17 @@ impl HostedBloom {
                 Err(error) => swapped = Err(error),
             }
         }
+
         swapped
     }
 
     /// Returns the head of a segment while `table` is being built.
     fn next_head(&self, cached: Option<&CachedHead>, table: Table) -> Head {
         let head = cached.map_or(self.empty.head, |cached| cached.head);
-        Head { building: Some(table), ..head }
+        Head {
+            building: Some(table),
+            ..head
+        }
     }
 
     fn install(&self, segment: u16, head: Head) -> Arc<CachedHead> {

@@ -26,8 +26,15 @@ pub(super) enum Script {
 }
 
 impl Script {
-    const ALL: [Self; 7] =
-        [Self::Announce, Self::Open, Self::Fill, Self::Swap, Self::Abandon, Self::Lock, Self::Unlock];
+    const ALL: [Self; 7] = [
+        Self::Announce,
+        Self::Open,
+        Self::Fill,
+        Self::Swap,
+        Self::Abandon,
+        Self::Lock,
+        Self::Unlock,
+    ];
 
     const fn text(self) -> &'static str {
         match self {
@@ -71,13 +78,16 @@ impl Hashes {
 
     fn by_hash(&self, script: Script, fill: impl FnOnce(&mut Cmd)) -> Cmd {
         let mut command = Cmd::new();
-        command.arg("EVALSHA").arg(&self.0[script as usize]).arg(script.keys());
+        command
+            .arg("EVALSHA")
+            .arg(&self.0[script as usize])
+            .arg(script.keys());
         fill(&mut command);
         command
     }
 
-    /// Runs `script` once for each number below `count`, with the keys and arguments that `fill` adds. This takes one
-    /// round trip for each server. Returns the results in order.
+    /// Runs `script` once for each number below `count`, with the keys and arguments that `fill` adds. This
+    /// takes one round trip for each server. Returns the results in order.
     pub(super) async fn run(
         &self,
         redis: &Redis,
@@ -90,20 +100,29 @@ impl Hashes {
         for number in 0..count {
             batch.push(&self.by_hash(script, |command| fill(number, command)));
         }
+
         let replies = connection.send(script.op(), &batch).await;
-        let mut results: Vec<_> = replies.into_iter().map(|reply| reply.map(Reply::into_value)).collect();
+        let mut results: Vec<_> = replies
+            .into_iter()
+            .map(|reply| reply.map(Reply::into_value))
+            .collect();
         let is_unknown = |result: &Result<Value>| matches!(result, Err(error) if is_unknown_script(error));
-        let unknown: Vec<_> = (0..count).filter(|number| is_unknown(&results[*number])).collect();
+        let unknown: Vec<_> = (0..count)
+            .filter(|number| is_unknown(&results[*number]))
+            .collect();
+
         if !unknown.is_empty() {
             let mut batch = Batch::with_capacity(unknown.len());
             for number in &unknown {
                 batch.push(&by_text(script, |command| fill(*number, command)));
             }
+
             let replies = connection.send(script.op(), &batch).await;
             for (number, reply) in unknown.into_iter().zip(replies) {
                 results[number] = reply.map(Reply::into_value);
             }
         }
+
         Ok(results)
     }
 
@@ -115,7 +134,10 @@ impl Hashes {
         wait: Wait,
         fill: impl Fn(&mut Cmd) + Send + Sync,
     ) -> Result<Acknowledged> {
-        match redis.durable(script.op(), &self.by_hash(script, &fill), wait).await {
+        match redis
+            .durable(script.op(), &self.by_hash(script, &fill), wait)
+            .await
+        {
             Err(error) if is_unknown_script(&error) => {
                 redis.durable(script.op(), &by_text(script, &fill), wait).await
             }

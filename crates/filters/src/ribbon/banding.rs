@@ -6,8 +6,8 @@ use super::{
     partition::SortedEquations,
 };
 
-/// The rows for the slots of a segment. The low 32 bits are the coefficients, starting at the slot, with the first one
-/// set. The bits above them are the sum. 0 means that there is no row.
+/// The rows for the slots of a segment. The low 32 bits are the coefficients, starting at the slot, with the
+/// first one set. The bits above them are the sum. 0 means that there is no row.
 #[derive(Debug, Default)]
 pub(super) struct Band {
     rows: Vec<u64>,
@@ -18,11 +18,12 @@ pub(super) struct Band {
 }
 
 impl Band {
-    /// Adds the equations of `sorted` to as many groups as `bumped` has elements. If an equation contradicts the
-    /// others, the equations of its group up to that offset are moved to `left_out`, and `bumped` records the offset.
+    /// Adds the equations of `sorted` to as many groups as `bumped` has elements. If an equation contradicts
+    /// the others, the equations of its group up to that offset are moved to `left_out`, and `bumped` records
+    /// the offset.
     ///
-    /// Groups are processed from left to right, but the slots of a group from right to left. The equations left out
-    /// thus start at the first slots of a group, which those of the previous group have filled.
+    /// Groups are processed from left to right, but the slots of a group from right to left. The equations
+    /// left out thus start at the first slots of a group, which those of the previous group have filled.
     ///
     /// Rows may lie in all `slots`. `behind` is the solution of the block after them.
     pub(super) fn fill<const BITS: usize>(
@@ -35,6 +36,7 @@ impl Band {
     ) {
         self.rows.clear();
         self.rows.resize(slots, 0);
+
         for (group, bumped) in bumped.iter_mut().enumerate() {
             let first = group * GROUP;
             for slot in (first..first + GROUP).rev() {
@@ -50,9 +52,13 @@ impl Band {
     /// Adds all equations that start at `slot`, or none if one of them contradicts the others.
     fn add<const BITS: usize>(&mut self, equations: &[u64], slot: usize, behind: &[u32; BITS]) -> bool {
         self.added.clear();
-        let (mut redundant, room) = (0, self.rows.len() - slot);
+        let mut redundant = 0;
+        let room = self.rows.len() - slot;
+
         for mixed in equations {
-            let (mut slot, mut row) = (slot, coefficients(*mixed));
+            let mut slot = slot;
+            let mut row = coefficients(*mixed);
+
             let mut sums = pack::<BITS>(sum::<BITS>(*mixed));
             if room < WIDTH {
                 let mut blocks = [[0; BITS]; 2];
@@ -60,6 +66,7 @@ impl Band {
                 sums ^= pack::<BITS>(dot::<BITS>(blocks.as_flattened(), row >> room, 0));
                 row &= (1 << room) - 1;
             }
+
             let mut row = sums << 32 | u64::from(row);
             while let Some(other) = self.rows.get(slot).filter(|row| **row != 0) {
                 row ^= other;
@@ -67,9 +74,11 @@ impl Band {
                 if zeros == 32 {
                     break;
                 }
+
                 row = row >> 32 << 32 | u64::from(row as u32 >> zeros);
                 slot += zeros as usize;
             }
+
             if row as u32 != 0 {
                 self.rows[slot] = row;
                 self.added.push(slot);
@@ -82,12 +91,13 @@ impl Band {
                 return false;
             }
         }
+
         self.redundant += redundant;
         true
     }
 
-    /// Solves the rows from right to left, and writes the solution of each block to `columns`, with one word for each
-    /// bit of a sum. `behind` is the solution of the block after the segment.
+    /// Solves the rows from right to left, and writes the solution of each block to `columns`, with one word
+    /// for each bit of a sum. `behind` is the solution of the block after the segment.
     pub(super) fn solve<const BITS: usize>(&self, behind: &[u32; BITS], columns: &mut [[u32; BITS]]) {
         let mut window = *behind;
         for (columns, rows) in columns.iter_mut().zip(self.rows.as_chunks::<WIDTH>().0).rev() {
@@ -98,6 +108,7 @@ impl Band {
                     *window |= sum & 1;
                 }
             }
+
             *columns = window;
         }
     }
@@ -106,5 +117,7 @@ impl Band {
 /// Packs the bits of all columns, in order.
 #[inline]
 fn pack<const BITS: usize>(spread: [u64; 2]) -> u64 {
-    (0..BITS).fold(0, |packed, column| packed | u64::from(bit(spread, column)) << column)
+    (0..BITS).fold(0, |packed, column| {
+        packed | u64::from(bit(spread, column)) << column
+    })
 }

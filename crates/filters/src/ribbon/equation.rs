@@ -5,9 +5,9 @@ pub(super) const WIDTH: usize = 32;
 /// The number of slots in a group, whose equations are bumped together.
 pub(super) const GROUP: usize = 64;
 
-/// Returns the bits from which an equation is derived. This is a finaliser with full avalanche: that of `MurmurHash3`,
-/// with the constants of Stafford's mix 13. Starts, coefficients and sums are therefore independent of weaknesses of
-/// the incoming hashes, and of other values derived from them.
+/// Returns the bits from which an equation is derived. This is a finaliser with full avalanche: that of
+/// `MurmurHash3`, with the constants of Stafford's mix 13. Starts, coefficients and sums are therefore
+/// independent of weaknesses of the incoming hashes, and of other values derived from them.
 #[inline]
 pub(super) const fn mix(hash: u64, seed: u64) -> u64 {
     let mut mixed = hash.wrapping_add(seed);
@@ -22,8 +22,8 @@ pub(super) const fn next(mixed: u64) -> u64 {
     mix(mixed, 0x9E37_79B9_7F4A_7C15)
 }
 
-/// Returns the slot at which the equation starts, below `starts`. It depends on the high bits, so equations sorted by
-/// `mixed` are also sorted by start.
+/// Returns the slot at which the equation starts, below `starts`. It depends on the high bits, so equations
+/// sorted by `mixed` are also sorted by start.
 #[inline]
 pub(super) const fn start(mixed: u64, starts: u64) -> u64 {
     crate::bloom::reduce(mixed, starts)
@@ -42,11 +42,13 @@ pub(super) type Spread = [u64; 2];
 pub(super) const LANES: [u32; 8] = [0, 2, 4, 6, 1, 3, 5, 7];
 
 const fn mask(columns: usize) -> u64 {
-    let (mut mask, mut column) = (0, 0);
+    let mut mask = 0;
+    let mut column = 0;
     while column < columns && column < 8 {
         mask |= 1 << (8 * LANES[column]);
         column += 1;
     }
+
     mask
 }
 

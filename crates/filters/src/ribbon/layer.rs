@@ -9,8 +9,8 @@ use super::{
 };
 use crate::bytes;
 
-/// For each block of 32 slots, the solution has one word for each bit of a sum, so that a key reads two neighbouring
-/// blocks. For each group, `bumped` is the offset below which keys are in the next layer.
+/// For each block of 32 slots, the solution has one word for each bit of a sum, so that a key reads two
+/// neighbouring blocks. For each group, `bumped` is the offset below which keys are in the next layer.
 #[derive(Debug)]
 pub(super) struct Layer {
     starts: u64,
@@ -72,30 +72,48 @@ impl Layer {
         let mut columns: Box<[u32]> = bytes::zeros(blocks * BITS as u64)?;
         let mut bumped: Box<[u8]> = bytes::zeros(groups)?;
         let segments = Segments::new(hashes, starts, mix)?;
-        let (mut sorted, mut band, mut left_out) = (SortedEquations::default(), Band::default(), Vec::new());
+        let mut sorted = SortedEquations::default();
+        let mut band = Band::default();
+        let mut left_out = Vec::new();
+
         let table = columns.as_chunks_mut::<BITS>().0;
-        // Go from right to left: the last equations of a segment depend on slots of the next one, which must be solved
-        // first.
+        // Go from right to left: the last equations of a segment depend on slots of the next one, which must
+        // be solved first.
         for segment in (0..segments.len()).rev() {
             segments.sort(segment, &mut sorted);
             let groups = segments.groups(segment);
-            let (first, end) = (groups.start * (GROUP / WIDTH), groups.end * (GROUP / WIDTH));
+            let first = groups.start * (GROUP / WIDTH);
+            let end = groups.end * (GROUP / WIDTH);
+
             // After the last segment, there is one block in which no equation starts.
             let is_last = segment + 1 == segments.len();
             let behind = if is_last { [0; BITS] } else { table[end] };
             let solution = &mut table[first..end + usize::from(is_last)];
-            band.fill(&sorted, solution.len() * WIDTH, &behind, &mut bumped[groups], &mut left_out);
+
+            band.fill(
+                &sorted,
+                solution.len() * WIDTH,
+                &behind,
+                &mut bumped[groups],
+                &mut left_out,
+            );
+
             band.solve(&behind, solution);
         }
+
         Ok(BuiltLayer {
-            layer: Self { starts, columns, bumped },
+            layer: Self {
+                starts,
+                columns,
+                bumped,
+            },
             bumped: left_out,
             redundant: band.redundant,
         })
     }
 
-    /// Avoids branches that depend on the columns, so that the processor can already work on the next key. `holds` is
-    /// [`parity::holds`](super::parity::holds) or another function that does the same.
+    /// Avoids branches that depend on the columns, so that the processor can already work on the next key.
+    /// `holds` is [`parity::holds`](super::parity::holds) or another function that does the same.
     #[inline(always)]
     pub(super) fn find<const BITS: usize>(
         &self,
@@ -106,11 +124,19 @@ impl Layer {
         if start % GROUP < self.bumped[start / GROUP].into() {
             return LayerAnswer::Bumped;
         }
-        let (block, offset) = (start / WIDTH, start % WIDTH);
+
+        let block = start / WIDTH;
+        let offset = start % WIDTH;
         let columns = &self.columns[block * BITS..][..2 * BITS];
         let row = coefficients(mixed);
-        let (near, far) = (row << offset, row >> 1 >> (WIDTH - 1 - offset));
-        if holds(columns, near, far, mixed) { LayerAnswer::Yes } else { LayerAnswer::No }
+        let near = row << offset;
+
+        let far = row >> 1 >> (WIDTH - 1 - offset);
+        if holds(columns, near, far, mixed) {
+            LayerAnswer::Yes
+        } else {
+            LayerAnswer::No
+        }
     }
 
     /// Prefetches the data that [`find`](Self::find) will read. Returns a value that depends on it.
@@ -147,9 +173,15 @@ impl Layer {
     pub(super) fn read(bytes: &[u8], groups: u64) -> Option<Self> {
         let (columns, bumped) =
             bytes.split_at_checked(bytes.len().checked_sub(usize::try_from(groups).ok()?)?)?;
+
         Some(Self {
             starts: groups.checked_mul(GROUP as u64)?,
-            columns: columns.as_chunks::<4>().0.iter().map(|column| u32::from_le_bytes(*column)).collect(),
+            columns: columns
+                .as_chunks::<4>()
+                .0
+                .iter()
+                .map(|column| u32::from_le_bytes(*column))
+                .collect(),
             bumped: bumped.into(),
         })
     }

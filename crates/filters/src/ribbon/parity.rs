@@ -1,7 +1,8 @@
 //! Multiplies the coefficients of an equation by columns of the solution.
 //!
-//! The result for a column is the parity of the bits that the coefficients select. It is computed by an exclusive or of
-//! the two halves of a word, repeatedly and for several columns at once. This does not depend on a population count instruction.
+//! The result for a column is the parity of the bits that the coefficients select. It is computed by an
+//! exclusive or of the two halves of a word, repeatedly and for several columns at once. This does not depend
+//! on a population count instruction.
 
 use super::equation::{Spread, masks, sum};
 
@@ -11,29 +12,41 @@ pub(super) fn holds<const BITS: usize>(columns: &[u32], near: u32, far: u32, mix
     dot::<BITS>(columns, near, far) == sum::<BITS>(mixed)
 }
 
-/// Returns the parity for each column. `columns` holds two neighbouring blocks; `near` selects bits from the first one,
-/// and `far` from the second one.
+/// Returns the parity for each column. `columns` holds two neighbouring blocks; `near` selects bits from the
+/// first one, and `far` from the second one.
 #[inline(always)]
 pub(super) fn dot<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
     #[cfg(target_arch = "x86_64")]
     if BITS >= 4 {
-        #[expect(unsafe_code, reason = "vectors have no other interface, and halve what an answer takes")]
+        #[expect(
+            unsafe_code,
+            reason = "vectors have no other interface, and halve what an answer takes"
+        )]
         // SAFETY: SSE2 is part of x86-64. The function is otherwise safe, and uses no pointers.
         return unsafe { vector::dot::<BITS>(columns, near, far) };
     }
+
     scalar::<BITS>(columns, near, far)
 }
 
 #[inline(always)]
 fn scalar<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
-    /// XORs the two halves of each field. Stores the results for `low` in the lower halves, and those for `high` in the
-    /// upper halves.
+    /// XORs the two halves of each field. Stores the results for `low` in the lower halves, and those for
+    /// `high` in the upper halves.
     const fn halve(low: u64, high: u64, half: u32, lower: u64) -> u64 {
         let swapped = (low >> half ^ high) & lower;
         low ^ high ^ swapped ^ swapped << half
     }
+
     let (first, second) = columns.split_at(BITS);
-    let one = |at: usize| if at < BITS { u64::from(first[at] & near ^ second[at] & far) } else { 0 };
+    let one = |at: usize| {
+        if at < BITS {
+            u64::from(first[at] & near ^ second[at] & far)
+        } else {
+            0
+        }
+    };
+
     let two = |at: usize| one(at) | one(at + 2) << 32;
     let mut found = masks::<BITS>();
     for (index, found) in found.iter_mut().enumerate() {
@@ -44,6 +57,7 @@ fn scalar<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
         eight ^= eight >> 1;
         *found &= eight;
     }
+
     found
 }
 
@@ -66,6 +80,7 @@ mod vector {
         let (Some(columns), missing) = (columns[at..].first_chunk::<4>(), from - at) else {
             return _mm_setzero_si128();
         };
+
         let four = bytemuck::cast(*columns);
         match missing {
             0 => four,
@@ -83,21 +98,27 @@ mod vector {
             if at >= BITS {
                 return _mm_setzero_si128();
             }
-            let (near, far) =
-                (_mm_and_si128(four(columns, at), near), _mm_and_si128(four(columns, BITS + at), far));
+            let near = _mm_and_si128(four(columns, at), near);
+            let far = _mm_and_si128(four(columns, BITS + at), far);
             _mm_xor_si128(near, far)
         };
-        // As in the scalar code, the results for the first four columns go to the lower halves, and the others to the
-        // upper halves.
-        let (low, high) = (masked(from), masked(from + 4));
+
+        // As in the scalar code, the results for the first four columns go to the lower halves, and the
+        // others to the upper halves.
+        let low = masked(from);
+        let high = masked(from + 4);
         let lower = _mm_set1_epi32(0xFFFF);
         let swapped = _mm_and_si128(_mm_xor_si128(_mm_srli_epi32::<16>(low), high), lower);
-        let mut eight =
-            _mm_xor_si128(_mm_xor_si128(low, high), _mm_xor_si128(swapped, _mm_slli_epi32::<16>(swapped)));
+        let mut eight = _mm_xor_si128(
+            _mm_xor_si128(low, high),
+            _mm_xor_si128(swapped, _mm_slli_epi32::<16>(swapped)),
+        );
+
         eight = _mm_xor_si128(eight, _mm_srli_epi16::<8>(eight));
         eight = _mm_xor_si128(eight, _mm_srli_epi16::<4>(eight));
         eight = _mm_xor_si128(eight, _mm_srli_epi16::<2>(eight));
         eight = _mm_xor_si128(eight, _mm_srli_epi16::<1>(eight));
+
         let bits = _mm_and_si128(eight, _mm_set1_epi16(1));
         _mm_cvtsi128_si64(_mm_packus_epi16(bits, bits)) as u64
     }
@@ -106,9 +127,16 @@ mod vector {
     #[target_feature(enable = "sse2")]
     pub(super) fn dot<const BITS: usize>(columns: &[u32], near: u32, far: u32) -> Spread {
         let columns = &columns[..2 * BITS];
-        let (near, far) = (_mm_set1_epi32(near as i32), _mm_set1_epi32(far as i32));
+        let near = _mm_set1_epi32(near as i32);
+        let far = _mm_set1_epi32(far as i32);
         let masks = masks::<BITS>();
-        let second = if BITS > 8 { eight::<BITS>(columns, 8, near, far) & masks[1] } else { 0 };
+
+        let second = if BITS > 8 {
+            eight::<BITS>(columns, 8, near, far) & masks[1]
+        } else {
+            0
+        };
+
         [eight::<BITS>(columns, 0, near, far) & masks[0], second]
     }
 }
@@ -125,21 +153,25 @@ pub(super) mod wide {
 
     /// For each number of four bits, whether its ones are odd, as the highest bit of a byte.
     const IS_ODD: [u8; 32] = {
-        let (mut odd, mut number) = ([0; 32], 0);
+        let mut odd = [0; 32];
+        let mut number = 0;
         while number < 32u8 {
             odd[number as usize] = ((number & 15).count_ones() as u8 & 1) << 7;
             number += 1;
         }
+
         odd
     };
 
     /// The byte of [`sums`] for each byte of a column. The highest bit selects none.
     const SUM: [u8; 32] = {
-        let (mut bytes, mut column) = ([0x80; 32], 0);
+        let mut bytes = [0x80; 32];
+        let mut column = 0;
         while column < 8 {
             bytes[4 * column] = LANES[column] as u8;
             column += 1;
         }
+
         bytes
     };
 
@@ -155,6 +187,7 @@ pub(super) mod wide {
         if BITS > 8 {
             return super::holds::<BITS>(columns, near, far, mixed);
         }
+
         let exists = bytemuck::cast(const { exists(BITS) });
         let half = |columns: &[u32], selected: u32| {
             assert!(columns.len() >= BITS);
@@ -163,24 +196,31 @@ pub(super) mod wide {
             let columns = unsafe { _mm256_maskload_epi32(columns.as_ptr().cast(), exists) };
             _mm256_and_si256(columns, _mm256_set1_epi32(selected as i32))
         };
+
         let selected = _mm256_xor_si256(half(&columns[..BITS], near), half(&columns[BITS..], far));
         // With the bit of the sum, the number of ones is even in every column whose equation holds.
         let sum = _mm256_shuffle_epi8(_mm256_set1_epi64x(sums(mixed) as i64), bytemuck::cast(SUM));
         let one: __m256i = _mm256_and_si256(_mm256_set1_epi32(1), exists);
         let ones = _mm256_xor_si256(selected, _mm256_and_si256(sum, one));
         let ones = _mm256_xor_si256(ones, _mm256_srli_epi16::<4>(ones));
-        let odd = _mm256_shuffle_epi8(bytemuck::cast(IS_ODD), _mm256_and_si256(ones, _mm256_set1_epi8(15)));
+        let odd = _mm256_shuffle_epi8(
+            bytemuck::cast(IS_ODD),
+            _mm256_and_si256(ones, _mm256_set1_epi8(15)),
+        );
+
         let bytes = _mm256_movemask_epi8(odd) as u32;
         let halves = bytes ^ bytes >> 2;
         (halves ^ halves >> 1) & 0x1111_1111 == 0
     }
 
     const fn exists(columns: usize) -> [i32; 8] {
-        let (mut mask, mut column) = ([0; 8], 0);
+        let mut mask = [0; 8];
+        let mut column = 0;
         while column < columns && column < 8 {
             mask[column] = -1;
             column += 1;
         }
+
         mask
     }
 }
@@ -194,14 +234,23 @@ mod tests {
 
     fn check<const BITS: usize>() {
         for seed in 0..200 {
-            let columns: Vec<u32> = (0..2 * BITS).map(|column| mix(seed, column as u64) as u32).collect();
-            let (near, far) = (mix(seed, 100) as u32, mix(seed, 101) as u32);
+            let columns: Vec<u32> = (0..2 * BITS)
+                .map(|column| mix(seed, column as u64) as u32)
+                .collect();
+            let near = mix(seed, 100) as u32;
+            let far = mix(seed, 101) as u32;
             let found = dot::<BITS>(&columns, near, far);
             assert_eq!(found, scalar::<BITS>(&columns, near, far), "{BITS}");
+
             for column in 0..BITS {
                 let selected = columns[column] & near ^ columns[BITS + column] & far;
-                assert_eq!(bit(found, column), selected.count_ones() & 1, "{column} of {BITS}");
+                assert_eq!(
+                    bit(found, column),
+                    selected.count_ones() & 1,
+                    "{column} of {BITS}"
+                );
             }
+
             #[cfg(all(target_arch = "x86_64", not(miri)))]
             if std::arch::is_x86_feature_detected!("avx2") {
                 for mixed in (0..200).map(|key| mix(seed, key << 7)) {

@@ -7,7 +7,8 @@ use backends::Result;
 use super::equation::{GROUP, start};
 use crate::bytes;
 
-/// The size of a segment. Solving takes about 30 bytes per slot, so the working memory of a segment fits in a cache.
+/// The size of a segment. Solving takes about 30 bytes per slot, so the working memory of a segment fits in a
+/// cache.
 const SEGMENT_BITS: u32 = 14;
 /// With more segments, distributing the equations would miss the cache and the TLB for each of them.
 const MAX_SEGMENTS: u64 = 2_048;
@@ -26,14 +27,17 @@ impl Segments {
     pub(crate) fn new(hashes: &[u64], starts: u64, mix: impl Fn(u64) -> u64) -> Result<Self> {
         let bits = SEGMENT_BITS.max(starts.div_ceil(MAX_SEGMENTS).next_power_of_two().ilog2());
         let segment = |mixed| (start(mixed, starts) >> bits) as usize;
+
         let mut ends = vec![0; (starts.div_ceil(1 << bits)) as usize];
         for hash in hashes {
             ends[segment(mix(*hash))] += 1;
         }
+
         let mut begin = 0;
         for end in &mut ends {
             begin += std::mem::replace(end, begin);
         }
+
         let mut sorted = bytes::zeros(hashes.len() as u64)?;
         for hash in hashes {
             let mixed = mix(*hash);
@@ -41,7 +45,13 @@ impl Segments {
             sorted[*at] = mixed;
             *at += 1;
         }
-        Ok(Self { mixed: sorted, ends, bits, starts })
+
+        Ok(Self {
+            mixed: sorted,
+            ends,
+            bits,
+            starts,
+        })
     }
 
     /// Returns the mixed hashes, ordered by segment.
@@ -67,14 +77,17 @@ impl Segments {
         sorted.ends.clear();
         sorted.ends.resize(1 << self.bits, 0);
         sorted.mixed.resize(mixed.len(), 0);
+
         let slot = |mixed| (start(mixed, self.starts) & ((1 << self.bits) - 1)) as usize;
         for mixed in mixed {
             sorted.ends[slot(*mixed)] += 1;
         }
+
         let mut begin = 0;
         for end in &mut sorted.ends {
             begin += std::mem::replace(end, begin);
         }
+
         for mixed in mixed {
             let at = &mut sorted.ends[slot(*mixed)];
             sorted.mixed[*at as usize] = *mixed;

@@ -65,7 +65,11 @@ fn places(hash: u64) -> [Places; 2] {
         let factors = unsafe { vld1q_u32(factors.as_ptr()) };
         let products = vmulq_u32(factors, hash);
         let is_high = vreinterpretq_u32_s32(vshrq_n_s32::<31>(vreinterpretq_s32_u32(products)));
-        (is_high, vreinterpretq_s32_u32(vshrq_n_u32::<27>(vshlq_n_u32::<1>(products))))
+
+        (
+            is_high,
+            vreinterpretq_s32_u32(vshrq_n_u32::<27>(vshlq_n_u32::<1>(products))),
+        )
     })
 }
 
@@ -77,8 +81,8 @@ fn load(line: &Line) -> [uint32x4_t; 4] {
         unsafe_code,
         reason = "vectors have no atomic loads, and eight loads of words take longer than the rest"
     )]
-    // SAFETY: the instructions only read the line. Other threads may set bits of it at the same time; then each bit is
-    // read before or after that, as by atomic loads of the words.
+    // SAFETY: the instructions only read the line. Other threads may set bits of it at the same time; then
+    // each bit is read before or after that, as by atomic loads of the words.
     unsafe {
         asm!(
             "ldp {a:q}, {b:q}, [{line}]",
@@ -91,6 +95,7 @@ fn load(line: &Line) -> [uint32x4_t; 4] {
             options(pure, readonly, nostack, preserves_flags)
         );
     }
+
     [a, b, c, d]
 }
 
@@ -123,21 +128,25 @@ fn has_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
 fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
     let mut new = 0;
     lines.each(hashes, |line, hash| {
-        let (words, places) = (load(line), places(hash));
+        let words = load(line);
+        let places = places(hash);
         new += u64::from(!all(words, places));
+
         let at: *mut u32 = line.0.as_ptr().cast_mut().cast();
         for (quarter, (is_high, bit)) in places.into_iter().enumerate() {
             let bit = vshlq_u32(vdupq_n_u32(1 << 31), vnegq_s32(bit));
             let low = vorrq_u32(words[quarter], vbicq_u32(bit, is_high));
             let high = vorrq_u32(words[quarter + 2], vandq_u32(bit, is_high));
+
             #[expect(unsafe_code, reason = "vectors have no atomic stores")]
-            // SAFETY: a line has 16 numbers of 32 bits, and consists of atomics, which may be written through a shared
-            // reference. The table is borrowed exclusively, so no other thread uses it.
+            // SAFETY: a line has 16 numbers of 32 bits, and consists of atomics, which may be written through
+            // a shared reference. The table is borrowed exclusively, so no other thread uses it.
             unsafe {
                 vst1q_u32(at.add(4 * quarter), low);
                 vst1q_u32(at.add(4 * quarter + 8), high);
             }
         }
     });
+
     new
 }

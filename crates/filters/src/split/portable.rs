@@ -1,8 +1,9 @@
-//! Maps a key to the bits that it sets in its line, and does so without vector instructions. Stored filters depend on
-//! this mapping, so it must never change.
+//! Maps a key to the bits that it sets in its line, and does so without vector instructions. Stored filters
+//! depend on this mapping, so it must never change.
 //!
-//! Lane `i` of a line consists of its 32-bit words `i` and `i + 8`. A product of the low half of the hash, with a factor
-//! for each lane, selects the word by its highest bit, and the bit by the next five; the highest bit of the word is 0.
+//! Lane `i` of a line consists of its 32-bit words `i` and `i + 8`. A product of the low half of the hash,
+//! with a factor for each lane, selects the word by its highest bit, and the bit by the next five; the
+//! highest bit of the word is 0.
 
 use crate::{
     lines::{Line, Lines, WORDS},
@@ -13,8 +14,16 @@ use crate::{
 pub(super) const LANES: usize = 8;
 
 /// The factors of the split-block filters of Parquet.
-pub(super) const FACTORS: [u32; LANES] =
-    [0x47B6_137B, 0x4497_4D91, 0x8824_AD5B, 0xA2B7_289D, 0x7054_95C7, 0x2DF1_424B, 0x9EFC_4947, 0x5C6B_FB31];
+pub(super) const FACTORS: [u32; LANES] = [
+    0x47B6_137B,
+    0x4497_4D91,
+    0x8824_AD5B,
+    0xA2B7_289D,
+    0x7054_95C7,
+    0x2DF1_424B,
+    0x9EFC_4947,
+    0x5C6B_FB31,
+];
 
 /// Calls `each` with the word of 64 bits, and the bit in it, for every lane.
 #[inline(always)]
@@ -29,7 +38,9 @@ pub(super) fn places(hash: u64, mut each: impl FnMut(usize, u64)) {
 
 pub(super) fn has(line: &Line, hash: u64) -> bool {
     let mut missing = 0;
-    places(hash, |word, bit| missing |= bit & !line.0[word].load(Ordering::Relaxed));
+    places(hash, |word, bit| {
+        missing |= bit & !line.0[word].load(Ordering::Relaxed);
+    });
     missing == 0
 }
 
@@ -51,8 +62,10 @@ pub(super) fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
             line.0[word].store(before | bit, Ordering::Relaxed);
             changed |= bit & !before;
         });
+
         new += u64::from(changed != 0);
     });
+
     new
 }
 
@@ -63,7 +76,9 @@ mod tests {
     #[test]
     fn the_rule_stays_as_it_is() {
         let mut set = Vec::new();
-        places(0x0123_4567_89AB_CDEF, |word, bit| set.push(64 * word as u32 + bit.trailing_zeros()));
+        places(0x0123_4567_89AB_CDEF, |word, bit| {
+            set.push(64 * word as u32 + bit.trailing_zeros());
+        });
         assert_eq!(set, [282, 313, 322, 369, 150, 447, 198, 495]);
     }
 }

@@ -36,15 +36,16 @@ impl Vectors {
             unsafe_code,
             reason = "a function with intrinsics cannot be inlined, and its call takes a third of a look-up"
         )]
-        // SAFETY: the processor has AVX2, since `self` exists. The instructions only read memory, as in `load`. All vectors
-        // count as changed, because `vzeroupper` clears their upper halves. Without it, later code for processors without
-        // AVX could be slow.
+        // SAFETY: the processor has AVX2, since `self` exists. The instructions only read memory, as in
+        // `load`. All vectors count as changed, because `vzeroupper` clears their upper halves. Without it,
+        // later code for processors without AVX could be slow.
         unsafe {
             asm!(
                 "vmovd xmm0, {hash:e}",
                 "vpbroadcastd ymm0, xmm0",
                 "vpmulld ymm0, ymm0, [rip + {factors}]",
-                // The highest bit selects the half of the line. The next five select the bit, which moves to the top.
+                // The highest bit selects the half of the line. The next five select the bit, which moves to
+                // the top.
                 "vpaddd ymm1, ymm0, ymm0",
                 "vpsrld ymm1, ymm1, 27",
                 "vmovdqa ymm2, [{line}]",
@@ -62,6 +63,7 @@ impl Vectors {
                 options(pure, readonly, nostack, preserves_flags)
             );
         }
+
         set == 0xFF
     }
 
@@ -89,7 +91,10 @@ impl Vectors {
 #[target_feature(enable = "avx2")]
 fn places(hash: u64) -> (__m256i, __m256i) {
     let products = _mm256_mullo_epi32(bytemuck::cast(ALIGNED.0), _mm256_set1_epi32(hash as i32));
-    (products, _mm256_srli_epi32::<27>(_mm256_slli_epi32::<1>(products)))
+    (
+        products,
+        _mm256_srli_epi32::<27>(_mm256_slli_epi32::<1>(products)),
+    )
 }
 
 /// Returns both halves of a line.
@@ -101,8 +106,9 @@ fn load(line: &Line) -> [__m256i; 2] {
         unsafe_code,
         reason = "vectors have no atomic loads, and eight loads of words take longer than the rest"
     )]
-    // SAFETY: the instructions only read the line, which is aligned as they require. Other threads may set bits of it
-    // at the same time; then each bit is read before or after that, as by atomic loads of the words.
+    // SAFETY: the instructions only read the line, which is aligned as they require. Other threads may set
+    // bits of it at the same time; then each bit is read before or after that, as by atomic loads of the
+    // words.
     unsafe {
         asm!(
             "vmovdqa {low}, [{line}]",
@@ -113,6 +119,7 @@ fn load(line: &Line) -> [__m256i; 2] {
             options(pure, readonly, nostack, preserves_flags)
         );
     }
+
     [low, high]
 }
 
@@ -122,8 +129,8 @@ fn load(line: &Line) -> [__m256i; 2] {
 fn store(line: &Line, [low, high]: [__m256i; 2]) {
     let at: *mut __m256i = line.0.as_ptr().cast_mut().cast();
     #[expect(unsafe_code, reason = "vectors have no atomic stores")]
-    // SAFETY: a line has 64 bytes, is aligned to them, and consists of atomics, which may be written through a shared
-    // reference. The caller has the table to itself.
+    // SAFETY: a line has 64 bytes, is aligned to them, and consists of atomics, which may be written through
+    // a shared reference. The caller has the table to itself.
     unsafe {
         _mm256_store_si256(at, low);
         _mm256_store_si256(at.add(1), high);
@@ -149,7 +156,8 @@ fn has_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
     lines.each(hashes, |line, hash| {
         if let Some(found) = found.next() {
-            let ([low, high], (products, bits)) = (load(line), places(hash));
+            let [low, high] = load(line);
+            let (products, bits) = places(hash);
             *found = all(low, high, products, bits);
         }
     });
@@ -162,8 +170,10 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
         let (products, bits) = places(hash);
         let [low, high] = load(line);
         new += u64::from(!all(low, high, products, bits));
+
         let bits = _mm256_srlv_epi32(_mm256_set1_epi32(i32::MIN), bits);
         let is_high = _mm256_srai_epi32::<31>(products);
+
         store(
             line,
             [
@@ -172,5 +182,6 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
             ],
         );
     });
+
     new
 }

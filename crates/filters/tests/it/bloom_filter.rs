@@ -20,10 +20,14 @@ fn an_encoded_filter_needs_its_seed() {
     let filter = BloomFilter::with_seed(100, 0.01, 42).unwrap();
     filter.insert("ann");
     filter.insert(7);
+
     let bytes = filter.encode();
 
     assert!(BloomFilter::decode(&bytes, 42).unwrap().contains("ann"));
-    assert_eq!(BloomFilter::decode(&bytes, 0).unwrap_err().kind(), ErrorKind::Invalid);
+    assert_eq!(
+        BloomFilter::decode(&bytes, 0).unwrap_err().kind(),
+        ErrorKind::Invalid
+    );
 
     // Stored filters depend on the bytes of keys.
     let keyed = Keyed::decode(&bytes, Xxh3::seeded(42)).unwrap();
@@ -51,7 +55,13 @@ fn serde_restores_a_filter_and_refuses_damage() {
     let back: BloomFilter = serde_json::from_str(&json).unwrap();
 
     assert!(back.contains("ann") && !back.contains("bob") && back.insert("bob"));
-    for damaged in [&json.replacen("255", "254", 1), &json.replace(']', ",0]"), "[1]", "7"] {
+
+    for damaged in [
+        &json.replacen("255", "254", 1),
+        &json.replace(']', ",0]"),
+        "[1]",
+        "7",
+    ] {
         assert!(serde_json::from_str::<BloomFilter>(damaged).is_err(), "{damaged}");
     }
 }

@@ -29,7 +29,9 @@ fn full_counters_stick_and_are_counted() {
     assert_eq!((filter.len(), filter.stuck()), (1, 0));
     (0..3).for_each(|_| _ = filter.insert_hash(key));
     assert_eq!(filter.stuck(), 7);
-    // 17 insertions were made, but only 15 could be counted. After 16 removals, the key must still be present.
+
+    // 17 insertions were made, but only 15 could be counted. After 16 removals, the key must still be
+    // present.
     (0..100).for_each(|_| assert!(filter.remove_hash(key)));
     assert!(filter.contains_hash(key));
     assert_eq!(filter.stuck(), 7);
@@ -38,7 +40,8 @@ fn full_counters_stick_and_are_counted() {
 #[test]
 fn keys_added_at_once_are_counted_as_one_by_one() {
     let keys = || (0..200).chain([3; 40]).chain(100..300).map(hash);
-    let (single, mut at_once) = (small(), small());
+    let single = small();
+    let mut at_once = small();
     keys().for_each(|hash| _ = single.insert_hash(hash));
     at_once.extend(keys());
     assert!(single.stuck() >= 7);
@@ -49,22 +52,30 @@ fn keys_added_at_once_are_counted_as_one_by_one() {
 fn threads_that_add_and_take_out_leave_the_keys_of_others() {
     let filter = small();
     let start = Barrier::new(2);
+
     thread::scope(|scope| {
         for part in 0..2 {
-            let (filter, start) = (&filter, &start);
+            let filter = &filter;
+            let start = &start;
+
             scope.spawn(move || {
                 start.wait();
+
                 for round in 0..2_000 {
-                    let (stays, goes) = (hash(2 * (round % 50) + part), hash(1_000 + 2 * round + part));
+                    let stays = hash(2 * (round % 50) + part);
+                    let goes = hash(1_000 + 2 * round + part);
+
                     if round < 50 {
                         filter.insert_hash(stays);
                     }
+
                     filter.insert_hash(goes);
                     assert!(filter.remove_hash(goes) && filter.contains_hash(stays));
                 }
             });
         }
     });
+
     (0..100).for_each(|key| assert!(filter.remove_hash(hash(key))));
     assert_eq!(filter.stuck(), 0);
     assert_eq!(filter.encode(7)[64..], small().encode(7)[64..]);

@@ -11,9 +11,11 @@ fn is_union<F: Insert + Merge>(new: impl Fn() -> F, left: &[u64], right: &[u64])
         keys.iter().for_each(|key| _ = filter.insert_hash(hash(*key)));
         filter
     };
+
     let merged = of(left);
     merged.merge(&of(right)).expect("one shape");
     let union = of(&[left, right].concat());
+
     // Skip the header, where the number of keys is only an upper bound.
     merged.encode(7)[64..] == union.encode(7)[64..] && merged.len() >= union.len()
 }
@@ -36,7 +38,10 @@ proptest! {
 fn filters_of_other_seeds_are_refused() {
     let plan = Plan::for_bits(1_000, 10.0).unwrap();
     let of = |seed| Keyed::new(Bloom::new(plan).unwrap(), Xxh3::seeded(seed));
-    let (one, same, other) = (of(1), of(1), of(2));
+    let one = of(1);
+    let same = of(1);
+    let other = of(2);
+
     same.insert("ann");
     other.insert("dan");
     one.merge(&same).unwrap();
@@ -47,14 +52,24 @@ fn filters_of_other_seeds_are_refused() {
 #[test]
 fn filters_of_other_shapes_are_refused() {
     let plan = Plan::for_bits(1_000, 10.0).unwrap();
-    for other in [Plan::for_bits(2_000, 10.0).unwrap(), plan.with_positions(3).unwrap()] {
-        let (bloom, blocked) = (Bloom::new(plan).unwrap(), Blocked::new(plan).unwrap());
+    for other in [
+        Plan::for_bits(2_000, 10.0).unwrap(),
+        plan.with_positions(3).unwrap(),
+    ] {
+        let bloom = Bloom::new(plan).unwrap();
+        let blocked = Blocked::new(plan).unwrap();
         (0..100).for_each(|key| _ = (bloom.insert_hash(hash(key)), blocked.insert_hash(hash(key))));
+
         let before = (bloom.encode(7), blocked.encode(7));
         assert!(bloom.merge(&Bloom::new(other).unwrap()).is_err());
         assert!(blocked.merge(&Blocked::new(other).unwrap()).is_err());
         assert_eq!((bloom.encode(7), blocked.encode(7)), before);
     }
+
     let small = RFilter::new(plan).unwrap();
-    assert!(small.merge(&RFilter::new(Plan::for_bits(9_000, 10.0).unwrap()).unwrap()).is_err());
+    assert!(
+        small
+            .merge(&RFilter::new(Plan::for_bits(9_000, 10.0).unwrap()).unwrap())
+            .is_err()
+    );
 }

@@ -24,10 +24,16 @@ fn every_kind_has_the_planned_rate_or_is_refused() {
                 Ok(filter) => {
                     // The fullest few blocks decide a low rate, so it varies with the keys.
                     let times = filter.expected_rate() / rate;
-                    assert!(times < 1.3 && !refused.contains(&kind), "{kind} has {times} times {rate}");
+                    assert!(
+                        times < 1.3 && !refused.contains(&kind),
+                        "{kind} has {times} times {rate}"
+                    );
                 }
                 Err(error) => {
-                    assert!(error.kind() == ErrorKind::Invalid && refused.contains(&kind), "{error}");
+                    assert!(
+                        error.kind() == ErrorKind::Invalid && refused.contains(&kind),
+                        "{error}"
+                    );
                 }
             }
         }
@@ -47,7 +53,10 @@ fn small_filters_have_the_planned_rate() {
                 positives += absent.filter(|key| filter.contains_hash(hash(*key))).count();
             }
 
-            assert!(positives <= 8, "{kind} of {keys}: {positives} false positives, where 2 are planned");
+            assert!(
+                positives <= 8,
+                "{kind} of {keys}: {positives} false positives, where 2 are planned"
+            );
         }
     }
 }
@@ -57,7 +66,10 @@ fn small_filters_have_the_planned_rate() {
 fn a_bloom_filter_that_has_its_rate_keeps_the_size_of_its_plan() {
     for (keys, rate) in [(1_000, 1e-2), (1_000, 1e-3), (1_000_000, 1e-6)] {
         let plan = Plan::for_rate(keys, rate).unwrap();
-        assert_eq!(Bloom::new(plan).unwrap().bits(), plan.total_bits().next_multiple_of(64));
+        assert_eq!(
+            Bloom::new(plan).unwrap().bits(),
+            plan.total_bits().next_multiple_of(64)
+        );
     }
 }
 
@@ -66,8 +78,14 @@ async fn a_rebuild_for_a_rate_that_the_kind_lacks_is_refused_before_its_scan() {
     let filter = Local::builder().kind(Kind::Fuse8).build().unwrap();
     let mut scan = vec![hash(1)].into_iter();
 
-    let error = filter.rebuild(Plan::for_rate(100, 1e-3).unwrap(), &mut scan).await.unwrap_err();
+    let error = filter
+        .rebuild(Plan::for_rate(100, 1e-3).unwrap(), &mut scan)
+        .await
+        .unwrap_err();
 
     assert_eq!((error.kind(), scan.len()), (ErrorKind::Invalid, 1), "{error}");
-    filter.rebuild(Plan::for_rate(100, 1e-2).unwrap(), &mut scan).await.unwrap();
+    filter
+        .rebuild(Plan::for_rate(100, 1e-2).unwrap(), &mut scan)
+        .await
+        .unwrap();
 }

@@ -1,5 +1,5 @@
-//! Uses a filter that is chosen at run time as services do: in a spawned task and in the handler of a web server. The
-//! main purpose is that this compiles.
+//! Uses a filter that is chosen at run time as services do: in a spawned task and in the handler of a web
+//! server. The main purpose is that this compiles.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -19,13 +19,22 @@ async fn write(filter: Arc<dyn DynMembership>) -> Vec<Answer> {
 #[tokio::test]
 async fn a_filter_that_is_chosen_at_run_time_serves_requests() {
     // Writes may take any time.
-    let filter: Arc<dyn DynMembership> =
-        Arc::new(Local::builder().in_doubt(Duration::MAX).unsettled(usize::MAX).build().unwrap());
+    let filter: Arc<dyn DynMembership> = Arc::new(
+        Local::builder()
+            .in_doubt(Duration::MAX)
+            .unsettled(usize::MAX)
+            .build()
+            .unwrap(),
+    );
+
     let rebuilt = Arc::clone(&filter);
     let rebuild = async move {
         let plan = Plan::for_rate(1_000, 0.01).unwrap();
-        Membership::rebuild(&rebuilt, plan, &mut Vec::new().into_iter()).await.map(|_| ())
+        Membership::rebuild(&rebuilt, plan, &mut Vec::new().into_iter())
+            .await
+            .map(|_| ())
     };
+
     tokio::spawn(rebuild).await.unwrap().unwrap();
     assert_eq!(answered(write, filter).await, [Answer::Maybe, Answer::Absent]);
 }

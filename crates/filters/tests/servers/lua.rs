@@ -1,4 +1,5 @@
-//! Compares the Lua scripts on real servers with the rule in Rust. After each step, both must have the same bytes.
+//! Compares the Lua scripts on real servers with the rule in Rust. After each step, both must have the same
+//! bytes.
 //!
 //! `LUA_STEPS` sets the number of random steps, 2,000 by default. `LUA_SEED` sets the seed.
 

@@ -22,6 +22,7 @@ async fn what_a_backend_cannot_do_is_refused(f: Fixture) {
         (capability.acks, Options::new().acks(Acks::Manual)),
         (capability.back_pressure, Options::new().overflow(Overflow::Block)),
     ];
+
     for (is_there, options) in all {
         let subscribed = f.bus.subscribe(&pattern("a"), options).await;
         if is_there {
@@ -48,9 +49,19 @@ async fn a_bus_is_well(f: Fixture) {
 async fn after_the_end_nothing_is_taken(f: Fixture) {
     done(f.bus.close().await);
     assert_eq!(kind_of(f.bus.publish(message("a", "")).await), ErrorKind::Closed);
-    let results = f.bus.publish_batch(vec![message("a", ""), message("b", "")]).await;
-    assert_eq!(results.into_iter().map(kind_of).collect::<Vec<_>>(), [ErrorKind::Closed; 2]);
-    assert_eq!(kind_of(f.bus.subscribe(&pattern("a"), Options::new()).await), ErrorKind::Closed);
+
+    let results = f
+        .bus
+        .publish_batch(vec![message("a", ""), message("b", "")])
+        .await;
+    assert_eq!(
+        results.into_iter().map(kind_of).collect::<Vec<_>>(),
+        [ErrorKind::Closed; 2]
+    );
+    assert_eq!(
+        kind_of(f.bus.subscribe(&pattern("a"), Options::new()).await),
+        ErrorKind::Closed
+    );
     assert_eq!(kind_of(f.bus.health().await), ErrorKind::Closed);
     done(f.bus.close().await);
 }
@@ -61,6 +72,7 @@ async fn what_waits_comes_before_the_end(f: Fixture) {
     f.publish_numbers("a", 100).await;
     expect_numbers(&mut subscription, 50).await;
     done(f.bus.close().await);
+
     let mut at = 50;
     loop {
         match next(&mut subscription).await {
@@ -70,7 +82,11 @@ async fn what_waits_comes_before_the_end(f: Fixture) {
         }
         at += 1;
     }
-    assert!(at <= 100 && (f.bus.capability().shared || at == 100), "the end came after {at}");
+
+    assert!(
+        at <= 100 && (f.bus.capability().shared || at == 100),
+        "the end came after {at}"
+    );
 }
 
 async fn the_end_comes_once(f: Fixture) {

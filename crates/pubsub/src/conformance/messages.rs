@@ -23,21 +23,39 @@ pub(super) fn cases() -> Vec<Case> {
         a_message_that_is_passed_on_keeps_its_origin,
         without_subscribers_publishing_is_no_error,
     ];
-    let limited = Case::new("a_message_that_is_too_large_is_invalid", |f| Box::pin(too_large(f)));
+
+    let limited = Case::new("a_message_that_is_too_large_is_invalid", |f| {
+        Box::pin(too_large(f))
+    });
+
     cases.push(limited.needs(|capability| {
-        if capability.max_bytes < usize::MAX { Ok(()) } else { Err("a limit for the size of messages") }
+        if capability.max_bytes < usize::MAX {
+            Ok(())
+        } else {
+            Err("a limit for the size of messages")
+        }
     }));
+
     cases
 }
 
 async fn a_message_arrives_whole(f: Fixture) {
     let mut subscription = f.subscribe("a.b").await;
-    let sent =
-        Message::new(&topic("a.b"), "payload").with_key("key").with_id("id").with_header("name", "value");
+    let sent = Message::new(&topic("a.b"), "payload")
+        .with_key("key")
+        .with_id("id")
+        .with_header("name", "value");
+
     done(f.bus.publish(sent.clone()).await);
     let got = receive(&mut subscription).await;
-    assert_eq!((got.topic(), got.payload(), got.key()), (sent.topic(), sent.payload(), sent.key()));
-    assert_eq!((got.id(), got.header("name")), ("id".to_owned(), Some(&b"value"[..])));
+    assert_eq!(
+        (got.topic(), got.payload(), got.key()),
+        (sent.topic(), sent.payload(), sent.key())
+    );
+    assert_eq!(
+        (got.id(), got.header("name")),
+        ("id".to_owned(), Some(&b"value"[..]))
+    );
     assert_eq!(got.headers(), sent.headers());
 }
 
@@ -45,16 +63,25 @@ async fn a_message_needs_nothing_but_its_topic(f: Fixture) {
     let mut subscription = f.subscribe("a").await;
     done(f.bus.publish(Message::new(&topic("a"), "")).await);
     let got = receive(&mut subscription).await;
-    assert!(got.payload().is_empty() && got.key().is_none() && got.headers().is_empty(), "{got:?}");
+    assert!(
+        got.payload().is_empty() && got.key().is_none() && got.headers().is_empty(),
+        "{got:?}"
+    );
 }
 
 async fn bytes_arrive_as_they_are(f: Fixture) {
     let mut subscription = f.subscribe("a").await;
     let bytes: Vec<u8> = (0..=255).chain(*b"\r\n$3\r\n\0").collect();
-    let sent = Message::new(&topic("a"), bytes.clone()).with_key(bytes.clone()).with_header("h", &bytes);
+    let sent = Message::new(&topic("a"), bytes.clone())
+        .with_key(bytes.clone())
+        .with_header("h", &bytes);
+
     done(f.bus.publish(sent).await);
     let got = receive(&mut subscription).await;
-    assert_eq!((&got.payload()[..], got.header("h")), (&bytes[..], Some(&bytes[..])));
+    assert_eq!(
+        (&got.payload()[..], got.header("h")),
+        (&bytes[..], Some(&bytes[..]))
+    );
     assert_eq!(got.key().map(|key| &key[..]), Some(&bytes[..]));
 }
 
@@ -67,7 +94,11 @@ async fn a_large_message_arrives(f: Fixture) {
 
 async fn headers_keep_their_order_and_may_repeat(f: Fixture) {
     let mut subscription = f.subscribe("a").await;
-    let sent = Message::new(&topic("a"), "").with_header("b", "1").with_header("a", "2").with_header("b", "");
+    let sent = Message::new(&topic("a"), "")
+        .with_header("b", "1")
+        .with_header("a", "2")
+        .with_header("b", "");
+
     done(f.bus.publish(sent.clone()).await);
     let got = receive(&mut subscription).await;
     assert_eq!((got.headers(), got.headers().iter().count()), (sent.headers(), 3));
@@ -78,11 +109,18 @@ async fn headers_keep_their_order_and_may_repeat(f: Fixture) {
 async fn a_header_may_have_any_name(f: Fixture) {
     let mut subscription = f.subscribe("a.b").await;
     let names = ["ce_type", "ce_id", "ce_specversion", "ce_source", "", "a.b", "é"];
-    let sent = names.iter().fold(message("a.b", ""), |message, name| message.with_header(name, "a.c"));
+    let sent = names.iter().fold(message("a.b", ""), |message, name| {
+        message.with_header(name, "a.c")
+    });
     let sent = sent.with_header("ce_pubsuborigin", "0000000000000001-5");
     done(f.bus.publish(sent.clone()).await);
+
     let got = receive(&mut subscription).await;
-    assert_eq!((got.topic(), got.origin().sequence, got.headers()), (sent.topic(), 1, sent.headers()));
+    assert_eq!(
+        (got.topic(), got.origin().sequence, got.headers()),
+        (sent.topic(), 1, sent.headers())
+    );
+
     let sent = message("a.b", "").with_header("ce_source", "pubsub");
     done(f.bus.publish(sent.clone()).await);
     assert_eq!(receive(&mut subscription).await.headers(), sent.headers());
@@ -98,7 +136,8 @@ async fn without_an_id_each_message_has_its_own(f: Fixture) {
     let mut subscription = f.subscribe("a").await;
     f.publish("a", "").await;
     f.publish("a", "").await;
-    let (first, second) = (receive(&mut subscription).await, receive(&mut subscription).await);
+    let first = receive(&mut subscription).await;
+    let second = receive(&mut subscription).await;
     assert_ne!(first.id(), second.id());
 }
 
@@ -130,12 +169,22 @@ async fn a_batch_keeps_its_order(f: Fixture) {
 }
 
 async fn a_batch_may_be_of_several_topics(f: Fixture) {
-    let (mut a, mut b) = (f.subscribe("a.*").await, f.subscribe("b.*").await);
-    let batch = vec![message("a.x", "1"), message("b.x", "2"), message("c.x", "3"), message("a.y", "4")];
+    let mut a = f.subscribe("a.*").await;
+    let mut b = f.subscribe("b.*").await;
+    let batch = vec![
+        message("a.x", "1"),
+        message("b.x", "2"),
+        message("c.x", "3"),
+        message("a.y", "4"),
+    ];
+
     let results = f.bus.publish_batch(batch).await;
     assert_eq!(results.len(), 4);
     results.into_iter().for_each(done);
-    assert_eq!((payload(&mut a).await, payload(&mut a).await), ("1".into(), "4".into()));
+    assert_eq!(
+        (payload(&mut a).await, payload(&mut a).await),
+        ("1".into(), "4".into())
+    );
     assert_eq!(payload(&mut b).await, "2");
 }
 
@@ -154,6 +203,7 @@ async fn each_handle_counts_its_messages(f: Fixture) {
             publishers.push(origin.publisher);
         }
     }
+
     assert!(publishers[0] == publishers[2] && publishers[3] == publishers[5]);
     assert_ne!(publishers[0], publishers[3]);
 }
@@ -175,8 +225,15 @@ async fn too_large(f: Fixture) {
     let mut subscription = f.subscribe("a").await;
     let large = Message::new(&topic("a"), vec![0; f.bus.capability().max_bytes + 1]);
     assert_eq!(kind_of(f.bus.publish(large.clone()).await), ErrorKind::Invalid);
-    let results = f.bus.publish_batch(vec![message("a", "1"), large, message("a", "2")]).await;
-    assert_eq!(results.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true]);
+
+    let results = f
+        .bus
+        .publish_batch(vec![message("a", "1"), large, message("a", "2")])
+        .await;
+    assert_eq!(
+        results.iter().map(Result::is_ok).collect::<Vec<_>>(),
+        [true, false, true]
+    );
     assert_eq!(
         (payload(&mut subscription).await, payload(&mut subscription).await),
         ("1".into(), "2".into())

@@ -20,12 +20,18 @@ pub(super) fn cases() -> Vec<Case> {
 async fn echo(f: &Fixture) {
     let mut questions = f.subscribe("echo").await;
     let answering = std::sync::Arc::clone(&f.other);
+
     tokio::spawn(async move {
         while let Some(event) = questions.next().await {
             let Event::Message(question) = event else { continue };
             let answer = reply(&question, question.payload().clone());
+
             done(
-                Bus::publish(&answering, answer.unwrap_or_else(|| panic!("no question: {question:?}"))).await,
+                Bus::publish(
+                    &answering,
+                    answer.unwrap_or_else(|| panic!("no question: {question:?}")),
+                )
+                .await,
             );
         }
     });
@@ -34,12 +40,16 @@ async fn echo(f: &Fixture) {
 async fn a_request_gets_its_reply(f: Fixture) {
     echo(&f).await;
     let requester = done(Requester::new(std::sync::Arc::clone(&f.bus)).await);
-    assert_eq!(done(requester.request(message("echo", "1"), PATIENCE).await).payload(), "1");
+    assert_eq!(
+        done(requester.request(message("echo", "1"), PATIENCE).await).payload(),
+        "1"
+    );
 }
 
 async fn requests_at_once_get_their_own_replies(f: Fixture) {
     echo(&f).await;
     let requester = std::sync::Arc::new(done(Requester::new(std::sync::Arc::clone(&f.bus)).await));
+
     let mut requests = tokio::task::JoinSet::new();
     for n in 0..50 {
         let requester = std::sync::Arc::clone(&requester);
@@ -48,6 +58,7 @@ async fn requests_at_once_get_their_own_replies(f: Fixture) {
             assert_eq!(done(reply).payload(), &n.to_string());
         });
     }
+
     while let Some(result) = requests.join_next().await {
         result.unwrap_or_else(|error| panic!("{error}"));
     }
@@ -55,7 +66,9 @@ async fn requests_at_once_get_their_own_replies(f: Fixture) {
 
 async fn a_request_without_a_reply_times_out(f: Fixture) {
     let requester = done(Requester::new(std::sync::Arc::clone(&f.bus)).await);
-    let error = requester.request(message("nobody", ""), Duration::from_millis(50)).await;
+    let error = requester
+        .request(message("nobody", ""), Duration::from_millis(50))
+        .await;
     assert_eq!(kind_of(error), ErrorKind::Timeout);
 }
 

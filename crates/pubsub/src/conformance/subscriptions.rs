@@ -21,8 +21,19 @@ pub(super) fn cases() -> Vec<Case> {
         what_comes_is_counted,
         nothing_comes_of_nothing,
     ];
-    let shared = Case::new("another_process_is_heard", |f| Box::pin(another_process_is_heard(f)));
-    cases.push(shared.needs(|capability| if capability.shared { Ok(()) } else { Err("other processes") }));
+
+    let shared = Case::new("another_process_is_heard", |f| {
+        Box::pin(another_process_is_heard(f))
+    });
+
+    cases.push(shared.needs(|capability| {
+        if capability.shared {
+            Ok(())
+        } else {
+            Err("other processes")
+        }
+    }));
+
     cases
 }
 
@@ -50,7 +61,12 @@ async fn another_process_is_heard(f: Fixture) {
 }
 
 async fn each_subscription_gets_each_message(f: Fixture) {
-    let mut subscriptions = [f.subscribe("a.b").await, f.subscribe("a.*").await, f.subscribe(">").await];
+    let mut subscriptions = [
+        f.subscribe("a.b").await,
+        f.subscribe("a.*").await,
+        f.subscribe(">").await,
+    ];
+
     f.publish_numbers("a.b", 100).await;
     for subscription in &mut subscriptions {
         expect_numbers(subscription, 100).await;
@@ -58,11 +74,18 @@ async fn each_subscription_gets_each_message(f: Fixture) {
 }
 
 async fn overlapping_patterns_get_each_message_once(f: Fixture) {
-    let (mut some, mut all) = (f.subscribe("a.*.c").await, f.subscribe("a.>").await);
+    let mut some = f.subscribe("a.*.c").await;
+    let mut all = f.subscribe("a.>").await;
+
     for topic in ["a.b.c", "a.b.d", "a.c", "a.x.c"] {
         f.publish(topic, topic).await;
     }
-    assert_eq!((payload(&mut some).await, payload(&mut some).await), ("a.b.c".into(), "a.x.c".into()));
+
+    assert_eq!(
+        (payload(&mut some).await, payload(&mut some).await),
+        ("a.b.c".into(), "a.x.c".into())
+    );
+
     for topic in ["a.b.c", "a.b.d", "a.c", "a.x.c"] {
         assert_eq!(payload(&mut all).await, topic);
     }
@@ -77,11 +100,15 @@ async fn equal_patterns_get_each_message_once(f: Fixture) {
 }
 
 async fn a_subscription_that_ends_leaves_the_others(f: Fixture) {
-    let (first, mut second) = (f.subscribe("a.*").await, f.subscribe("a.*").await);
+    let first = f.subscribe("a.*").await;
+    let mut second = f.subscribe("a.*").await;
     f.publish("a.b", "1").await;
     drop(first);
     f.publish("a.b", "2").await;
-    assert_eq!((payload(&mut second).await, payload(&mut second).await), ("1".into(), "2".into()));
+    assert_eq!(
+        (payload(&mut second).await, payload(&mut second).await),
+        ("1".into(), "2".into())
+    );
 }
 
 async fn a_renewed_subscription_gets_new_messages(f: Fixture) {
@@ -111,9 +138,11 @@ async fn a_hundred_subscriptions_are_served(f: Fixture) {
     for n in 0..100 {
         subscriptions.push(f.subscribe(&format!("a.{n}")).await);
     }
+
     for n in 0..100 {
         f.publish(&format!("a.{n}"), &n.to_string()).await;
     }
+
     for (n, subscription) in subscriptions.iter_mut().enumerate() {
         assert_eq!(payload(subscription).await, n.to_string());
     }
@@ -125,6 +154,7 @@ async fn a_subscription_begins_in_the_middle_without_holes(f: Fixture) {
     let mut subscription = f.subscribe("a").await;
     publishing.await.unwrap_or_else(|error| panic!("{error}"));
     f.publish("a", "3000").await;
+
     let mut last = receive(&mut subscription).await.origin().sequence;
     while last < 3_001 {
         let next = receive(&mut subscription).await.origin().sequence;
@@ -137,6 +167,7 @@ async fn asking_and_giving_up_loses_nothing(f: Fixture) {
     let mut subscription = f.subscribe("a").await;
     let publishing = f.clone();
     let publishing = tokio::spawn(async move { publishing.publish_numbers("a", 500).await });
+
     let mut got = 0;
     while got < 500 {
         // Polls once, and drops the call if no event is ready.
@@ -144,6 +175,7 @@ async fn asking_and_giving_up_loses_nothing(f: Fixture) {
             let mut next = std::pin::pin!(subscription.next());
             poll_fn(|context| Poll::Ready(next.as_mut().poll(context))).await
         };
+
         match asked {
             Poll::Ready(Some(Event::Message(message))) => {
                 assert_eq!(message.payload(), &got.to_string());
@@ -153,6 +185,7 @@ async fn asking_and_giving_up_loses_nothing(f: Fixture) {
             Poll::Pending => tokio::task::yield_now().await,
         }
     }
+
     publishing.await.unwrap_or_else(|error| panic!("{error}"));
 }
 

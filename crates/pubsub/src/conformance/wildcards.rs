@@ -45,8 +45,8 @@ pub(super) fn cases() -> Vec<Case> {
     }
 }
 
-/// Publishes the topic, then one that certainly matches. Both have the same first token and key, so they keep their
-/// order.
+/// Publishes the topic, then one that certainly matches. Both have the same first token and key, so they keep
+/// their order.
 async fn row(f: Fixture, pattern: &str, topic: &str, matches: bool) {
     let first = topic.split('.').next().unwrap_or_default();
     let fill = |(i, token): (usize, &str)| match token {
@@ -54,10 +54,18 @@ async fn row(f: Fixture, pattern: &str, topic: &str, matches: bool) {
         "*" | ">" => "x".to_owned(),
         token => token.to_owned(),
     };
-    let sure = pattern.split('.').enumerate().map(fill).collect::<Vec<_>>().join(".");
+
+    let sure = pattern
+        .split('.')
+        .enumerate()
+        .map(fill)
+        .collect::<Vec<_>>()
+        .join(".");
+
     let mut subscription = f.subscribe(pattern).await;
     f.publish(topic, "asked").await;
     f.publish(&sure, "sure").await;
+
     if matches {
         assert_eq!(payload(&mut subscription).await, "asked");
     }

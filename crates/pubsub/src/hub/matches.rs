@@ -27,13 +27,18 @@ pub(super) struct Match {
 }
 
 impl Match {
-    /// Returns the current match of a topic. This searches the routes only if they have changed since this thread last
-    /// did, or if another topic has taken the place of this one.
+    /// Returns the current match of a topic. This searches the routes only if they have changed since this
+    /// thread last did, or if another topic has taken the place of this one.
     #[inline]
     pub(super) fn of(topic: &Topic, routes: &Routes<Arc<Channel>>) -> Box<Self> {
         // A change of the routes that happens during the search makes the result outdated at once.
         let version = routes.version();
-        let mut last = LAST.try_with(|last| last[place(topic)].take()).ok().flatten().unwrap_or_default();
+        let mut last = LAST
+            .try_with(|last| last[place(topic)].take())
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+
         if last.version != version || last.topic.as_ref() != Some(topic) {
             last.search(topic, routes);
             last.version = version;

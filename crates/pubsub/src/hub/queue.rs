@@ -27,15 +27,15 @@ struct State {
     entries: VecDeque<Entry>,
     /// The number of entries that are messages.
     messages: usize,
-    /// For [`Overflow::Conflate`]: the number of the first entry, and the entry number of the waiting message of each
-    /// key.
+    /// For [`Overflow::Conflate`]: the number of the first entry, and the entry number of the waiting message
+    /// of each key.
     first: u64,
     keys: HashMap<Key, u64>,
     /// The number of messages missing before the first entry, and a gap that follows them.
     lost: u64,
     gap: Option<Cause>,
-    /// Under [`Overflow::Disconnect`]: the number of messages that arrived after the queue was full. If there are any,
-    /// the subscription ends after the queued messages.
+    /// Under [`Overflow::Disconnect`]: the number of messages that arrived after the queue was full. If there
+    /// are any, the subscription ends after the queued messages.
     cut: u64,
     readers: usize,
     entered: usize,
@@ -62,14 +62,22 @@ enum Key {
 
 impl Key {
     fn of(message: &Message) -> Self {
-        message.key().map_or_else(|| Self::Topic(message.topic().clone()), |key| Self::Own(key.clone()))
+        message.key().map_or_else(
+            || Self::Topic(message.topic().clone()),
+            |key| Self::Own(key.clone()),
+        )
     }
 }
 
 impl Queue {
     pub(super) fn new(capacity: usize, overflow: Overflow) -> Self {
         let room = Semaphore::new(capacity.min(Semaphore::MAX_PERMITS));
-        Self { capacity, overflow, room, state: Mutex::default() }
+        Self {
+            capacity,
+            overflow,
+            room,
+            state: Mutex::default(),
+        }
     }
 
     /// Returns whether publishers wait for room.
@@ -77,7 +85,8 @@ impl Queue {
         self.overflow == Overflow::Block
     }
 
-    /// Reserves room for one message, which [`push`](Self::push) then uses. Without readers, no room is needed.
+    /// Reserves room for one message, which [`push`](Self::push) then uses. Without readers, no room is
+    /// needed.
     pub(super) async fn reserve(&self) -> ReservedRoom<'_> {
         ReservedRoom(self.room.acquire().await.ok())
     }
@@ -99,6 +108,7 @@ impl Queue {
         if state.is_closed || state.readers == 0 {
             return;
         }
+
         let is_full = state.messages >= self.capacity;
         match self.overflow {
             _ if state.cut > 0 => state.cut += 1,
@@ -119,6 +129,7 @@ impl Queue {
                 state.append(message);
             }
         }
+
         if !state.waiting.is_empty() {
             wakers.extend(state.waiting.drain(..).map(|(_, waker)| waker));
         }
@@ -132,6 +143,7 @@ impl Queue {
             // Messages after the gap must not replace those before it.
             state.keys.clear();
         }
+
         wake(state);
     }
 
@@ -162,6 +174,7 @@ impl Queue {
         let mut state = self.state.lock();
         state.readers -= 1;
         state.waiting.retain(|(waiting, _)| *waiting != reader);
+
         if state.readers == 0 {
             self.room.close();
         }
@@ -175,16 +188,18 @@ impl Queue {
         drop(state);
     }
 
-    /// Takes the next events in reverse order, or registers the waker if there are none. Members of a group take one
-    /// message at a time.
+    /// Takes the next events in reverse order, or registers the waker if there are none. Members of a group
+    /// take one message at a time.
     ///
-    /// A loss is returned together with the message that follows it. Otherwise a reader that is exactly as slow as the
-    /// publisher would receive only losses.
+    /// A loss is returned together with the message that follows it. Otherwise a reader that is exactly as
+    /// slow as the publisher would receive only losses.
     pub(super) fn read(&self, reader: usize, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         let mut state = self.state.lock();
-        let (most, mut messages) = (if state.readers == 1 { TAKE } else { 1 }, 0);
-        // The final loss of a subscription that ends is read separately, so that it counts all messages that arrive
-        // until then.
+        let most = if state.readers == 1 { TAKE } else { 1 };
+        let mut messages = 0;
+
+        // The final loss of a subscription that ends is read separately, so that it counts all messages that
+        // arrive until then.
         while messages < most
             && (events.is_empty() || !state.is_at_cut())
             && let Some(event) = state.pop()
@@ -192,25 +207,31 @@ impl Queue {
             messages += usize::from(matches!(event, Event::Message(_)));
             events.push(event);
         }
+
         if !events.is_empty() {
             let kept = messages.min(state.too_many);
             state.too_many -= kept;
             drop(state);
+
             if self.blocks() {
                 self.room.add_permits(messages - kept);
             }
+
             events.reverse();
             return Read::Events(Stats::of(events));
         }
+
         if state.is_closed {
             return Read::End;
         }
+
         if let Some(waker) = waker {
             match state.waiting.iter_mut().find(|(waiting, _)| *waiting == reader) {
                 Some((_, known)) => known.clone_from(waker),
                 None => state.waiting.push((reader, waker.clone())),
             }
         }
+
         Read::Nothing
     }
 
@@ -219,6 +240,7 @@ impl Queue {
         let mut state = self.state.lock();
         let messages = state.messages;
         state.put_back(events);
+
         if self.blocks() {
             let more = state.messages - messages;
             state.too_many += more - self.room.forget_permits(more);
@@ -229,7 +251,9 @@ impl Queue {
 
 /// Reserves room for one message in all queues, or in none.
 pub(super) fn try_take_room<'a>(queues: impl Iterator<Item = &'a Queue> + Clone) -> bool {
-    let Some(full) = queues.clone().position(|queue| !queue.try_take_room()) else { return true };
+    let Some(full) = queues.clone().position(|queue| !queue.try_take_room()) else {
+        return true;
+    };
     queues.take(full).for_each(|queue| queue.room.add_permits(1));
     false
 }
@@ -271,12 +295,16 @@ impl State {
                 mem::replace(waiting, message).ack();
                 *replaced += 1;
             }
+
             return;
         }
+
         if is_full {
             self.drop_oldest();
         }
-        self.keys.insert(key, self.first.wrapping_add(self.entries.len() as u64));
+
+        self.keys
+            .insert(key, self.first.wrapping_add(self.entries.len() as u64));
         self.append(message);
     }
 
@@ -294,6 +322,7 @@ impl State {
                 Event::Gap(cause) => Entry::Gap(cause),
                 Event::Closed => continue,
             };
+
             self.first = self.first.wrapping_sub(1);
             self.entries.push_front(entry);
         }
@@ -316,16 +345,20 @@ impl State {
     fn take(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
         self.first = self.first.wrapping_add(1);
+
         if let Entry::Message(message, _) = &entry {
             self.messages -= 1;
+
             if !self.keys.is_empty() {
                 // A newer message with this key may follow a gap.
-                let (key, number) = (Key::of(message), self.first.wrapping_sub(1));
+                let key = Key::of(message);
+                let number = self.first.wrapping_sub(1);
                 if self.keys.get(&key) == Some(&number) {
                     self.keys.remove(&key);
                 }
             }
         }
+
         Some(entry)
     }
 
@@ -337,9 +370,11 @@ impl State {
         if self.lost > 0 {
             return Some(Event::Lagged(mem::take(&mut self.lost)));
         }
+
         if let Some(cause) = self.gap.take() {
             return Some(Event::Gap(cause));
         }
+
         match self.entries.front_mut() {
             // Report the replaced messages first.
             Some(Entry::Message(_, replaced)) if *replaced > 0 => {
@@ -352,6 +387,7 @@ impl State {
             }
             None => return None,
         }
+
         self.take().map(|entry| match entry {
             Entry::Message(message, _) => Event::Message(message),
             Entry::Lagged(lost) => Event::Lagged(lost),

@@ -1,4 +1,5 @@
-//! A ring of messages shared by many readers. Each reader has its own position; new messages replace the oldest.
+//! A ring of messages shared by many readers. Each reader has its own position; new messages replace the
+//! oldest.
 
 use std::{collections::VecDeque, mem, task::Waker};
 
@@ -29,8 +30,8 @@ struct State {
     /// Unused indices of `readers`.
     free: Vec<usize>,
     count: usize,
-    /// The ring releases read messages in steps, up to this number. `behind` counts the readers that have not reached
-    /// it; at 0, all readers have read everything.
+    /// The ring releases read messages in steps, up to this number. `behind` counts the readers that have not
+    /// reached it; at 0, all readers have read everything.
     mark: u64,
     behind: usize,
     /// Gaps, at most one before each message number.
@@ -63,7 +64,10 @@ struct Gap {
 
 impl Ring {
     pub(super) fn new(capacity: usize) -> Self {
-        Self { capacity, state: Mutex::default() }
+        Self {
+            capacity,
+            state: Mutex::default(),
+        }
     }
 
     pub(super) fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
@@ -71,16 +75,25 @@ impl Ring {
         if state.is_closed || state.count == 0 {
             return;
         }
-        let dropped = if state.messages.len() == self.capacity { state.make_room() } else { None };
+
+        let dropped = if state.messages.len() == self.capacity {
+            state.make_room()
+        } else {
+            None
+        };
+
         state.is_kept |= message.receipt().is_some();
         state.messages.push_back(message);
+
         if state.behind == 0 {
             state.mark = state.end();
             state.behind = state.count;
         }
+
         if !state.waiting.is_empty() {
             state.take_waiting(wakers);
         }
+
         drop(state);
         drop(dropped);
     }
@@ -89,10 +102,17 @@ impl Ring {
     pub(super) fn gap(&self, cause: Cause) {
         let mut state = self.state.lock();
         state.last_gap += 1;
-        let gap = Gap { before: state.end(), count: state.last_gap, cause };
+
+        let gap = Gap {
+            before: state.end(),
+            count: state.last_gap,
+            cause,
+        };
+
         if state.gaps.back().is_some_and(|last| last.before == gap.before) {
             state.gaps.pop_back();
         }
+
         state.gaps.push_back(gap);
         wake(state);
     }
@@ -107,13 +127,18 @@ impl Ring {
     /// Adds a reader, which starts with the next message, and returns its number.
     pub(super) fn enter(&self) -> usize {
         let mut state = self.state.lock();
-        let position =
-            Some(ReaderPosition { next: state.end(), last_gap: state.last_gap, is_waiting: false });
+        let position = Some(ReaderPosition {
+            next: state.end(),
+            last_gap: state.last_gap,
+            is_waiting: false,
+        });
+
         state.count += 1;
         if let Some(free) = state.free.pop() {
             state.readers[free] = position;
             return free;
         }
+
         state.readers.push(position);
         state.readers.len() - 1
     }
@@ -121,16 +146,21 @@ impl Ring {
     /// Removes a reader and returns how many are left.
     pub(super) fn leave(&self, reader: usize) -> usize {
         let mut state = self.state.lock();
-        let Some(position) = state.readers[reader].take() else { return state.count };
+        let Some(position) = state.readers[reader].take() else {
+            return state.count;
+        };
+
         state.free.push(reader);
         if position.is_waiting {
             state.waiting.retain(|(waiting, _)| *waiting != reader);
         }
+
         state.count -= 1;
         if position.next < state.mark {
             state.behind -= 1;
             state.sweep();
         }
+
         state.count
     }
 
@@ -144,41 +174,71 @@ impl Ring {
     /// Takes the next events of a reader in reverse order, or registers the waker if there are none.
     pub(super) fn read(&self, reader: usize, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         let mut state = self.state.lock();
-        let State { messages, first, readers, gaps, mark, .. } = &mut *state;
-        let Some(position) = readers[reader].as_mut() else { return Read::End };
-        let (before, mut gap, mut end) = (position.next, None, *first + messages.len() as u64);
+        let State {
+            messages,
+            first,
+            readers,
+            gaps,
+            mark,
+            ..
+        } = &mut *state;
+
+        let Some(position) = readers[reader].as_mut() else {
+            return Read::End;
+        };
+
+        let before = position.next;
+        let mut gap = None;
+        let mut end = *first + messages.len() as u64;
         position.next = position.next.max(*first);
+
         if !gaps.is_empty() {
-            gap = gaps.iter().rfind(|gap| gap.before <= position.next && gap.count > position.last_gap);
+            gap = gaps
+                .iter()
+                .rfind(|gap| gap.before <= position.next && gap.count > position.last_gap);
             position.last_gap = gap.map_or(position.last_gap, |gap| gap.count);
-            end = gaps.iter().find(|gap| gap.before > position.next).map_or(end, |gap| gap.before);
+            end = gaps
+                .iter()
+                .find(|gap| gap.before > position.next)
+                .map_or(end, |gap| gap.before);
         }
+
         let at = (position.next - *first) as usize;
         let until = ((end - *first) as usize).min(at + TAKE);
         events.extend(messages.range(at..until).rev().cloned().map(Event::Message));
-        let mut taken = Stats { delivered: (until - at) as u64, ..Stats::default() };
+
+        let mut taken = Stats {
+            delivered: (until - at) as u64,
+            ..Stats::default()
+        };
+
         if let Some(gap) = gap {
             taken.gaps = 1;
             events.push(Event::Gap(gap.cause));
         }
+
         if before < *first {
             taken.lost = *first - before;
             events.push(Event::Lagged(taken.lost));
         }
+
         position.next = *first + until as u64;
         if before < *mark && position.next >= *mark {
             state.behind -= 1;
             state.sweep();
         }
+
         if !events.is_empty() {
             let dropped = state.take_dropped();
             drop(state);
             drop(dropped);
             return Read::Events(taken);
         }
+
         if state.is_closed {
             return Read::End;
         }
+
         if let Some(waker) = waker {
             state.wait(reader, waker);
         }
@@ -194,8 +254,8 @@ impl State {
 
     /// Drops the oldest message. Returns messages that the caller has to free without the lock.
     ///
-    /// The next reader frees replaced messages, or the publisher frees many at once. A stalled reader therefore does not
-    /// slow down publishers.
+    /// The next reader frees replaced messages, or the publisher frees many at once. A stalled reader
+    /// therefore does not slow down publishers.
     #[inline(never)]
     fn make_room(&mut self) -> Option<Vec<Message>> {
         let dropped = (self.dropped.len() == DROPPED).then(|| self.take_dropped());
@@ -207,19 +267,29 @@ impl State {
     fn drop_oldest(&mut self) {
         let oldest = self.first;
         self.first += 1;
+
         // Readers that lag behind several gaps are told only of the last one.
         while self.gaps.get(1).is_some_and(|gap| gap.before <= self.first) {
             self.gaps.pop_front();
         }
+
         if let Some(message) = self.messages.pop_front() {
-            if self.is_kept && !self.readers.iter().flatten().any(|position| position.next > oldest) {
+            if self.is_kept
+                && !self
+                    .readers
+                    .iter()
+                    .flatten()
+                    .any(|position| position.next > oldest)
+            {
                 message.ack();
             }
+
             self.dropped.push(message);
         }
     }
 
-    /// Takes the replaced messages. The new list has the same capacity, so that publishers do not grow it step by step.
+    /// Takes the replaced messages. The new list has the same capacity, so that publishers do not grow it
+    /// step by step.
     fn take_dropped(&mut self) -> Vec<Message> {
         match self.dropped.len() {
             0 => Vec::new(),
@@ -238,14 +308,24 @@ impl State {
                     self.gaps.pop_front();
                 }
             }
+
             self.mark = self.end().min(self.first + SWEEP);
             let mark = self.mark;
-            self.behind = self.readers.iter().flatten().filter(|position| position.next < mark).count();
+
+            self.behind = self
+                .readers
+                .iter()
+                .flatten()
+                .filter(|position| position.next < mark)
+                .count();
         }
     }
 
     fn wait(&mut self, reader: usize, waker: &Waker) {
-        let Some(position) = self.readers[reader].as_mut() else { return };
+        let Some(position) = self.readers[reader].as_mut() else {
+            return;
+        };
+
         if !mem::replace(&mut position.is_waiting, true) {
             self.waiting.push((reader, waker.clone()));
         } else if let Some((_, known)) = self.waiting.iter_mut().find(|(waiting, _)| *waiting == reader) {

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::hub::Publisher;
 
-/// How messages are compressed. The brokers store them in the same form, unless the Kafka topic has its own setting.
-/// Subscribers read all of these, whatever their own setting.
+/// How messages are compressed. The brokers store them in the same form, unless the Kafka topic has its own
+/// setting. Subscribers read all of these, whatever their own setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Compression {
@@ -64,7 +64,10 @@ impl Default for KafkaBuilder {
     fn default() -> Self {
         Self {
             prefix: String::new(),
-            shape: TopicSettings { partitions: -1, replication: -1 },
+            shape: TopicSettings {
+                partitions: -1,
+                replication: -1,
+            },
             in_flight: 100_000,
             linger: Duration::from_millis(1),
             compression: Compression::None,
@@ -77,10 +80,13 @@ impl Default for KafkaBuilder {
 }
 
 impl KafkaBuilder {
-    /// Sets the prefix of the names of all Kafka topics and consumer groups. Without a prefix, the bus can read every
-    /// Kafka topic except Kafka's internal ones.
+    /// Sets the prefix of the names of all Kafka topics and consumer groups. Without a prefix, the bus can
+    /// read every Kafka topic except Kafka's internal ones.
     pub fn prefix(self, prefix: impl Into<String>) -> Self {
-        Self { prefix: prefix.into(), ..self }
+        Self {
+            prefix: prefix.into(),
+            ..self
+        }
     }
 
     /// Sets the number of partitions of new topics. By default the brokers choose it.
@@ -95,10 +101,13 @@ impl KafkaBuilder {
         self
     }
 
-    /// Sets how many messages may be in flight to the brokers; 100,000 by default. Further calls that publish wait, and
-    /// fail with `Overloaded` after the request time-out.
+    /// Sets how many messages may be in flight to the brokers; 100,000 by default. Further calls that publish
+    /// wait, and fail with `Overloaded` after the request time-out.
     pub fn in_flight(self, messages: u32) -> Self {
-        Self { in_flight: messages.max(1), ..self }
+        Self {
+            in_flight: messages.max(1),
+            ..self
+        }
     }
 
     /// Sets how long a message waits for others to be sent in the same batch; 1 ms by default.
@@ -111,32 +120,39 @@ impl KafkaBuilder {
         Self { compression, ..self }
     }
 
-    /// Writes a tombstone for each message that has a key and an empty payload. A compacted Kafka topic then removes
-    /// the earlier messages with that key. Subscribers receive tombstones, including those of other producers, as
-    /// messages with an empty payload.
+    /// Writes a tombstone for each message that has a key and an empty payload. A compacted Kafka topic then
+    /// removes the earlier messages with that key. Subscribers receive tombstones, including those of other
+    /// producers, as messages with an empty payload.
     pub fn tombstones(self) -> Self {
-        Self { tombstones: true, ..self }
+        Self {
+            tombstones: true,
+            ..self
+        }
     }
 
-    /// Sets how often subscriptions look for new Kafka topics and partitions; 1 s by default. Topics that this bus
-    /// creates are found at once.
+    /// Sets how often subscriptions look for new Kafka topics and partitions; 1 s by default. Topics that
+    /// this bus creates are found at once.
     ///
-    /// Subscriptions query only the Kafka topics that they read or wait for. A pattern that begins with a wildcard
-    /// lists all topics of the brokers each time, so choose a longer interval if there are thousands. A pattern with a
-    /// later wildcard lists them a tenth as often, to find topics of other producers with dots in their names.
+    /// Subscriptions query only the Kafka topics that they read or wait for. A pattern that begins with a
+    /// wildcard lists all topics of the brokers each time, so choose a longer interval if there are
+    /// thousands. A pattern with a later wildcard lists them a tenth as often, to find topics of other
+    /// producers with dots in their names.
     pub fn discovery(self, every: Duration) -> Self {
-        Self { discovery: every.max(Duration::from_millis(10)), ..self }
+        Self {
+            discovery: every.max(Duration::from_millis(10)),
+            ..self
+        }
     }
 
-    /// Sets how long the subscribers of a group may take to acknowledge their messages when the bus is closed or
-    /// another member takes over a partition; 5 s by default. While the bus closes, they receive queued messages during
-    /// the first half of this time.
+    /// Sets how long the subscribers of a group may take to acknowledge their messages when the bus is closed
+    /// or another member takes over a partition; 5 s by default. While the bus closes, they receive queued
+    /// messages during the first half of this time.
     pub fn drain(self, drain: Duration) -> Self {
         Self { drain, ..self }
     }
 
-    /// Sets the session time-out: a group removes a member that has been silent for this long; 10 s by default. Brokers
-    /// accept 6 s to 30 min, unless they are configured otherwise.
+    /// Sets the session time-out: a group removes a member that has been silent for this long; 10 s by
+    /// default. Brokers accept 6 s to 30 min, unless they are configured otherwise.
     pub fn session(self, session: Duration) -> Self {
         Self { session, ..self }
     }
@@ -145,17 +161,34 @@ impl KafkaBuilder {
     ///
     /// # Errors
     ///
-    /// `Config` when the driver refuses the settings; `Invalid` for a prefix that begins with `__`, as the names of
-    /// Kafka's internal topics do.
+    /// `Config` when the driver refuses the settings; `Invalid` for a prefix that begins with `__`, as the
+    /// names of Kafka's internal topics do.
     pub fn build(self, kafka: Kafka) -> Result<KafkaBus> {
-        let (mut config, deadline) = (kafka.client_config(), kafka.request_deadline());
+        let mut config = kafka.client_config();
+        let deadline = kafka.request_deadline();
         let names = Arc::new(Names::new(self.prefix)?);
-        let readers = Readers::new(config.clone(), Arc::clone(&names), deadline, self.drain, self.session);
+
+        let readers = Readers::new(
+            config.clone(),
+            Arc::clone(&names),
+            deadline,
+            self.drain,
+            self.session,
+        );
+
         config.set("compression.type", self.compression.as_str());
-        let producer =
-            Arc::new(Producer::new(config, self.in_flight, self.linger, deadline, self.tombstones)?);
+
+        let producer = Arc::new(Producer::new(
+            config,
+            self.in_flight,
+            self.linger,
+            deadline,
+            self.tombstones,
+        )?);
+
         let topics = Topics::new(names, self.shape, kafka.clone());
         let new_subscription = Arc::<Notify>::default();
+
         let shared = Arc::new(Inner {
             kafka,
             producer,
@@ -165,7 +198,16 @@ impl KafkaBuilder {
             new_subscription: Arc::clone(&new_subscription),
             is_closed: false.into(),
         });
-        tokio::spawn(Inner::discover(Arc::downgrade(&shared), self.discovery, new_subscription));
-        Ok(KafkaBus { shared, publisher: Publisher::default() })
+
+        tokio::spawn(Inner::discover(
+            Arc::downgrade(&shared),
+            self.discovery,
+            new_subscription,
+        ));
+
+        Ok(KafkaBus {
+            shared,
+            publisher: Publisher::default(),
+        })
     }
 }

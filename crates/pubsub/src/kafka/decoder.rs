@@ -16,8 +16,8 @@ use crate::{
     hub::{Receipt, Received},
 };
 
-/// The approximate size of the buffers that messages share. A message that is kept also keeps its whole buffer in
-/// memory.
+/// The approximate size of the buffers that messages share. A message that is kept also keeps its whole
+/// buffer in memory.
 const BUFFER: usize = 16 * 1024;
 
 const ID: &[u8] = record::ID.as_bytes();
@@ -47,7 +47,10 @@ struct MessageParts {
 
 impl Decoder {
     pub(super) fn new() -> Self {
-        Self { buffer: BytesMut::with_capacity(BUFFER), parts: Vec::new() }
+        Self {
+            buffer: BytesMut::with_capacity(BUFFER),
+            parts: Vec::new(),
+        }
     }
 
     /// Adds a record. Returns whether the caller should now [`take`](Self::take) the messages.
@@ -56,9 +59,14 @@ impl Decoder {
         let start = buffer.len();
         buffer.extend_from_slice(record.payload());
         buffer.extend_from_slice(record.key().unwrap_or_default());
+
         let before_headers = buffer.len();
-        let (mut topic, mut id, mut origin, mut has_version, mut has_source) =
-            (None, None, None, false, false);
+        let mut topic = None;
+        let mut id = None;
+        let mut origin = None;
+        let mut has_version = false;
+
+        let mut has_source = false;
         for (name, value) in record.fields() {
             // The bus writes its own headers first. A later header with the same name belongs to the user.
             let is_skipped = match name {
@@ -78,28 +86,39 @@ impl Decoder {
                 SPEC_VERSION => !mem::replace(&mut has_version, true),
                 _ => name.len() > u16::MAX.into(),
             };
+
             if !is_skipped {
                 write(buffer, name, value);
             }
         }
+
         let headers = buffer.len() - before_headers;
         if origin.is_none() {
             origin = id.and_then(parse_origin);
             id = id.filter(|_| origin.is_none());
         }
+
         if origin.is_some() && is_of_another_bus(record.topic(), &source.stem) {
             buffer.truncate(start);
             receipt.acknowledge();
             return false;
         }
+
         let before_id = buffer.len();
         match id {
             // Records of other producers have no id; their position identifies them.
             None if origin.is_none() => {
-                _ = write!(buffer, "{}/{}/{}", record.topic(), record.partition(), record.offset());
+                _ = write!(
+                    buffer,
+                    "{}/{}/{}",
+                    record.topic(),
+                    record.partition(),
+                    record.offset()
+                );
             }
             id => buffer.extend_from_slice(id.unwrap_or_default()),
         }
+
         let has_id = id.is_some() || origin.is_none();
         parts.push(MessageParts {
             topic: topic.unwrap_or_else(|| source.stem.clone()),
@@ -110,6 +129,7 @@ impl Decoder {
             id: has_id.then(|| buffer.len() - before_id),
             receipt,
         });
+
         buffer.len() >= BUFFER
     }
 
@@ -117,13 +137,17 @@ impl Decoder {
     pub(super) fn take(&mut self) -> impl Iterator<Item = Message> {
         let mut bytes = self.buffer.split().freeze();
         self.buffer.reserve(BUFFER);
+
         self.parts.drain(..).map(move |parts| {
             let payload = bytes.split_to(parts.payload);
             let key = parts.key.map(|len| bytes.split_to(len));
             let headers = bytes.split_to(parts.headers);
             let id = parts.id.map(|len| bytes.split_to(len));
             let message = Received::new(parts.topic, payload, parts.origin).key(key).id(id);
-            message.headers(Headers::decode(headers).unwrap_or_default()).receipt(parts.receipt).build()
+            message
+                .headers(Headers::decode(headers).unwrap_or_default())
+                .receipt(parts.receipt)
+                .build()
         })
     }
 }

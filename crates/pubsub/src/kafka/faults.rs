@@ -1,7 +1,7 @@
 //! Faults that persist: Kafka topics that this process cannot or may not read.
 //!
-//! The driver retries forever, and recovers without help. It reports some errors only once, however. The poller
-//! therefore makes it report them again, and treats a fault that is not repeated as over.
+//! The driver retries forever, and recovers without help. It reports some errors only once, however. The
+//! poller therefore makes it report them again, and treats a fault that is not repeated as over.
 
 use std::time::Duration;
 
@@ -36,7 +36,12 @@ impl Fault {
     /// Returns the fault as the error of `health`.
     pub(super) fn error(&self) -> Error {
         let error = kafka_error("health", KafkaError::MessageConsumption(self.code));
-        let which = if self.topic.is_empty() { "a Kafka topic" } else { &*self.topic };
+        let which = if self.topic.is_empty() {
+            "a Kafka topic"
+        } else {
+            &*self.topic
+        };
+
         let text = match self.cause() {
             Cause::Forbidden => format!("this process may not read {which}"),
             _ => format!("{which} can't be read"),
@@ -46,7 +51,11 @@ impl Fault {
 
     fn cause(&self) -> Cause {
         let error = kafka_error("health", KafkaError::MessageConsumption(self.code));
-        if error.kind() == ErrorKind::Config { Cause::Forbidden } else { Cause::Unreadable }
+        if error.kind() == ErrorKind::Config {
+            Cause::Forbidden
+        } else {
+            Cause::Unreadable
+        }
     }
 }
 
@@ -56,6 +65,7 @@ impl Poller {
         let source = self.sources.get_mut(topic);
         let failed = source.and_then(|source| source.partitions.get_mut(&partition));
         failed.into_iter().for_each(|partition| partition.reader.fail());
+
         match code {
             Code::Fatal => return self.hub.close(),
             Code::AutoOffsetReset => return self.lose(topic, partition),
@@ -64,22 +74,32 @@ impl Poller {
             }
             _ => {}
         }
+
         // For members of a group, the driver does not name the topic. Most members have only one.
         let mut only = self.sources.keys();
         let topic = match (only.next(), only.next()) {
             (Some(only), None) if topic.is_empty() => only.clone(),
             _ => topic.into(),
         };
+
         let reported_at = Instant::now();
         let mut faults = self.state.faults.lock();
         if let Some(fault) = faults.iter_mut().find(|fault| fault.topic == topic) {
-            (fault.code, fault.reported_at) = (code, reported_at);
+            fault.code = code;
+            fault.reported_at = reported_at;
             return;
         }
+
         if faults.is_empty() {
             self.asked = reported_at;
         }
-        let fault = Fault { topic, code, reported_at };
+
+        let fault = Fault {
+            topic,
+            code,
+            reported_at,
+        };
+
         self.report_fault(&fault, |_| true);
         faults.push(fault);
         self.has_faults = true;
@@ -87,13 +107,18 @@ impl Poller {
 
     /// Reports the current faults to a new subscription with this pattern.
     pub(super) fn report_faults(&self, to: &Pattern) {
-        self.state.faults.lock().iter().for_each(|fault| self.report_fault(fault, |pattern| pattern == to));
+        self.state
+            .faults
+            .lock()
+            .iter()
+            .for_each(|fault| self.report_fault(fault, |pattern| pattern == to));
     }
 
     fn report_fault(&self, fault: &Fault, to: impl Fn(&Pattern) -> bool) {
         let stem = self.names.stem(&fault.topic);
         let concerns = |pattern: &Pattern| stem.as_ref().is_none_or(|stem| may_match(pattern, stem));
-        self.hub.gap_of(fault.cause(), |pattern| to(pattern) && concerns(pattern));
+        self.hub
+            .gap_of(fault.cause(), |pattern| to(pattern) && concerns(pattern));
     }
 
     /// Clears the fault of a topic, after a record of it arrived.
@@ -108,12 +133,20 @@ impl Poller {
         if !self.has_faults || self.asked.elapsed() < AGAIN {
             return;
         }
+
         self.asked = Instant::now();
+
         if self.is_paused {
             // The driver fetches nothing during a pause, and so reports no errors.
-            self.state.faults.lock().iter_mut().for_each(|fault| fault.reported_at = self.asked);
+            self.state
+                .faults
+                .lock()
+                .iter_mut()
+                .for_each(|fault| fault.reported_at = self.asked);
+
             return;
         }
+
         if self.is_member() {
             let mut still = TopicPartitionList::new();
             for (name, source) in &mut self.sources {
@@ -124,12 +157,17 @@ impl Poller {
                     partition.seen = partition.reader.next_offset();
                 }
             }
-            // This makes the driver forget which errors it has reported. The calls fail only for partitions that are no
-            // longer assigned, which report nothing.
-            let _ = self.consumer.pause(&still).and_then(|()| self.consumer.resume(&still));
+
+            // This makes the driver forget which errors it has reported. The calls fail only for partitions
+            // that are no longer assigned, which report nothing.
+            let _ = self
+                .consumer
+                .pause(&still)
+                .and_then(|()| self.consumer.resume(&still));
         } else {
             self.go_back();
         }
+
         let mut faults = self.state.faults.lock();
         faults.retain(|fault| fault.reported_at.elapsed() < OVER);
         self.has_faults = !faults.is_empty();
@@ -145,6 +183,7 @@ impl Poller {
                 }
             }
         }
+
         if failed.count() > 0 {
             // The call fails only for partitions that are no longer assigned, which deliver nothing anyway.
             let _ = self.assign_again(&failed);

@@ -11,8 +11,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The messages in flight, in a bounded number. Each message has a ticket, which the driver's report returns.
 ///
-/// A ticket is a number, so a message costs no allocation. The messages of a batch share one entry, which is woken
-/// once.
+/// A ticket is a number, so a message costs no allocation. The messages of a batch share one entry, which is
+/// woken once.
 #[derive(Debug)]
 pub(super) struct InFlight {
     entries: Mutex<Entries>,
@@ -35,22 +35,33 @@ struct Entry {
     is_abandoned: bool,
 }
 
-/// A ticket has the index of an entry in its upper bits, and that of a message within the entry in these lower bits.
+/// A ticket has the index of an entry in its upper bits, and that of a message within the entry in these
+/// lower bits.
 const INDEX_BITS: u32 = usize::BITS / 2;
 
 impl InFlight {
     pub(super) fn new(in_flight: u32) -> Self {
-        Self { entries: Mutex::default(), room: Semaphore::new(in_flight as usize) }
+        Self {
+            entries: Mutex::default(),
+            room: Semaphore::new(in_flight as usize),
+        }
     }
 
     /// Waits until this many more messages may be in flight. Returns `None` once this is closed.
     pub(super) async fn enter(&self, messages: u32) -> Option<ReportFuture<'_>> {
-        self.room.acquire_many(messages).await.ok().map(|room| self.entry(room, messages))
+        self.room
+            .acquire_many(messages)
+            .await
+            .ok()
+            .map(|room| self.entry(room, messages))
     }
 
     /// Like [`enter`](Self::enter), but does not wait.
     pub(super) fn try_enter(&self, messages: u32) -> Option<ReportFuture<'_>> {
-        self.room.try_acquire_many(messages).ok().map(|room| self.entry(room, messages))
+        self.room
+            .try_acquire_many(messages)
+            .ok()
+            .map(|room| self.entry(room, messages))
     }
 
     fn entry(&self, room: SemaphorePermit<'_>, messages: u32) -> ReportFuture<'_> {
@@ -61,8 +72,13 @@ impl InFlight {
             entries.all.len() as u32 - 1
         });
         let state = &mut entries.all[entry as usize];
-        (state.messages, state.missing) = (messages, messages);
-        ReportFuture { receipts: self, entry }
+
+        state.messages = messages;
+        state.missing = messages;
+        ReportFuture {
+            receipts: self,
+            entry,
+        }
     }
 
     /// Accepts no more messages.
@@ -76,20 +92,27 @@ impl InFlight {
 
     /// Records that the message with this ticket is stored, or why not.
     pub(super) fn report(&self, ticket: usize, error: Option<KafkaError>) {
-        let (entry, message) = ((ticket >> INDEX_BITS) as u32, ticket & ((1 << INDEX_BITS) - 1));
+        let entry = (ticket >> INDEX_BITS) as u32;
+        let message = ticket & ((1 << INDEX_BITS) - 1);
         let mut entries = self.entries.lock();
         let state = &mut entries.all[entry as usize];
+
         if let Some(error) = error {
             state.failed.push((message as u32, error));
         }
+
         state.missing -= 1;
         if state.missing > 0 {
             return;
         }
-        let (messages, waker) = (state.messages, state.waker.take());
+
+        let messages = state.messages;
+        let waker = state.waker.take();
+
         if state.is_abandoned {
             entries.release(entry);
         }
+
         drop(entries);
         self.room.add_permits(messages as usize);
         waker.into_iter().for_each(Waker::wake);
@@ -127,6 +150,7 @@ impl Future for ReportFuture<'_> {
         if state.missing == 0 {
             return Poll::Ready(std::mem::take(&mut state.failed));
         }
+
         match &mut state.waker {
             Some(waker) => waker.clone_from(cx.waker()),
             waker => *waker = Some(cx.waker().clone()),

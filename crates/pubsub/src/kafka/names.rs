@@ -9,15 +9,15 @@ use crate::{Pattern, Topic};
 
 /// Kafka's limit for the length of a topic name, in bytes.
 const LENGTH: usize = 249;
-/// Marks first tokens that are written in hexadecimal digits because Kafka would refuse them. Tokens contain no dots,
-/// so the marker is unambiguous.
+/// Marks first tokens that are written in hexadecimal digits because Kafka would refuse them. Tokens contain
+/// no dots, so the marker is unambiguous.
 const HEX: &str = "..";
 
 /// The prefix of Kafka's internal topics.
 const INTERNAL: &str = "__";
 
-/// Maps the first token of a topic to the name of a Kafka topic, after a prefix. A Kafka topic of another producer may
-/// have dots in its name; it holds the topics that begin with all these tokens.
+/// Maps the first token of a topic to the name of a Kafka topic, after a prefix. A Kafka topic of another
+/// producer may have dots in its name; it holds the topics that begin with all these tokens.
 #[derive(Debug)]
 pub(super) struct Names {
     pub(super) prefix: Box<str>,
@@ -64,7 +64,10 @@ impl Names {
             let text = format!("the prefix {prefix:?} begins like the names of Kafka's internal topics");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "connect", text));
         }
-        Ok(Self { prefix: prefix.into() })
+
+        Ok(Self {
+            prefix: prefix.into(),
+        })
     }
 
     /// Returns the Kafka topic for messages with this first token.
@@ -73,16 +76,21 @@ impl Names {
         let mut name = String::from(&*self.prefix);
         let prefix = name.len();
         name.push_str(token);
+
         if !token.bytes().all(is_legal) || name.starts_with(INTERNAL) {
             name.truncate(prefix);
             name.push_str(HEX);
             token.bytes().for_each(|byte| _ = write!(name, "{byte:02x}"));
         }
+
         if name.len() > LENGTH {
-            let text =
-                format!("the first token is too long for a Kafka topic: {} bytes of {LENGTH}", name.len());
+            let text = format!(
+                "the first token is too long for a Kafka topic: {} bytes of {LENGTH}",
+                name.len()
+            );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));
         }
+
         Ok(name)
     }
 
@@ -90,8 +98,13 @@ impl Names {
     pub(super) fn wanted(&self, pattern: &Pattern) -> Result<TopicSelection> {
         if begins_open(pattern) {
             let patterns = vec![pattern.clone()];
-            return Ok(TopicSelection { names: BTreeSet::new(), others: Discovery::Any, patterns });
+            return Ok(TopicSelection {
+                names: BTreeSet::new(),
+                others: Discovery::Any,
+                patterns,
+            });
         }
+
         let mut names = BTreeSet::from([self.kafka_topic(pattern.first_token())?]);
         let mut name = format!("{}{}", self.prefix, pattern.first_token());
         for token in pattern.tokens().skip(1) {
@@ -102,22 +115,39 @@ impl Names {
                     patterns: vec![pattern.clone()],
                 });
             }
+
             let _ = write!(name, ".{token}");
             if is_legal(&name) && self.stem(&name).is_some() {
                 names.insert(name.clone());
             }
         }
-        Ok(TopicSelection { names, others: Discovery::None, patterns: Vec::new() })
+
+        Ok(TopicSelection {
+            names,
+            others: Discovery::None,
+            patterns: Vec::new(),
+        })
     }
 
-    /// Returns the tokens with which all topics in a Kafka topic begin, or `None` if the bus does not read that topic.
+    /// Returns the tokens with which all topics in a Kafka topic begin, or `None` if the bus does not read
+    /// that topic.
     pub(super) fn stem(&self, kafka_topic: &str) -> Option<Topic> {
-        let name = kafka_topic.strip_prefix(&*self.prefix).filter(|_| !kafka_topic.starts_with(INTERNAL))?;
-        let Some(hex) = name.strip_prefix(HEX) else { return Topic::parse(name).ok() };
-        let digits =
-            hex.as_bytes().chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
+        let name = kafka_topic
+            .strip_prefix(&*self.prefix)
+            .filter(|_| !kafka_topic.starts_with(INTERNAL))?;
+
+        let Some(hex) = name.strip_prefix(HEX) else {
+            return Topic::parse(name).ok();
+        };
+
+        let digits = hex
+            .as_bytes()
+            .chunks(2)
+            .map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
         let token = String::from_utf8(digits.collect::<Option<_>>()?).ok()?;
-        Topic::parse(&token).ok().filter(|topic| topic.tokens().count() == 1)
+        Topic::parse(&token)
+            .ok()
+            .filter(|topic| topic.tokens().count() == 1)
     }
 }
 
@@ -126,16 +156,19 @@ pub(crate) fn is_prefix(prefix: &str) -> bool {
     is_legal(prefix) && !prefix.starts_with(INTERNAL)
 }
 
-/// Returns whether a record that some bus has written to this Kafka topic belongs to a bus with a longer prefix, as
-/// those in `shop.staging.orders` do for the prefix `shop.`. A bus writes only to topics with one token after its
-/// prefix. One without a prefix reads all records.
+/// Returns whether a record that some bus has written to this Kafka topic belongs to a bus with a longer
+/// prefix, as those in `shop.staging.orders` do for the prefix `shop.`. A bus writes only to topics with one
+/// token after its prefix. One without a prefix reads all records.
 pub(super) fn is_of_another_bus(kafka_topic: &str, stem: &Topic) -> bool {
     stem.as_str().contains('.') && kafka_topic != stem.as_str()
 }
 
 /// Returns whether Kafka accepts the name for a topic.
 pub(super) fn is_legal(name: &str) -> bool {
-    name.len() <= LENGTH && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    name.len() <= LENGTH
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 /// Returns whether the names collide in Kafka, which then refuses to create the second topic.
@@ -155,6 +188,7 @@ pub(super) fn may_match(pattern: &Pattern, stem: &Topic) -> bool {
             _ => return false,
         }
     }
+
     true
 }
 
@@ -169,38 +203,66 @@ mod tests {
 
     #[test]
     fn every_first_token_has_a_kafka_topic_of_its_own() {
-        let names = Names { prefix: "app.".into() };
+        let names = Names {
+            prefix: "app.".into(),
+        };
+
         let check = |token: &str, kafka: &str| {
             assert_eq!(names.kafka_topic(token).unwrap(), kafka);
             assert_eq!(names.stem(kafka).unwrap().as_str(), token);
         };
+
         check("user_events-2", "app.user_events-2");
         check("a:b", "app...613a62");
         check("é", "app...c3a9");
         assert!(names.kafka_topic(&"x".repeat(246)).is_err());
         assert_eq!(names.stem("other"), None);
         assert_eq!(names.stem("app...2e"), None);
-        assert_eq!(Names::new("__app.".into()).unwrap_err().kind(), ErrorKind::Invalid);
+        assert_eq!(
+            Names::new("__app.".into()).unwrap_err().kind(),
+            ErrorKind::Invalid
+        );
+
         let names = Names::new("_".into()).unwrap();
-        assert_eq!(names.stem(&names.kafka_topic("_x").unwrap()).unwrap().as_str(), "_x");
+        assert_eq!(
+            names.stem(&names.kafka_topic("_x").unwrap()).unwrap().as_str(),
+            "_x"
+        );
+
         let names = Names { prefix: "".into() };
         assert_eq!(names.stem("__consumer_offsets"), None);
-        assert_eq!(names.stem(&names.kafka_topic("__x").unwrap()).unwrap().as_str(), "__x");
+        assert_eq!(
+            names.stem(&names.kafka_topic("__x").unwrap()).unwrap().as_str(),
+            "__x"
+        );
     }
 
     #[test]
     fn what_a_pattern_may_find_is_named_where_it_can_be() {
-        let names = Names { prefix: "app.".into() };
+        let names = Names {
+            prefix: "app.".into(),
+        };
+
         let check = |pattern: &str, expected: &[&str], others| {
             let wanted = names.wanted(&pattern.parse().unwrap()).unwrap();
             assert_eq!(
-                (wanted.names.iter().map(|name| &**name).collect::<Vec<_>>(), wanted.others),
+                (
+                    wanted.names.iter().map(|name| &**name).collect::<Vec<_>>(),
+                    wanted.others
+                ),
                 (expected.to_vec(), others),
                 "{pattern}"
             );
         };
+
         check("orders", &["app.orders"], Discovery::None);
-        check("orders.eu.new", &["app.orders", "app.orders.eu", "app.orders.eu.new"], Discovery::None);
+
+        check(
+            "orders.eu.new",
+            &["app.orders", "app.orders.eu", "app.orders.eu.new"],
+            Discovery::None,
+        );
+
         check("orders.eu.*", &["app.orders", "app.orders.eu"], Discovery::Dotted);
         check("orders.é", &["app.orders"], Discovery::None);
         check("orders.>", &["app.orders"], Discovery::Dotted);
@@ -217,9 +279,11 @@ mod tests {
     #[test]
     fn a_kafka_topic_is_read_when_it_may_have_matches() {
         let check = |pattern: &str, stem: &str, expected| {
-            let (pattern, stem) = (pattern.parse().unwrap(), stem.parse().unwrap());
+            let pattern = pattern.parse().unwrap();
+            let stem = stem.parse().unwrap();
             assert_eq!(may_match(&pattern, &stem), expected, "{pattern} {stem}");
         };
+
         check("orders", "orders", true);
         check("orders.eu.*", "orders", true);
         check("*.eu", "orders", true);

@@ -11,7 +11,8 @@ pub(super) struct Offsets {
     open: VecDeque<(i64, State)>,
     /// The number of messages that subscribers hold and have not acknowledged.
     taken: usize,
-    /// The offset after the last message. Negative until the first message if the start of the partition is unknown.
+    /// The offset after the last message. Negative until the first message if the start of the partition is
+    /// unknown.
     end: i64,
     /// The last committed offset.
     committed: i64,
@@ -30,12 +31,21 @@ enum State {
 impl Offsets {
     /// Creates the state without messages. The first message has offset `start` or a later one.
     pub(super) fn new(start: i64) -> Self {
-        Self { open: VecDeque::new(), taken: 0, end: start, committed: start, is_closed: false }
+        Self {
+            open: VecDeque::new(),
+            taken: 0,
+            end: start,
+            committed: start,
+            is_closed: false,
+        }
     }
 
     /// Like [`new`](Self::new), but commits `start` even without messages, to overwrite an older offset.
     pub(super) fn anew(start: i64) -> Self {
-        Self { committed: start - 1, ..Self::new(start) }
+        Self {
+            committed: start - 1,
+            ..Self::new(start)
+        }
     }
 
     /// Adds a delivered message.
@@ -48,7 +58,8 @@ impl Offsets {
         self.end = offset + 1;
     }
 
-    /// Marks a message as held by a subscriber. Returns `false` if the partition has been revoked in the meantime.
+    /// Marks a message as held by a subscriber. Returns `false` if the partition has been revoked in the
+    /// meantime.
     pub(super) fn take(&mut self, offset: i64) -> bool {
         if !self.is_closed
             && let Some(at) = self.find(offset)
@@ -57,6 +68,7 @@ impl Offsets {
             self.open[at].1 = State::Taken;
             self.taken += 1;
         }
+
         !self.is_closed
     }
 
@@ -66,6 +78,7 @@ impl Offsets {
         if std::mem::replace(&mut self.open[at].1, State::Done) == State::Taken {
             self.taken -= 1;
         }
+
         while self.open.front().is_some_and(|&(_, state)| state == State::Done) {
             self.open.pop_front();
         }
@@ -103,7 +116,10 @@ impl Offsets {
     fn find(&self, offset: i64) -> Option<usize> {
         match self.open.front() {
             Some(&(first, _)) if first == offset => Some(0),
-            _ => self.open.binary_search_by_key(&offset, |&(offset, _)| offset).ok(),
+            _ => self
+                .open
+                .binary_search_by_key(&offset, |&(offset, _)| offset)
+                .ok(),
         }
     }
 }
@@ -117,11 +133,13 @@ mod tests {
         let mut offsets = Offsets::new(5);
         assert_eq!((offsets.next(), offsets.take_uncommitted()), (5, None));
         [7, 8, 12].into_iter().for_each(|offset| offsets.push(offset));
+
         let mut finish = |offset, next| {
             offsets.finish(offset);
             assert_eq!(offsets.next(), next, "after {offset}");
             offsets.take_uncommitted()
         };
+
         assert_eq!(finish(12, 7), Some(7));
         assert_eq!(finish(8, 7), None);
         assert_eq!(finish(9, 7), None);
@@ -134,7 +152,10 @@ mod tests {
         let mut offsets = Offsets::new(-1);
         assert_eq!(offsets.take_uncommitted(), None);
         offsets.push(3);
-        assert_eq!((offsets.take_uncommitted(), offsets.take_uncommitted()), (Some(3), None));
+        assert_eq!(
+            (offsets.take_uncommitted(), offsets.take_uncommitted()),
+            (Some(3), None)
+        );
         offsets.finish(3);
         assert_eq!(offsets.take_uncommitted(), Some(4));
         assert_eq!(Offsets::anew(0).take_uncommitted(), Some(0));
@@ -149,6 +170,9 @@ mod tests {
         assert!(!offsets.take(1));
         assert!(!offsets.is_done());
         offsets.finish(0);
-        assert_eq!((offsets.is_idle(), offsets.is_done(), offsets.next()), (true, true, 1));
+        assert_eq!(
+            (offsets.is_idle(), offsets.is_done(), offsets.next()),
+            (true, true, 1)
+        );
     }
 }

@@ -33,26 +33,45 @@ impl Poller {
             let source = match self.sources.get_mut(&position.topic) {
                 Some(source) => source,
                 None => {
-                    let Some(source) = SourceTopic::new(&self.names, &position.topic) else { continue };
+                    let Some(source) = SourceTopic::new(&self.names, &position.topic) else {
+                        continue;
+                    };
                     self.sources.entry(position.topic.clone()).or_insert(source)
                 }
             };
+
             if source.partitions.contains_key(&position.partition) {
                 continue;
             }
+
             let number = self.state.numbers.lock().of(position.log());
             let id = self.ids.get(&position.topic).copied().unwrap_or_default();
-            let partition =
-                Partition::new(position, id, number, matches!(self.role, Role::Own { acknowledges: true }));
+
+            let partition = Partition::new(
+                position,
+                id,
+                number,
+                matches!(self.role, Role::Own { acknowledges: true }),
+            );
+
             self.state.logs.lock().extend(partition.log.clone());
             source.partitions.insert(position.partition, partition);
-            new.add_partition_offset(&position.topic, position.partition, Offset::Offset(position.offset))
-                .map_err(|error| kafka_error("subscribe", error))?;
+
+            new.add_partition_offset(
+                &position.topic,
+                position.partition,
+                Offset::Offset(position.offset),
+            )
+            .map_err(|error| kafka_error("subscribe", error))?;
         }
+
         if new.count() == 0 {
             return Ok(());
         }
-        self.consumer.incremental_assign(&new).map_err(|error| kafka_error("subscribe", error))?;
+
+        self.consumer
+            .incremental_assign(&new)
+            .map_err(|error| kafka_error("subscribe", error))?;
         self.pause_new(&new);
         Ok(())
     }
@@ -69,9 +88,12 @@ impl Poller {
     /// Continues with the oldest stored record where the brokers have deleted the next one.
     pub(super) fn find_places(&mut self) {
         self.deliver();
+
         for (name, source) in &mut self.sources {
-            for (&number, partition) in
-                source.partitions.iter_mut().filter(|(_, partition)| partition.is_lost)
+            for (&number, partition) in source
+                .partitions
+                .iter_mut()
+                .filter(|(_, partition)| partition.is_lost)
             {
                 match go_on(&self.consumer, name, number) {
                     Ok(next) => {
@@ -79,6 +101,7 @@ impl Poller {
                             partition.begin(next, 0);
                             partition.begun = LOOKS;
                         }
+
                         partition.reader.reset(next);
                         partition.is_lost = false;
                         self.hub.gap(Cause::Expired);
@@ -89,17 +112,19 @@ impl Poller {
                 }
             }
         }
+
         self.list_logs();
     }
 
-    /// Takes a record with a lower offset than the previous ones. The driver restarted the partition, because the topic
-    /// was re-created.
+    /// Takes a record with a lower offset than the previous ones. The driver restarted the partition, because
+    /// the topic was re-created.
     pub(super) fn take_anew(&mut self, record: &Record) {
         self.flush();
         let source = self.sources.get_mut(record.topic());
         let Some(partition) = source.and_then(|source| source.partitions.get_mut(&record.partition())) else {
             return;
         };
+
         partition.begin(record.offset(), 0);
         partition.begun = LOOKS;
         self.list_logs();
@@ -113,29 +138,37 @@ impl Poller {
         if let Role::Member(group) = &mut self.role {
             group.starts.retain(|start| &*start.topic != topic);
         }
+
         let id = self.id(topic);
-        let Some(source) = self.sources.get_mut(topic) else { return };
+        let Some(source) = self.sources.get_mut(topic) else {
+            return;
+        };
+
         let mut again = TopicPartitionList::new();
         for (&number, partition) in &mut source.partitions {
-            // Skip partitions that the driver has restarted itself, and those that are read from their first record on. A group may have
-            // resumed at an offset of the deleted topic, and have read nothing yet.
+            // Skip partitions that the driver has restarted itself, and those that are read from their first
+            // record on. A group may have resumed at an offset of the deleted topic, and have read nothing
+            // yet.
             if partition.begun == 0 && partition.continues() {
                 partition.begin(0, id);
                 // The driver accepts no other offset here.
                 let _ = again.add_partition_offset(topic, number, Offset::Offset(0));
             }
         }
+
         if again.count() == 0 {
             return;
         }
+
         self.list_logs();
-        // The call fails for partitions that are no longer assigned. They are read from the beginning when they are
-        // assigned again.
+        // The call fails for partitions that are no longer assigned. They are read from the beginning when
+        // they are assigned again.
         let _ = if self.is_member() {
             self.consumer.seek_partitions(again, PATIENCE).map(|_| ())
         } else {
             self.assign_again(&again)
         };
+
         self.report_lost(topic);
     }
 
@@ -150,7 +183,8 @@ impl Poller {
     /// Reports a gap for messages that were deleted with their topic.
     pub(super) fn report_lost(&self, topic: &str) {
         if let Some(stem) = self.names.stem(topic) {
-            self.hub.gap_of(Cause::Expired, |pattern| may_match(pattern, &stem));
+            self.hub
+                .gap_of(Cause::Expired, |pattern| may_match(pattern, &stem));
         }
     }
 
@@ -166,7 +200,9 @@ impl Poller {
             match self.ids.get_mut(&topic.name) {
                 Some(id) if *id == topic.id => {
                     let source = self.sources.get_mut(&topic.name);
-                    let partitions = source.into_iter().flat_map(|source| source.partitions.values_mut());
+                    let partitions = source
+                        .into_iter()
+                        .flat_map(|source| source.partitions.values_mut());
                     partitions.for_each(|partition| partition.begun = partition.begun.saturating_sub(1));
                 }
                 Some(id) => {
@@ -176,6 +212,7 @@ impl Poller {
                 None => _ = self.ids.insert(topic.name.clone(), topic.id),
             }
         }
+
         others
     }
 
@@ -184,9 +221,11 @@ impl Poller {
         for topic in self.compare(topics) {
             self.begin_anew(&topic);
         }
+
         if self.is_member() {
             return self.follow(topics);
         }
+
         let mut new = Vec::new();
         for topic in topics {
             let is_read = match self.sources.get(&topic.name) {
@@ -196,12 +235,17 @@ impl Poller {
                     stem.is_some_and(|stem| self.wanted.keys().any(|pattern| may_match(pattern, &stem)))
                 }
             };
+
             if is_read {
-                let position =
-                    |partition| PartitionOffset { topic: topic.name.clone(), partition, offset: 0 };
+                let position = |partition| PartitionOffset {
+                    topic: topic.name.clone(),
+                    partition,
+                    offset: 0,
+                };
                 new.extend((0..topic.partitions).map(position));
             }
         }
+
         if !new.is_empty() {
             // After a failure, the next discovery finds them as new again.
             let _ = self.assign(&new);
@@ -216,10 +260,15 @@ impl Poller {
         sources.retain(|name, source| {
             let is_wanted = wanted.keys().any(|pattern| may_match(pattern, &source.stem));
             if !is_wanted {
-                source.partitions.keys().for_each(|&partition| _ = unwanted.add_partition(name, partition));
+                source
+                    .partitions
+                    .keys()
+                    .for_each(|&partition| _ = unwanted.add_partition(name, partition));
             }
+
             is_wanted
         });
+
         if unwanted.count() > 0 {
             // If this fails, records still arrive, but are ignored because their source is unknown.
             let _ = self.consumer.incremental_unassign(&unwanted);
@@ -235,8 +284,12 @@ impl Poller {
     pub(super) fn assigned(&self) -> TopicPartitionList {
         let mut list = TopicPartitionList::new();
         for (name, source) in &self.sources {
-            source.partitions.keys().for_each(|&partition| _ = list.add_partition(name, partition));
+            source
+                .partitions
+                .keys()
+                .for_each(|&partition| _ = list.add_partition(name, partition));
         }
+
         list
     }
 }
@@ -255,5 +308,8 @@ fn is_gone(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{UnknownPartition, UnknownTopic, UnknownTopicOrPartition};
 
     let code = error.rdkafka_error_code();
-    matches!(code, Some(UnknownPartition | UnknownTopic | UnknownTopicOrPartition))
+    matches!(
+        code,
+        Some(UnknownPartition | UnknownTopic | UnknownTopicOrPartition)
+    )
 }

@@ -1,6 +1,7 @@
 //! The work of a reader's thread.
 //!
-//! One thread polls, decodes and delivers records. A hand-over between threads would cost more than all of that.
+//! One thread polls, decodes and delivers records. A hand-over between threads would cost more than all of
+//! that.
 
 use std::{
     collections::VecDeque,
@@ -41,10 +42,11 @@ use crate::{
 const REST: Duration = Duration::from_millis(100);
 /// How many records are polled before they are delivered.
 const RECORDS: usize = 256;
-/// Members of a group also deliver after this many bytes of records, because the driver fetches more meanwhile.
+/// Members of a group also deliver after this many bytes of records, because the driver fetches more
+/// meanwhile.
 const BYTES: u64 = 1 << 20;
-/// How long subscribers may block the thread before it pauses its partitions. A pause discards the records that the
-/// driver has fetched.
+/// How long subscribers may block the thread before it pauses its partitions. A pause discards the records
+/// that the driver has fetched.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 /// How long a new subscription waits for records that were published before it and are still in transit. If
 /// transactions or compaction left holes at the end of a partition, those records never arrive.
@@ -156,20 +158,28 @@ impl Poller {
                             closed: now + until.saturating_duration_since(now) / 2,
                             until,
                         };
-                        self.stopping =
-                            Some(self.stopping.filter(|before| before.until < until).unwrap_or(stop));
+
+                        self.stopping = Some(
+                            self.stopping
+                                .filter(|before| before.until < until)
+                                .unwrap_or(stop),
+                        );
                     }
                 }
             }
+
             self.serve_group();
             self.watch_faults();
+
             if self.stopping.is_some_and(|stop| stop.closed <= Instant::now()) {
                 self.close_logs();
             }
+
             if self.lost.is_some_and(|at| at <= Instant::now()) {
                 self.lost = None;
                 self.find_places();
             }
+
             if !self.deliver() {
                 // The group removes a consumer that does not poll.
                 let _ = self.is_paused && self.poll();
@@ -177,12 +187,21 @@ impl Poller {
                 thread::park_timeout(REST);
             }
         }
+
         self.leave_group();
     }
 
     fn is_over(&self) -> bool {
-        let is_done =
-            || !self.is_member() || self.state.logs.lock().iter().all(|log| log.offsets.lock().is_done());
+        let is_done = || {
+            !self.is_member()
+                || self
+                    .state
+                    .logs
+                    .lock()
+                    .iter()
+                    .all(|log| log.offsets.lock().is_done())
+        };
+
         match self.stopping {
             Some(stop) => self.wanted.is_empty() || stop.until <= Instant::now() || is_done(),
             // A caller that is about to subscribe also holds a reference to the inbox.
@@ -203,6 +222,7 @@ impl Poller {
                 }
             }
         }
+
         self.ready.extend(self.decoder.take());
         let (records, bytes) = mem::take(&mut self.taken);
         self.received.records.fetch_add(records, Ordering::Relaxed);
@@ -212,7 +232,8 @@ impl Poller {
 
     /// Polls one event at a time, because the driver reports rebalances only this way.
     fn poll_events(&mut self) {
-        let (consumer, mut pauses) = (Arc::clone(&self.consumer), 0);
+        let consumer = Arc::clone(&self.consumer);
+        let mut pauses = 0;
         while self.taken.0 < RECORDS as u64 && self.taken.1 < BYTES {
             match consumer.poll(Duration::ZERO) {
                 Some(Ok(record)) => self.take(Record::of(&record)),
@@ -232,8 +253,15 @@ impl Poller {
     pub(super) fn take(&mut self, record: &Record) {
         self.taken.0 += 1;
         self.taken.1 += (record.payload().len() + record.key().map_or(0, <[u8]>::len)) as u64;
-        let Some(source) = self.sources.get_mut(record.topic()) else { return };
-        let Some(partition) = source.partitions.get_mut(&record.partition()) else { return };
+
+        let Some(source) = self.sources.get_mut(record.topic()) else {
+            return;
+        };
+
+        let Some(partition) = source.partitions.get_mut(&record.partition()) else {
+            return;
+        };
+
         match partition.reader.check(&self.consumer, record) {
             Continuity::Continuous => {}
             Continuity::Replaced if !partition.is_resumed => return self.take_anew(record),
@@ -246,12 +274,18 @@ impl Poller {
                 return self.take(record);
             }
         }
+
         let receipt = partition.take(record);
-        let decoder =
-            if record.offset() < partition.held_from { &mut self.decoder } else { &mut self.deferred };
+        let decoder = if record.offset() < partition.held_from {
+            &mut self.decoder
+        } else {
+            &mut self.deferred
+        };
+
         if decoder.push(source, record, receipt) {
             self.ready.extend(self.decoder.take());
         }
+
         if self.has_faults {
             self.end_faults(record.topic());
         }
@@ -271,6 +305,7 @@ impl Poller {
                 message.ack();
                 continue;
             }
+
             if let Err(Full(message)) = self.hub.try_deliver(message, &mut batch) {
                 batch.wake();
                 self.ready.push_front(message);
@@ -279,19 +314,23 @@ impl Poller {
                 }
                 self.ready.pop_front();
             }
+
             self.count(&mut batch);
         }
+
         self.stalled = None;
+
         if mem::take(&mut self.is_paused) {
             // The call fails only for partitions that are no longer assigned.
             let _ = self.consumer.resume(&self.assigned());
             self.go_back();
         }
+
         true
     }
 
-    /// Returns whether a message must be acknowledged here because no pattern matches it. Without any subscription,
-    /// messages stay unacknowledged for the next member of the group.
+    /// Returns whether a message must be acknowledged here because no pattern matches it. Without any
+    /// subscription, messages stay unacknowledged for the next member of the group.
     fn is_unwanted(&self, message: &Message) -> bool {
         message.receipt().is_some_and(|receipt| receipt.log.is_some())
             && !self.wanted.is_empty()
@@ -300,22 +339,33 @@ impl Poller {
 
     /// Waits until the first message is delivered, or there is other work.
     fn wait_for_room(&mut self) -> bool {
-        let Some(message) = self.ready.front() else { return true };
+        let Some(message) = self.ready.front() else {
+            return true;
+        };
+
         let since = *self.stalled.get_or_insert_with(Instant::now);
-        let until = if self.is_paused { Instant::now() + REST } else { since + PATIENCE };
+        let until = if self.is_paused {
+            Instant::now() + REST
+        } else {
+            since + PATIENCE
+        };
+
         let mut batch = Lot::default();
         let mut delivery = pin!(self.hub.deliver(message.clone(), &mut batch));
+
         let mut context = Context::from_waker(&self.waker);
         loop {
             if delivery.as_mut().poll(&mut context).is_ready() {
                 return true;
             }
+
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() || !self.state.is_empty() {
                 break;
             }
             thread::park_timeout(left);
         }
+
         if !self.is_paused && since.elapsed() >= PATIENCE {
             self.is_paused = self.consumer.pause(&self.assigned()).is_ok();
         }
@@ -323,9 +373,17 @@ impl Poller {
     }
 
     fn join(&mut self, join: NewSubscription) {
-        let NewSubscription { pattern, options, offsets: mut positions, is_truncated, reply } = join;
+        let NewSubscription {
+            pattern,
+            options,
+            offsets: mut positions,
+            is_truncated,
+            reply,
+        } = join;
+
         *self.wanted.entry(pattern.clone()).or_default() += 1;
         self.note_topics();
+
         let begun = match &mut self.role {
             Role::Member(group) => {
                 group.starts = mem::take(&mut positions);
@@ -333,49 +391,66 @@ impl Poller {
             }
             Role::Shared | Role::Own { .. } => self.read_from(&positions),
         };
+
         let guard = SubscriptionGuard::new(Arc::clone(&self.state), pattern.clone(), &positions);
         let subscription = begun.and_then(|()| {
-            self.hub.subscribe(&pattern, &options, Some(Box::new(guard))).map_err(|_| closed("subscribe"))
+            self.hub
+                .subscribe(&pattern, &options, Some(Box::new(guard)))
+                .map_err(|_| closed("subscribe"))
         });
+
         if is_truncated {
             // Such a subscription does not share its hub, so no other one sees the gap.
             self.hub.gap(Cause::Expired);
         }
+
         if self.has_faults {
             self.report_faults(&pattern);
         }
+
         // From here on, records are delivered to the new subscription too.
         mem::swap(&mut self.decoder, &mut self.deferred);
+
         for position in positions {
             let source = self.sources.get_mut(&position.topic);
             let partition = source.and_then(|source| source.partitions.get_mut(&position.partition));
-            partition.into_iter().for_each(|partition| partition.held_from = i64::MAX);
+            partition
+                .into_iter()
+                .for_each(|partition| partition.held_from = i64::MAX);
         }
+
         // If the caller has given up, the subscription is dropped here and leaves the reader.
         let _ = reply.send(subscription);
     }
 
-    /// Reads these partitions, and delivers the records before the given places to the subscriptions that already read
-    /// them.
+    /// Reads these partitions, and delivers the records before the given places to the subscriptions that
+    /// already read them.
     fn read_from(&mut self, positions: &[PartitionOffset]) -> Result<()> {
         self.assign(positions)?;
         let until = Instant::now() + SETTLE;
+
         for position in positions {
             let source = self.sources.get_mut(&position.topic);
             let partition = source.and_then(|source| source.partitions.get_mut(&position.partition));
-            partition.into_iter().for_each(|partition| partition.held_from = position.offset);
+            partition
+                .into_iter()
+                .for_each(|partition| partition.held_from = position.offset);
         }
+
         let is_early = |sources: &Sources, position: &PartitionOffset| {
-            let partition =
-                sources.get(&position.topic).and_then(|source| source.partitions.get(&position.partition));
+            let partition = sources
+                .get(&position.topic)
+                .and_then(|source| source.partitions.get(&position.partition));
             partition.is_some_and(|partition| partition.reader.next_offset() < position.offset)
         };
+
         while positions.iter().any(|position| is_early(&self.sources, position)) && Instant::now() < until {
             if !self.poll() {
                 thread::park_timeout(until.saturating_duration_since(Instant::now()));
             }
             self.deliver();
         }
+
         self.ready.extend(self.decoder.take());
         self.deliver();
         Ok(())
@@ -383,13 +458,18 @@ impl Poller {
 
     /// Ends a subscription, and stops reading what no other one needs.
     fn leave(&mut self, pattern: &Pattern) {
-        let Some(count) = self.wanted.get_mut(pattern) else { return };
+        let Some(count) = self.wanted.get_mut(pattern) else {
+            return;
+        };
+
         *count -= 1;
         if *count > 0 {
             return;
         }
+
         self.wanted.remove(pattern);
         self.note_topics();
+
         if matches!(self.role, Role::Shared) {
             self.give_up();
         }
@@ -403,6 +483,7 @@ impl Poller {
             .keys()
             .filter_map(|pattern| self.names.wanted(pattern).ok())
             .for_each(|more| wanted.add(more));
+
         let read = self.sources.keys().chain(
             match &self.role {
                 Role::Member(group) => Some(&group.topics),
@@ -411,6 +492,7 @@ impl Poller {
             .into_iter()
             .flatten(),
         );
+
         wanted.names.extend(read.map(|name| String::from(&**name)));
         *self.state.wanted.lock() = wanted;
     }

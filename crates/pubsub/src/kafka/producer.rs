@@ -31,8 +31,8 @@ use super::{
 };
 use crate::Message;
 
-/// The largest batches in bytes, except for a single larger message. A topic with a limit below the first size uses one
-/// of the others.
+/// The largest batches in bytes, except for a single larger message. A topic with a limit below the first
+/// size uses one of the others.
 pub(super) const BATCHES: [usize; 4] = [1_000_000, 50_000, 5_000, 1];
 
 /// The minimum age at which a driver that has failed permanently is replaced.
@@ -50,8 +50,8 @@ pub(super) struct Producer {
     deadline: Duration,
     /// Whether a message with a key and an empty payload becomes a tombstone.
     has_tombstones: bool,
-    /// Whether a call to publish has met a failed driver. A process that only reads may lack the right to publish,
-    /// which is not a fault.
+    /// Whether a call to publish has met a failed driver. A process that only reads may lack the right to
+    /// publish, which is not a fault.
     has_refused: AtomicBool,
 }
 
@@ -75,8 +75,8 @@ impl ProducerContext for DeliveryReports {
 }
 
 impl Producer {
-    /// Creates a producer with at most `in_flight` messages in flight. Each message is stored or has failed within the
-    /// deadline.
+    /// Creates a producer with at most `in_flight` messages in flight. Each message is stored or has failed
+    /// within the deadline.
     pub(super) fn new(
         mut config: ClientConfig,
         in_flight: u32,
@@ -93,6 +93,7 @@ impl Producer {
             .set("queue.buffering.max.messages", "0")
             // The default of the Java clients, so that all producers map a key to the same partition.
             .set("partitioner", "murmur2_random");
+
         let producer = Self {
             config,
             drivers: Default::default(),
@@ -103,6 +104,7 @@ impl Producer {
             has_tombstones,
             has_refused: AtomicBool::new(false),
         };
+
         producer.renew(0).map_err(|error| kafka_error("connect", error))?;
         Ok(producer)
     }
@@ -113,6 +115,7 @@ impl Producer {
             let batch = target.batch.load(Ordering::Relaxed);
             let waiting = self.enter(1).await?;
             self.hand_over(target, message, batch, waiting.ticket(0));
+
             match waiting.await.pop() {
                 Some((_, error)) if self.is_worth_another(&error, target, message, batch) => {}
                 Some((_, error)) => return Err(kafka_error("publish", error)),
@@ -128,8 +131,12 @@ impl Producer {
         targets: &[Arc<PublishTarget>],
     ) -> Vec<Result<()>> {
         let batches = |targets: &[Arc<PublishTarget>]| -> Vec<usize> {
-            targets.iter().map(|target| target.batch.load(Ordering::Relaxed)).collect()
+            targets
+                .iter()
+                .map(|target| target.batch.load(Ordering::Relaxed))
+                .collect()
         };
+
         let mut tried = batches(targets);
         let mut results = self.send_once(messages, targets, &tried).await;
         loop {
@@ -137,23 +144,32 @@ impl Producer {
                 Err(Some(error)) => self.is_worth_another(error, &targets[at], &messages[at], tried[at]),
                 _ => false,
             };
+
             let again: Vec<usize> = (0..results.len()).filter(is_worth_another).collect();
             if again.is_empty() {
                 break;
             }
+
             let pick = |&at: &usize| (messages[at].clone(), Arc::clone(&targets[at]));
             let (messages, targets): (Vec<_>, Vec<_>) = again.iter().map(pick).unzip();
             let batches = batches(&targets);
+
             let sent = self.send_once(&messages, &targets, &batches).await;
             for ((at, sent), batch) in again.into_iter().zip(sent).zip(batches) {
-                (results[at], tried[at]) = (sent, batch);
+                results[at] = sent;
+                tried[at] = batch;
             }
         }
+
         let outcome = |error: Option<KafkaError>| match error {
             Some(error) => kafka_error("publish", error),
             None => self.refusal(),
         };
-        results.into_iter().map(|result| result.map_err(outcome)).collect()
+
+        results
+            .into_iter()
+            .map(|result| result.map_err(outcome))
+            .collect()
     }
 
     /// Sends the messages once. The error `None` means that the producer accepts no more messages.
@@ -165,24 +181,38 @@ impl Producer {
     ) -> Vec<Result<(), Option<KafkaError>>> {
         let mut results = Vec::with_capacity(messages.len());
         let mut under_way = Vec::new();
+
         // Several parts are in flight at the same time.
         let part = (self.in_flight / 4).max(1) as usize;
         while results.len() < messages.len() {
             let first = results.len();
             let part = first..messages.len().min(first + part);
+
             // Stop at the first part without room, because later messages must not overtake it.
-            let Ok(waiting) = self.enter(part.len() as u32).await else { break };
+            let Ok(waiting) = self.enter(part.len() as u32).await else {
+                break;
+            };
+
             for (ticket, at) in part.enumerate() {
-                self.hand_over(&targets[at], &messages[at], batches[at], waiting.ticket(ticket as u32));
+                self.hand_over(
+                    &targets[at],
+                    &messages[at],
+                    batches[at],
+                    waiting.ticket(ticket as u32),
+                );
+
                 results.push(Ok(()));
             }
+
             under_way.push((first, waiting));
         }
+
         for (first, waiting) in under_way {
             for (index, error) in waiting.await {
                 results[first + index as usize] = Err(Some(error));
             }
         }
+
         results.resize_with(messages.len(), || Err(None));
         results
     }
@@ -201,10 +231,12 @@ impl Producer {
         if !self.has_refused.load(Ordering::Relaxed) {
             return None;
         }
+
         let failed = |batch: usize| {
             let driver = self.drivers[batch].load_full()?;
             Some((batch, failure(&driver)?))
         };
+
         let (batch, error) = (0..BATCHES.len()).find_map(failed)?;
         let _ = self.renew(batch);
         Some(kafka_error("health", error))
@@ -223,7 +255,11 @@ impl Producer {
         if self.receipts.is_closed() {
             return closed("publish");
         }
-        let text = format!("{} messages are in flight, and none was stored in time", self.in_flight);
+
+        let text = format!(
+            "{} messages are in flight, and none was stored in time",
+            self.in_flight
+        );
         Error::new(ErrorKind::Overloaded, BACKEND, "publish", text)
     }
 
@@ -255,6 +291,7 @@ impl Producer {
         if !(self.has_tombstones && message.payload().is_empty() && message.key().is_some()) {
             record = record.payload(&message.payload()[..]);
         }
+
         match message.key().filter(|key| !key.is_empty()) {
             Some(key) => record = record.key(&key[..]),
             // Choose the partition by topic, so that messages of one topic keep their order.
@@ -265,6 +302,7 @@ impl Producer {
                 record.key = message.key().map(|key| &key[..]);
             }
         }
+
         let record = match &*self.drivers[batch].load() {
             None => record,
             Some(driver) => match driver.send(record) {
@@ -276,10 +314,14 @@ impl Producer {
                 Err((error, _)) => return self.receipts.report(ticket, Some(error)),
             },
         };
+
         let sent = self.renew(batch).and_then(|driver| {
             // The message was not sent, so the driver's permanent failure is the reason.
-            driver.send(record).map_err(|(error, _)| failure(&driver).unwrap_or(error))
+            driver
+                .send(record)
+                .map_err(|(error, _)| failure(&driver).unwrap_or(error))
         });
+
         if let Err(error) = sent {
             self.receipts.report(ticket, Some(error));
         }
@@ -293,11 +335,13 @@ impl Producer {
         {
             return Ok(driver);
         }
+
         let mut config = self.config.clone();
         config.set("batch.size", BATCHES[batch].to_string());
         let driver = Arc::new(config.create_with_context(DeliveryReports(Arc::clone(&self.receipts)))?);
         let failed = self.drivers[batch].swap(Some(Arc::clone(&driver)));
         *made = Some(Instant::now());
+
         if failed.is_some() {
             drop_later(failed);
         }
@@ -307,7 +351,10 @@ impl Producer {
 
 /// Returns the error if the driver has failed permanently and accepts no more messages.
 fn failure(driver: &Driver) -> Option<KafkaError> {
-    driver.client().fatal_error().map(|(code, _)| KafkaError::MessageProduction(code))
+    driver
+        .client()
+        .fatal_error()
+        .map(|(code, _)| KafkaError::MessageProduction(code))
 }
 
 backends::impl_debug!(Producer { in_flight });
@@ -334,15 +381,27 @@ mod tests {
         brokers.create_topic("orders", 1, 1).unwrap();
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED];
         brokers.request_errors(RDKafkaApiKey::InitProducerId, &refused);
+
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", brokers.bootstrap_servers());
         let producer = Producer::new(config, 10, Duration::ZERO, PATIENCE, false).unwrap();
-        let has_failed = || producer.drivers[0].load_full().is_some_and(|driver| failure(&driver).is_some());
+
+        let has_failed = || {
+            producer.drivers[0]
+                .load_full()
+                .is_some_and(|driver| failure(&driver).is_some())
+        };
+
         eventually(PATIENCE, "a failure", has_failed);
         // A process that only reads may lack the right to publish.
         assert!(producer.fault().is_none());
 
-        let target = PublishTarget { name: "orders".into(), partitions: 1, batch: 0.into() };
+        let target = PublishTarget {
+            name: "orders".into(),
+            partitions: 1,
+            batch: 0.into(),
+        };
+
         let message = Message::new(&"orders.new".parse().unwrap(), "7");
         let refused = producer.send(&target, &message).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Config);
@@ -352,21 +411,35 @@ mod tests {
         assert!(producer.fault().is_none());
     }
 
-    /// After a broker has refused the first request to a partition, it may accept the second one. It then accepts no
-    /// request with the number of the first, and the driver reports both as stored.
+    /// After a broker has refused the first request to a partition, it may accept the second one. It then
+    /// accepts no request with the number of the first, and the driver reports both as stored.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_message_that_is_lost_is_not_told_to_be_stored() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
+
         // The second request is then in flight when the answer to the first one arrives.
-        brokers.broker_round_trip_time(1, Duration::from_millis(100)).unwrap();
+        brokers
+            .broker_round_trip_time(1, Duration::from_millis(100))
+            .unwrap();
+
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", brokers.bootstrap_servers());
         let producer = Producer::new(config, 10, Duration::ZERO, PATIENCE, false).unwrap();
+
         // Each message is a separate request.
-        let target =
-            PublishTarget { name: "orders".into(), partitions: 1, batch: (BATCHES.len() - 1).into() };
-        let send = async || producer.send(&target, &Message::new(&"orders.new".parse().unwrap(), "7")).await;
+        let target = PublishTarget {
+            name: "orders".into(),
+            partitions: 1,
+            batch: (BATCHES.len() - 1).into(),
+        };
+
+        let send = async || {
+            producer
+                .send(&target, &Message::new(&"orders.new".parse().unwrap(), "7"))
+                .await
+        };
+
         // The driver has no sequence number before the first message.
         send().await.unwrap();
         // On a busy machine, the answer may arrive before the second request is sent.
@@ -375,10 +448,12 @@ mod tests {
             brokers.request_errors(RDKafkaApiKey::Produce, &refused);
             let (first, second) = tokio::join!(send(), send());
             second.unwrap();
+
             if let Err(error) = first {
                 return assert_eq!(error.retry(), Retry::Ambiguous);
             }
         }
+
         panic!("none was lost");
     }
 }

@@ -31,8 +31,8 @@ use crate::{Options, Pattern, Position, Subscription, hub::Link};
 
 pub(super) type Consumer = BaseConsumer<Rebalances>;
 
-/// A thread that polls a consumer and delivers records to the subscriptions of a hub. It ends when there are no
-/// subscriptions left.
+/// A thread that polls a consumer and delivers records to the subscriptions of a hub. It ends when there are
+/// no subscriptions left.
 #[derive(Clone)]
 pub(super) struct Reader(pub(super) Arc<ReaderState>);
 
@@ -52,7 +52,8 @@ pub(super) struct ReaderState {
     pub(super) joined: Semaphore,
     /// Closed when the thread has ended and left its group.
     end: Semaphore,
-    /// `None` once the thread has ended. The thread must hold the last reference, since dropping the consumer blocks.
+    /// `None` once the thread has ended. The thread must hold the last reference, since dropping the consumer
+    /// blocks.
     consumer: Mutex<Option<Arc<Consumer>>>,
 }
 
@@ -62,8 +63,8 @@ pub(super) enum Command {
     Leave(Pattern),
     /// These topics exist.
     Topics(Arc<[KafkaTopic]>),
-    /// Ends all subscriptions. The thread then ends at this time, or earlier if groups have acknowledged their
-    /// messages.
+    /// Ends all subscriptions. The thread then ends at this time, or earlier if groups have acknowledged
+    /// their messages.
     Stop(Instant),
 }
 
@@ -106,9 +107,11 @@ impl Reader {
                 Ok(consumer) => consumer,
                 Err(error) => return drop(reply.send(Err(kafka_error("subscribe", error)))),
             };
+
             let thread = thread::current();
             consumer.set_nonempty_callback(move || thread.unpark());
             let consumer = Arc::new(consumer);
+
             let state = Arc::new(ReaderState {
                 commands: Mutex::new(Some(Vec::new())),
                 logs: Mutex::default(),
@@ -120,11 +123,13 @@ impl Reader {
                 end: Semaphore::new(0),
                 consumer: Mutex::new(Some(Arc::clone(&consumer))),
             });
+
             let _ending = EndGuard(Arc::downgrade(&state));
             if reply.send(Ok(Self(Arc::clone(&state)))).is_ok() {
                 Poller::new(state, consumer, names, received, role).run();
             }
         };
+
         let spawned = thread::Builder::new().name("pubsub-kafka".into()).spawn(poll);
         spawned.map_err(|error| closed("subscribe").with_source(error))?;
         started.await.unwrap_or_else(|_| Err(closed("subscribe")))
@@ -145,6 +150,7 @@ impl Reader {
             is_truncated,
             reply,
         };
+
         self.0.send(Command::Join(join));
         joined.await.unwrap_or_else(|_| Err(closed("subscribe")))
     }
@@ -189,7 +195,11 @@ impl ReaderState {
     }
 
     pub(super) fn take(&self) -> Vec<Command> {
-        self.commands.lock().as_mut().map(std::mem::take).unwrap_or_default()
+        self.commands
+            .lock()
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -251,8 +261,12 @@ impl SubscriptionGuard {
     pub(super) fn new(state: Arc<ReaderState>, pattern: Pattern, positions: &[PartitionOffset]) -> Self {
         let next = {
             let mut numbers = state.numbers.lock();
-            positions.iter().map(|position| (numbers.of(position.log()), position.offset)).collect()
+            positions
+                .iter()
+                .map(|position| (numbers.of(position.log()), position.offset))
+                .collect()
         };
+
         Self { state, pattern, next }
     }
 }
@@ -262,16 +276,27 @@ impl Link for SubscriptionGuard {
         let logs = self.state.logs.lock();
         if !logs.is_empty() {
             let position = |log: &Arc<AckLog>| {
-                Some((Arc::clone(&log.name), u64::try_from(log.offsets.lock().next()).ok()?))
+                Some((
+                    Arc::clone(&log.name),
+                    u64::try_from(log.offsets.lock().next()).ok()?,
+                ))
             };
+
             return Some(logs.iter().filter_map(position).collect());
         }
+
         let names = &self.state.numbers.lock().names;
-        Some(self.next.iter().map(|(&number, &next)| (Arc::clone(&names[number]), next as u64)).collect())
+        Some(
+            self.next
+                .iter()
+                .map(|(&number, &next)| (Arc::clone(&names[number]), next as u64))
+                .collect(),
+        )
     }
 
     fn pass(&mut self, position: u64) {
-        self.next.insert((position >> OFFSET_BITS) as usize, offset(position) + 1);
+        self.next
+            .insert((position >> OFFSET_BITS) as usize, offset(position) + 1);
     }
 }
 
@@ -285,6 +310,8 @@ backends::impl_debug!(SubscriptionGuard { pattern });
 
 impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reader").field("wanted", &*self.0.wanted.lock()).finish_non_exhaustive()
+        f.debug_struct("Reader")
+            .field("wanted", &*self.0.wanted.lock())
+            .finish_non_exhaustive()
     }
 }

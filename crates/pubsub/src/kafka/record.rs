@@ -9,8 +9,8 @@
 //! | headers | headers |
 //! | payload | value |
 //!
-//! Records of other producers can be read too. If their `ce_type` is missing or does not begin with the name of the
-//! Kafka topic, that name is their topic.
+//! Records of other producers can be read too. If their `ce_type` is missing or does not begin with the name
+//! of the Kafka topic, that name is their topic.
 
 use std::io::Write as _;
 
@@ -30,25 +30,47 @@ pub(super) const OWN_SOURCE: &str = "pubsub";
 /// Returns the headers of the record for a message.
 pub(super) fn headers(message: &Message) -> OwnedHeaders {
     let own = message.headers();
-    let text = |key, value| Header { key, value: Some(value) };
+    let text = |key, value| Header {
+        key,
+        value: Some(value),
+    };
+
     let mut origin = [0; 40];
     let origin = write_origin(message.origin(), &mut origin);
     let mut headers = OwnedHeaders::new_with_capacity(8)
         .insert(text(SPEC_VERSION, "1.0"))
         .insert(text(TYPE, message.topic().as_str()));
+
     // A user's header that looks like one of the bus would be read as that.
-    if own.get(SOURCE).is_none_or(|source| source == OWN_SOURCE.as_bytes()) {
+    if own
+        .get(SOURCE)
+        .is_none_or(|source| source == OWN_SOURCE.as_bytes())
+    {
         headers = headers.insert(text(SOURCE, OWN_SOURCE));
     }
+
     headers = match message.own_id() {
-        None if own.get(ORIGIN).is_none() => headers.insert(Header { key: ID, value: Some(origin) }),
+        None if own.get(ORIGIN).is_none() => headers.insert(Header {
+            key: ID,
+            value: Some(origin),
+        }),
         id => headers
-            .insert(Header { key: ID, value: Some(id.map_or(origin, |id| &id[..])) })
-            .insert(Header { key: ORIGIN, value: Some(origin) }),
+            .insert(Header {
+                key: ID,
+                value: Some(id.map_or(origin, |id| &id[..])),
+            })
+            .insert(Header {
+                key: ORIGIN,
+                value: Some(origin),
+            }),
     };
+
     own.iter().fold(headers, |headers, (name, value)| {
         let key = str::from_utf8(name).unwrap_or_default();
-        headers.insert(Header { key, value: Some(value) })
+        headers.insert(Header {
+            key,
+            value: Some(value),
+        })
     })
 }
 
@@ -62,10 +84,14 @@ fn write_origin(origin: Origin, buffer: &mut [u8; 40]) -> &[u8] {
 
 pub(super) fn parse_origin(text: &[u8]) -> Option<Origin> {
     let (publisher, sequence) = text.split_at_checked(16)?;
-    let publisher = publisher
-        .iter()
-        .try_fold(0, |number: u64, &digit| Some(number << 4 | u64::from((digit as char).to_digit(16)?)))?;
-    let (b'-', sequence) = sequence.split_first()? else { return None };
+    let publisher = publisher.iter().try_fold(0, |number: u64, &digit| {
+        Some(number << 4 | u64::from((digit as char).to_digit(16)?))
+    })?;
+
+    let (b'-', sequence) = sequence.split_first()? else {
+        return None;
+    };
+
     let sequence = str::from_utf8(sequence).ok()?.parse().ok()?;
     Some(Origin { publisher, sequence })
 }

@@ -11,15 +11,15 @@ use super::{BACKEND, KafkaBus};
 const OP: &str = "remove_topics";
 
 impl KafkaBus {
-    /// Deletes every Kafka topic whose name begins with the prefix of this bus, including topics that other programs
-    /// created. All their messages are lost. Later messages create the topics again.
+    /// Deletes every Kafka topic whose name begins with the prefix of this bus, including topics that other
+    /// programs created. All their messages are lost. Later messages create the topics again.
     ///
     /// A dropped call may have deleted them.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a bus without a prefix, because its topics include those of all other programs. Otherwise the
-    /// error that the brokers report for the first topic that could not be deleted.
+    /// `Invalid` for a bus without a prefix, because its topics include those of all other programs.
+    /// Otherwise the error that the brokers report for the first topic that could not be deleted.
     pub async fn remove_topics(&self) -> Result<()> {
         self.open(OP)?;
         let prefix = &*self.shared.topics.names.prefix;
@@ -27,14 +27,24 @@ impl KafkaBus {
             let text = "a bus without a prefix cannot tell its own topics from others";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, OP, text));
         }
+
         let there = self.shared.kafka.topic_names(OP).await?;
-        let ours: Vec<&str> =
-            there.iter().map(|name| &**name).filter(|name| name.starts_with(prefix)).collect();
+        let ours: Vec<&str> = there
+            .iter()
+            .map(|name| &**name)
+            .filter(|name| name.starts_with(prefix))
+            .collect();
+
         if ours.is_empty() {
             return Ok(());
         }
+
         let (admin, options) = admin(&self.shared.kafka, OP)?;
-        let removed = admin.delete_topics(&ours, &options).await.map_err(|error| kafka_error(OP, error))?;
+        let removed = admin
+            .delete_topics(&ours, &options)
+            .await
+            .map_err(|error| kafka_error(OP, error))?;
+
         removed.into_iter().try_for_each(|removed| match removed {
             Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => Ok(()),
             Err((_, code)) => Err(kafka_error(OP, KafkaError::AdminOp(code))),

@@ -70,7 +70,14 @@ pub(super) struct AckLog {
 
 impl AckLog {
     fn new(name: Arc<str>, topic: Box<str>, partition: i32, id: u128, offsets: Offsets) -> Self {
-        Self { name, topic, partition, id, offsets: Mutex::new(offsets), epoch: AtomicI32::new(-1) }
+        Self {
+            name,
+            topic,
+            partition,
+            id,
+            offsets: Mutex::new(offsets),
+            epoch: AtomicI32::new(-1),
+        }
     }
 }
 
@@ -92,7 +99,11 @@ pub(super) fn offset(position: u64) -> i64 {
 impl SourceTopic {
     pub(super) fn new(names: &Names, kafka_topic: &str) -> Option<Self> {
         let stem = names.stem(kafka_topic)?;
-        Some(Self { stem, partitions: HashMap::new(), topics: HashMap::new() })
+        Some(Self {
+            stem,
+            partitions: HashMap::new(),
+            topics: HashMap::new(),
+        })
     }
 
     /// Returns the topic with this name, if it begins with the stem.
@@ -100,14 +111,21 @@ impl SourceTopic {
         if let Some(topic) = self.topics.get(name) {
             return topic.clone();
         }
+
         let is_below = |topic: &Topic| {
             let mut tokens = topic.tokens();
             self.stem.tokens().all(|token| tokens.next() == Some(token))
         };
-        let topic = str::from_utf8(name).ok().and_then(|name| Topic::parse(name).ok()).filter(is_below);
+
+        let topic = str::from_utf8(name)
+            .ok()
+            .and_then(|name| Topic::parse(name).ok())
+            .filter(is_below);
+
         if self.topics.len() == TOPICS {
             self.topics.clear();
         }
+
         self.topics.insert(name.into(), topic.clone());
         topic
     }
@@ -116,11 +134,17 @@ impl SourceTopic {
 impl Partition {
     /// Creates a partition that is read from this place on.
     pub(super) fn new(position: &PartitionOffset, id: u128, number: usize, is_acknowledged: bool) -> Self {
-        let PartitionOffset { topic, partition, offset: next } = position.clone();
+        let PartitionOffset {
+            topic,
+            partition,
+            offset: next,
+        } = position.clone();
+
         let name = position.log().into();
         let log = || Arc::new(AckLog::new(name, topic, partition, id, Offsets::new(next)));
         let number = (number as u64) << OFFSET_BITS;
         let log = is_acknowledged.then(log);
+
         Self {
             number,
             reader: PartitionReader::new(next, -1),
@@ -153,7 +177,9 @@ impl Partition {
 
         // Subscribers may still acknowledge old messages in the old log, which is no longer committed.
         self.log = self.log.take().map(|log| {
-            let (name, topic, partition) = (Arc::clone(&log.name), log.topic.clone(), log.partition);
+            let name = Arc::clone(&log.name);
+            let topic = log.topic.clone();
+            let partition = log.partition;
             Arc::new(AckLog::new(name, topic, partition, id, Offsets::anew(offset)))
         });
     }
@@ -169,6 +195,10 @@ impl Partition {
             log.offsets.lock().push(offset);
             Arc::clone(log) as Arc<dyn Acknowledge>
         });
-        Receipt { log, place: self.number | offset as u64 }
+
+        Receipt {
+            log,
+            place: self.number | offset as u64,
+        }
     }
 }

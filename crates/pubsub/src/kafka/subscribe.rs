@@ -30,7 +30,8 @@ use super::{
 };
 use crate::{Acks, Options, Overflow, Pattern, Start, Subscription};
 
-/// The driver leaves the group after this time without a poll, or after the session time-out if that is longer.
+/// The driver leaves the group after this time without a poll, or after the session time-out if that is
+/// longer.
 const POLL: Duration = Duration::from_secs(300);
 
 /// The readers of a bus.
@@ -67,7 +68,8 @@ impl Readers {
             .set("enable.auto.offset.store", "false")
             .set("auto.offset.reset", "error")
             .set("session.timeout.ms", session.as_millis().to_string())
-            // The reader always polls in time, but the driver requires this to be at least the session time-out.
+            // The reader always polls in time, but the driver requires this to be at least the session
+            // time-out.
             .set("max.poll.interval.ms", session.max(POLL).as_millis().to_string())
             .set("heartbeat.interval.ms", (session / 3).as_millis().to_string())
             .set("partition.assignment.strategy", "cooperative-sticky")
@@ -75,6 +77,7 @@ impl Readers {
             .set("fetch.wait.max.ms", "100")
             .set("fetch.queue.backoff.ms", "5")
             .set("queued.max.messages.kbytes", "32768");
+
         Self {
             config,
             names,
@@ -93,21 +96,25 @@ impl Readers {
         options: &Options,
         topics: Vec<KafkaTopic>,
     ) -> Result<Subscription> {
-        // With `Conflate`, messages are acknowledged out of order, because a newer message replaces one in the middle
-        // of the queue.
+        // With `Conflate`, messages are acknowledged out of order, because a newer message replaces one in
+        // the middle of the queue.
         let acknowledges = options.acks == Acks::Manual || options.overflow == Some(Overflow::Conflate);
         let is_plain =
             options.start == Start::New && !acknowledges && options.overflow != Some(Overflow::Block);
+
         if let Some(group) = &options.group {
             return self.member(group, pattern, options, &topics).await;
         }
+
         let reader = if is_plain {
             self.shared().await?
         } else {
-            self.start(self.config.clone(), Role::Own { acknowledges }).await?
+            self.start(self.config.clone(), Role::Own { acknowledges })
+                .await?
         };
-        // Announce the topics first. The other subscriptions of this reader read new topics from the beginning; this
-        // subscription starts at its own places.
+
+        // Announce the topics first. The other subscriptions of this reader read new topics from the
+        // beginning; this subscription starts at its own places.
         reader.update(topics.clone().into());
         let positions = self.positions(&reader, &options.start, &topics).await?;
         reader.join(pattern, options, positions).await
@@ -117,7 +124,9 @@ impl Readers {
         let mut shared = self.shared.lock().await;
         match &*shared {
             Some(reader) if !reader.has_ended() => Ok(reader.clone()),
-            _ => Ok(shared.insert(self.start(self.config.clone(), Role::Shared).await?).clone()),
+            _ => Ok(shared
+                .insert(self.start(self.config.clone(), Role::Shared).await?)
+                .clone()),
         }
     }
 
@@ -135,13 +144,20 @@ impl Readers {
             // A partition without a committed offset is new, or belongs to a new topic.
             .set("auto.offset.reset", "earliest");
         refresh_topics(&mut config);
+
         let names = topics.iter().map(|topic| topic.name.clone()).collect();
-        let reader =
-            self.start(config, Role::Member(GroupState::new(names, self.drain, options.capacity))).await?;
+        let reader = self
+            .start(
+                config,
+                Role::Member(GroupState::new(names, self.drain, options.capacity)),
+            )
+            .await?;
+
         reader.update(topics.into());
         let starts = self.starts(&reader, &options.start, topics).await?;
         let is_first = !starts.is_empty();
         let subscription = reader.join(pattern, options, (starts, false)).await?;
+
         if is_first {
             // Until this member has joined, another first member could still set a later start for the group.
             let _ = timeout(self.deadline, reader.enter()).await;
@@ -149,8 +165,9 @@ impl Readers {
         Ok(subscription)
     }
 
-    /// Returns where a new group starts, and nothing for an existing one, which reads new partitions from their beginning. The member that
-    /// is assigned a partition decides whether the group is new there, since another one may read it meanwhile.
+    /// Returns where a new group starts, and nothing for an existing one, which reads new partitions from
+    /// their beginning. The member that is assigned a partition decides whether the group is new there, since
+    /// another one may read it meanwhile.
     async fn starts(
         &self,
         reader: &Reader,
@@ -160,18 +177,31 @@ impl Readers {
         if topics.is_empty() {
             return Ok(Vec::new());
         }
+
         let deadline = self.deadline;
         let committed = self.with_retries(|| {
-            let (consumer, all) = (reader.consumer()?, topics.to_vec());
+            let consumer = reader.consumer()?;
+            let all = topics.to_vec();
+
             Ok(move || {
                 let committed = consumer.committed_offsets(partitions(&all, Offset::Invalid)?, deadline)?;
-                committed.elements().iter().try_for_each(TopicPartitionListElem::error)?;
+                committed
+                    .elements()
+                    .iter()
+                    .try_for_each(TopicPartitionListElem::error)?;
                 Ok(committed)
             })
         });
-        if committed.await?.elements().iter().any(|element| element.offset() != Offset::Invalid) {
+
+        if committed
+            .await?
+            .elements()
+            .iter()
+            .any(|element| element.offset() != Offset::Invalid)
+        {
             return Ok(Vec::new());
         }
+
         Ok(self.positions(reader, start, topics).await?.0)
     }
 
@@ -185,16 +215,19 @@ impl Readers {
         if topics.is_empty() {
             return Ok((Vec::new(), false));
         }
+
         let deadline = self.deadline;
         let positions = self.with_retries(|| {
-            let (consumer, start, topics) = (reader.consumer()?, start.clone(), topics.to_vec());
+            let consumer = reader.consumer()?;
+            let start = start.clone();
+            let topics = topics.to_vec();
             Ok(move || positions(&consumer, &start, &topics, deadline))
         });
         positions.await
     }
 
-    /// Repeats a query until brokers are available. The partitions of a new topic have no leader at first, and the
-    /// first group of a cluster has no coordinator.
+    /// Repeats a query until brokers are available. The partitions of a new topic have no leader at first,
+    /// and the first group of a cluster has no coordinator.
     async fn with_retries<T: Send + 'static, Q: FnOnce() -> KafkaResult<T> + Send + 'static>(
         &self,
         question: impl Fn() -> Result<Q> + Send + Sync,
@@ -215,6 +248,7 @@ impl Readers {
             // When records are taken in batches, the driver prints its log messages.
             config.set_log_level(RDKafkaLogLevel::Emerg);
         }
+
         let reader = Reader::start(config, Arc::clone(&self.names), Arc::clone(&self.received), role).await?;
         let mut all = self.all.lock();
         all.retain(|reader| reader.strong_count() > 0);
@@ -248,7 +282,8 @@ impl Readers {
 
     /// Returns the first fault that keeps messages from a subscription.
     pub(super) fn fault(&self) -> Option<Error> {
-        self.live().find_map(|reader| reader.0.faults.lock().first().map(Fault::error))
+        self.live()
+            .find_map(|reader| reader.0.faults.lock().first().map(Fault::error))
     }
 
     /// Ends all subscriptions. Groups may acknowledge their messages until the given time.
@@ -281,16 +316,20 @@ fn positions(
         Start::Beginning => Ok((query(Offset::Beginning)?, false)),
         Start::At(time) => {
             let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-            let (mut positions, ends) = (query(Offset::Offset(millis as i64))?, query(Offset::End)?);
+            let mut positions = query(Offset::Offset(millis as i64))?;
+
+            let ends = query(Offset::End)?;
             for (position, end) in positions.iter_mut().zip(ends) {
                 if position.offset < 0 {
                     *position = end;
                 }
             }
+
             Ok((positions, false))
         }
         Start::After(position) => {
-            let (mut positions, mut is_truncated) = (query(Offset::Beginning)?, false);
+            let mut positions = query(Offset::Beginning)?;
+            let mut is_truncated = false;
             for partition in &mut positions {
                 let log = partition.log();
                 if let Some((_, offset)) = position.iter().find(|(name, _)| *name == log) {
@@ -298,6 +337,7 @@ fn positions(
                     partition.offset = partition.offset.max(offset as i64);
                 }
             }
+
             Ok((positions, is_truncated))
         }
     }
@@ -311,6 +351,7 @@ fn partitions(topics: &[KafkaTopic], offset: Offset) -> KafkaResult<TopicPartiti
             list.add_partition_offset(&topic.name, partition, offset)?;
         }
     }
+
     Ok(list)
 }
 
@@ -319,7 +360,13 @@ fn read(list: &TopicPartitionList) -> KafkaResult<Vec<PartitionOffset>> {
     let position = |element: &TopicPartitionListElem<'_>| {
         element.error()?;
         let offset = element.offset().to_raw().unwrap_or(-1);
-        Ok(PartitionOffset { topic: element.topic().into(), partition: element.partition(), offset })
+
+        Ok(PartitionOffset {
+            topic: element.topic().into(),
+            partition: element.partition(),
+            offset,
+        })
     };
+
     list.elements().iter().map(position).collect()
 }

@@ -33,8 +33,8 @@ use crate::Pattern;
 pub(super) const PAUSE: Duration = Duration::from_millis(10);
 /// How long to wait for the size limits of topics. Without an answer, the largest batches are used.
 const SHORT: Duration = Duration::from_secs(5);
-/// How long to wait for the leaders of all partitions of a topic, and until all brokers know it. The other partitions accept messages in
-/// the meantime.
+/// How long to wait for the leaders of all partitions of a topic, and until all brokers know it. The other
+/// partitions accept messages in the meantime.
 const LEADERS: Duration = Duration::from_secs(2);
 
 /// A Kafka topic that exists.
@@ -111,23 +111,33 @@ impl Topics {
         self.look(wanted, lists).await
     }
 
-    /// Returns the wanted topics that exist. With `lists`, it also lists all topics, to find those without a known
-    /// name. Fails if no topic was found and at least one could not be queried.
+    /// Returns the wanted topics that exist. With `lists`, it also lists all topics, to find those without a
+    /// known name. Fails if no topic was found and at least one could not be queried.
     pub(super) async fn look(&self, mut wanted: TopicSelection, lists: bool) -> Result<Vec<KafkaTopic>> {
         let mut names = mem::take(&mut wanted.names);
         if lists {
             let is_wanted = |name: &String| self.names.stem(name).is_some_and(|stem| wanted.finds(&stem));
-            names.extend(self.kafka.topic_names("subscribe").await?.into_iter().filter(is_wanted));
+            names.extend(
+                self.kafka
+                    .topic_names("subscribe")
+                    .await?
+                    .into_iter()
+                    .filter(is_wanted),
+            );
         }
+
         let mut answers = Answers::new();
         self.ask("subscribe", names, &mut answers).await?;
-        let (mut found, mut refused) = (Vec::new(), None);
+        let mut found = Vec::new();
+
+        let mut refused = None;
         for answer in answers.into_values() {
             match answer {
                 Ok(topic) => found.push(topic),
                 Err(error) => refused = Some(error),
             }
         }
+
         self.wait_for_brokers(&found).await;
         refused.filter(|_| found.is_empty()).map_or(Ok(found), Err)
     }
@@ -139,39 +149,62 @@ impl Topics {
             let spread = self.spread.lock();
             new.retain(|topic| spread.get(&topic.name) != Some(&topic.id));
         }
+
         if !new.is_empty() {
             let names = new.iter().map(|topic| String::from(&*topic.name)).collect();
-            self.kafka.wait_for_brokers(names, self.deadline.min(LEADERS)).await;
-            self.spread.lock().extend(new.into_iter().map(|topic| (topic.name, topic.id)));
+            self.kafka
+                .wait_for_brokers(names, self.deadline.min(LEADERS))
+                .await;
+            self.spread
+                .lock()
+                .extend(new.into_iter().map(|topic| (topic.name, topic.id)));
         }
     }
 
-    /// Returns the target for each first token, and the current state of their topics. Creates missing topics.
+    /// Returns the target for each first token, and the current state of their topics. Creates missing
+    /// topics.
     pub(super) async fn make(&self, tokens: &[&str]) -> (Vec<Result<Arc<PublishTarget>>>, Vec<KafkaTopic>) {
-        // Only one call creates topics at a time. Publishers that start together then find the topics that the first
-        // one created. If that call uses up the deadline, the others fail as well instead of trying in turn.
+        // Only one call creates topics at a time. Publishers that start together then find the topics that
+        // the first one created. If that call uses up the deadline, the others fail as well instead of trying
+        // in turn.
         let Ok(mut admin) = timeout(self.deadline, self.admin.lock()).await else {
             return (tokens.iter().map(|_| Err(late())).collect(), Vec::new());
         };
+
         let known: Vec<_> = tokens.iter().map(|token| self.known(token)).collect();
         let unknown = tokens.iter().zip(&known).filter(|(_, known)| known.is_none());
-        let names = unknown.filter_map(|(token, _)| self.names.kafka_topic(token).ok()).collect();
-        let (mut answers, mut batches) = (Answers::new(), HashMap::new());
-        let mut failure = self.make_all(&mut admin, names, &mut answers, &mut batches).await.err();
+        let names = unknown
+            .filter_map(|(token, _)| self.names.kafka_topic(token).ok())
+            .collect();
+        let mut answers = Answers::new();
+        let mut batches = HashMap::new();
+        let mut failure = self
+            .make_all(&mut admin, names, &mut answers, &mut batches)
+            .await
+            .err();
+
         let mut topics = Vec::new();
         let target = |(token, known): (&&str, Option<_>)| -> Result<_> {
             if let Some(target) = known {
                 return Ok(target);
             }
+
             let name = self.names.kafka_topic(token)?;
             let answer = answers.remove(&name);
             let topic = answer.unwrap_or_else(|| Err(failure.as_mut().map_or_else(late, share)))?;
             let batch = batches.get(&name).copied().unwrap_or_default().into();
-            let target = Arc::new(PublishTarget { name: name.into(), partitions: topic.partitions, batch });
+
+            let target = Arc::new(PublishTarget {
+                name: name.into(),
+                partitions: topic.partitions,
+                batch,
+            });
+
             topics.push(topic);
             self.known.write().insert((*token).into(), Arc::clone(&target));
             Ok(target)
         };
+
         let targets = tokens.iter().zip(known).map(target).collect();
         (targets, topics)
     }
@@ -186,6 +219,7 @@ impl Topics {
         if names.is_empty() {
             return Ok(());
         }
+
         let admin = match admin {
             Some(admin) => admin,
             none => {
@@ -193,9 +227,14 @@ impl Topics {
                 none.insert(admin.map_err(|error| kafka_error("publish", error))?)
             }
         };
+
         let missing = self.ask("publish", names, answers).await?;
-        let mut made =
-            if missing.is_empty() { missing } else { self.create(admin, missing, answers).await? };
+        let mut made = if missing.is_empty() {
+            missing
+        } else {
+            self.create(admin, missing, answers).await?
+        };
+
         // The broker that answers the query may learn of new topics later than the controller.
         let until = Instant::now() + self.deadline;
         while !made.is_empty() && Instant::now() < until {
@@ -204,15 +243,22 @@ impl Topics {
                 sleep(PAUSE).await;
             }
         }
-        tokio::join!(self.measure(admin, answers, batches), self.wait_for_leaders(answers));
+
+        tokio::join!(
+            self.measure(admin, answers, batches),
+            self.wait_for_leaders(answers)
+        );
         Ok(())
     }
 
     /// Waits for the leaders of new partitions, because messages that arrive earlier may be lost.
     async fn wait_for_leaders(&self, topics: &Answers) {
-        let there =
-            topics.iter().filter_map(|(name, topic)| Some((name.clone(), topic.as_ref().ok()?.partitions)));
-        self.kafka.wait_for_leaders(there.collect(), self.deadline.min(LEADERS)).await;
+        let there = topics
+            .iter()
+            .filter_map(|(name, topic)| Some((name.clone(), topic.as_ref().ok()?.partitions)));
+        self.kafka
+            .wait_for_leaders(there.collect(), self.deadline.min(LEADERS))
+            .await;
     }
 
     /// Creates these topics, and returns those that now exist.
@@ -222,26 +268,40 @@ impl Topics {
         names: BTreeSet<String>,
         answers: &mut Answers,
     ) -> Result<BTreeSet<String>> {
-        let TopicSettings { partitions, replication } = self.shape;
+        let TopicSettings {
+            partitions,
+            replication,
+        } = self.shape;
         let new: Vec<_> = names
             .iter()
             .map(|name| NewTopic::new(name, partitions, TopicReplication::Fixed(replication)))
             .collect();
-        let options =
-            AdminOptions::new().operation_timeout(Some(self.deadline)).request_timeout(Some(self.deadline));
-        let results =
-            admin.create_topics(&new, &options).await.map_err(|error| kafka_error("publish", error))?;
+
+        let options = AdminOptions::new()
+            .operation_timeout(Some(self.deadline))
+            .request_timeout(Some(self.deadline));
+        let results = admin
+            .create_topics(&new, &options)
+            .await
+            .map_err(|error| kafka_error("publish", error))?;
+
         let mut made = BTreeSet::new();
         for result in results {
             match result {
                 Ok(name) | Err((name, Code::TopicAlreadyExists)) => _ = made.insert(name),
                 Err((name, code)) => {
-                    let alike = if code == Code::InvalidTopic { self.alike(&name).await } else { None };
+                    let alike = if code == Code::InvalidTopic {
+                        self.alike(&name).await
+                    } else {
+                        None
+                    };
+
                     let error = alike.unwrap_or_else(|| kafka_error("publish", KafkaError::AdminOp(code)));
                     answers.insert(name, Err(error));
                 }
             }
         }
+
         Ok(made)
     }
 
@@ -250,6 +310,7 @@ impl Topics {
         if !is_legal(name) {
             return None;
         }
+
         let until = Instant::now() + self.deadline;
         let other = loop {
             let all = self.kafka.topic_names("publish").await.ok()?;
@@ -260,26 +321,37 @@ impl Topics {
                 None => return None,
             }
         };
+
         let text = format!(
             "there is a Kafka topic {other:?}, which collides with {name:?}: the names differ only in . and _"
         );
         Some(Error::new(ErrorKind::Invalid, BACKEND, "publish", text))
     }
 
-    /// Queries the size limits of these topics. Without the right to do so, the first refused batch reveals the limit.
+    /// Queries the size limits of these topics. Without the right to do so, the first refused batch reveals
+    /// the limit.
     async fn measure(&self, admin: &TopicAdmin, topics: &Answers, batches: &mut HashMap<String, usize>) {
         let of = topics.iter().filter(|(_, topic)| topic.is_ok());
         let of: Vec<_> = of.map(|(name, _)| ResourceSpecifier::Topic(name)).collect();
         if of.is_empty() {
             return;
         }
+
         let options = AdminOptions::new().request_timeout(Some(self.deadline.min(SHORT)));
         let configs = admin.describe_configs(&of, &options).await.unwrap_or_default();
         for settings in configs.into_iter().flatten() {
-            let most = settings.get("max.message.bytes").and_then(|entry| entry.value.as_deref());
+            let most = settings
+                .get("max.message.bytes")
+                .and_then(|entry| entry.value.as_deref());
             let most = most.and_then(|value| value.parse::<usize>().ok());
-            let OwnedResourceSpecifier::Topic(name) = settings.specifier else { continue };
-            let batch = BATCHES.iter().position(|&bytes| most.is_none_or(|most| bytes <= most));
+
+            let OwnedResourceSpecifier::Topic(name) = settings.specifier else {
+                continue;
+            };
+
+            let batch = BATCHES
+                .iter()
+                .position(|&bytes| most.is_none_or(|most| bytes <= most));
             batches.insert(name, batch.unwrap_or(BATCHES.len() - 1));
         }
     }
@@ -295,17 +367,28 @@ impl Topics {
         if names.is_empty() {
             return Ok(missing);
         }
+
         let topics = self.kafka.topics(op, names.iter().cloned().collect()).await?;
         for (name, topic) in names.into_iter().zip(topics) {
             match topic {
                 Ok(Some(topic)) if topic.partitions > 0 => {
-                    let (partitions, id) = (topic.partitions, topic.id);
-                    answers.insert(name, Ok(KafkaTopic { name: topic.name.into(), partitions, id }));
+                    let partitions = topic.partitions;
+                    let id = topic.id;
+
+                    answers.insert(
+                        name,
+                        Ok(KafkaTopic {
+                            name: topic.name.into(),
+                            partitions,
+                            id,
+                        }),
+                    );
                 }
                 Ok(_) => _ = missing.insert(name),
                 Err(error) => _ = answers.insert(name, Err(error)),
             }
         }
+
         Ok(missing)
     }
 }
@@ -325,7 +408,13 @@ fn repeat(error: &Error) -> Error {
 }
 
 fn late() -> Error {
-    Error::new(ErrorKind::Timeout, BACKEND, "publish", "a new topic did not appear").with_retry(Retry::Safe)
+    Error::new(
+        ErrorKind::Timeout,
+        BACKEND,
+        "publish",
+        "a new topic did not appear",
+    )
+    .with_retry(Retry::Safe)
 }
 
 #[cfg(test)]
@@ -340,14 +429,20 @@ mod tests {
     async fn publishing_fails_in_time_while_no_broker_answers() {
         let config = Config::parse("kafka://127.0.0.1:1?timeout=1s").unwrap();
         let bus = KafkaBus::new(Kafka::connect_later(&config).unwrap()).unwrap();
+
         let mut publishers = JoinSet::new();
         for _ in 0..30 {
             let bus = bus.clone();
-            publishers
-                .spawn(async move { bus.publish(Message::new(&"orders.new".parse().unwrap(), "7")).await });
+            publishers.spawn(async move {
+                bus.publish(Message::new(&"orders.new".parse().unwrap(), "7"))
+                    .await
+            });
         }
+
         // All calls time out together. One after the other, they would take 30 s.
-        let all = timeout(Duration::from_secs(15), publishers.join_all()).await.unwrap();
+        let all = timeout(Duration::from_secs(15), publishers.join_all())
+            .await
+            .unwrap();
         assert!(all.iter().all(Result::is_err));
     }
 }

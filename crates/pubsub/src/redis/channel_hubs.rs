@@ -19,9 +19,9 @@ use crate::{
 /// Smaller payloads, in bytes, are copied on arrival.
 const SMALL: usize = 4 << 10;
 
-/// A server sends a message once for each matching channel or glob. Each of these therefore has its own hub, so that a
-/// subscription receives the message once. On a cluster, each message arrives on one channel only, and all
-/// subscriptions share one hub.
+/// A server sends a message once for each matching channel or glob. Each of these therefore has its own hub,
+/// so that a subscription receives the message once. On a cluster, each message arrives on one channel only,
+/// and all subscriptions share one hub.
 #[derive(Debug)]
 pub(super) struct ChannelHubs {
     names: Arc<Names>,
@@ -71,16 +71,22 @@ impl Drop for ChannelGuard {
         let server = self.server.upgrade();
         let mut state = self.hubs.state.lock();
         let state = &mut *state;
+
         let mut unwanted = Vec::new();
         for channel in self.channels.drain(..) {
-            let Entry::Occupied(mut lease) = state.leases.entry(channel) else { continue };
+            let Entry::Occupied(mut lease) = state.leases.entry(channel) else {
+                continue;
+            };
+
             lease.get_mut().holders -= 1;
+
             if lease.get().holders == 0 {
                 let (channel, lease) = lease.remove_entry();
                 state.hubs.remove(&lease.number);
                 unwanted.push(channel);
             }
         }
+
         // Keep the lock, so that no new subscription can request these channels in the meantime.
         if let Some(server) = &server {
             server.leave(unwanted);
@@ -90,7 +96,12 @@ impl Drop for ChannelGuard {
 
 impl ChannelHubs {
     pub(super) fn new(names: Arc<Names>, backend: &'static str) -> Self {
-        Self { names, backend, common: Arc::new(Hub::new(backend)), state: Mutex::default() }
+        Self {
+            names,
+            backend,
+            common: Arc::new(Hub::new(backend)),
+            state: Mutex::default(),
+        }
     }
 
     /// Subscribes to messages from now on.
@@ -102,10 +113,16 @@ impl ChannelHubs {
     ) -> Result<Subscription> {
         let channels = self.names.of_pattern(pattern);
         let widest = self.names.widest(&channels);
-        match (self.subscribe_to(channels, pattern, options, server).await, widest) {
+
+        match (
+            self.subscribe_to(channels, pattern, options, server).await,
+            widest,
+        ) {
             (Err(error), Some(widest)) if error.kind() == ErrorKind::Config => {
                 // This channel receives more than the pattern matches. The hub drops the rest.
-                self.subscribe_to(vec![widest], pattern, options, server).await.map_err(|_| error)
+                self.subscribe_to(vec![widest], pattern, options, server)
+                    .await
+                    .map_err(|_| error)
             }
             (subscribed, _) => subscribed,
         }
@@ -120,12 +137,19 @@ impl ChannelHubs {
     ) -> Result<Subscription> {
         let closed = || Error::new(ErrorKind::Closed, self.backend, "subscribe", "the bus was closed");
         let (hub, numbered) = self.hold_all(&channels).map_err(|Closed| closed())?;
+
         // Releases the channels if the call is dropped during the wait.
-        let guard = ChannelGuard { channels, hubs: Arc::clone(self), server: Arc::downgrade(server) };
+        let guard = ChannelGuard {
+            channels,
+            hubs: Arc::clone(self),
+            server: Arc::downgrade(server),
+        };
+
         server.follow(numbered).await?;
-        // Subscribe only now: messages that other subscriptions receive on these channels until then were published
-        // earlier.
-        hub.subscribe(pattern, options, Some(Box::new(guard))).map_err(|Closed| closed())
+        // Subscribe only now: messages that other subscriptions receive on these channels until then were
+        // published earlier.
+        hub.subscribe(pattern, options, Some(Box::new(guard)))
+            .map_err(|Closed| closed())
     }
 
     /// Adds a holder to each channel. Returns their common hub, and the channels with their numbers.
@@ -134,9 +158,16 @@ impl ChannelHubs {
         if state.is_closed {
             return Err(Closed);
         }
-        let numbered: Vec<_> =
-            channels.iter().map(|channel| (channel.clone(), self.hold(&mut state, channel))).collect();
-        let hub = numbered.first().and_then(|(_, number)| state.hubs.get(number)).map(|entry| &entry.hub);
+
+        let numbered: Vec<_> = channels
+            .iter()
+            .map(|channel| (channel.clone(), self.hold(&mut state, channel)))
+            .collect();
+        let hub = numbered
+            .first()
+            .and_then(|(_, number)| state.hubs.get(number))
+            .map(|entry| &entry.hub);
+
         Ok((Arc::clone(hub.unwrap_or(&self.common)), numbered))
     }
 
@@ -146,6 +177,7 @@ impl ChannelHubs {
             lease.holders += 1;
             return lease.number;
         }
+
         let (number, hub) = match self.names.slot_of(channel) {
             Some(slot) => (slot, Arc::clone(&self.common)),
             None => {
@@ -153,15 +185,20 @@ impl ChannelHubs {
                 (state.last, Arc::new(Hub::new(self.backend)))
             }
         };
-        state.leases.insert(channel.clone(), ChannelUse { number, holders: 1 });
+
+        state
+            .leases
+            .insert(channel.clone(), ChannelUse { number, holders: 1 });
         state.hubs.insert(number, ChannelHub { hub, lost: None });
         number
     }
 
-    /// Reports a gap to the subscriptions of a hub. On a cluster, only those with one of the `slots`, which are sorted,
-    /// receive it.
+    /// Reports a gap to the subscriptions of a hub. On a cluster, only those with one of the `slots`, which
+    /// are sorted, receive it.
     fn report_gap(&self, hub: &Hub, cause: Cause, slots: &[u64]) {
-        hub.gap_of(cause, |pattern| !self.names.is_cluster() || Names::is_among(pattern, slots));
+        hub.gap_of(cause, |pattern| {
+            !self.names.is_cluster() || Names::is_among(pattern, slots)
+        });
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -188,7 +225,11 @@ pub(super) struct HubSink {
 
 impl HubSink {
     pub(super) fn new(hubs: Arc<ChannelHubs>) -> Self {
-        Self { hubs, last: None, reroutes: Reroutes::default() }
+        Self {
+            hubs,
+            last: None,
+            reroutes: Reroutes::default(),
+        }
     }
 
     /// Returns the hub for messages of this channel number.
@@ -196,10 +237,15 @@ impl HubSink {
         if self.hubs.names.is_cluster() {
             return Some((&self.hubs, &self.hubs.common));
         }
+
         if self.last.as_ref().is_none_or(|(last, _)| *last != number) {
             let state = self.hubs.state.lock();
-            self.last = state.hubs.get(&number).map(|entry| (number, Arc::clone(&entry.hub)));
+            self.last = state
+                .hubs
+                .get(&number)
+                .map(|entry| (number, Arc::clone(&entry.hub)));
         }
+
         self.last.as_ref().map(|(_, hub)| (&*self.hubs, &**hub))
     }
 }
@@ -215,19 +261,29 @@ impl ChannelSink for HubSink {
     fn message(&mut self, number: u64, channel: &[u8], payload: Bytes) {
         // A slice would keep the whole read buffer in memory while the message is queued.
         let is_small = payload.len() < SMALL;
-        let payload = if is_small { Bytes::copy_from_slice(&payload) } else { payload };
+        let payload = if is_small {
+            Bytes::copy_from_slice(&payload)
+        } else {
+            payload
+        };
+
         let is_of_database = self.hubs.names.is_of_database(&payload);
         let epoch = Names::tag(&payload);
         let message = frame::decode(payload);
 
         if self.reroutes.is_watching()
             && let Some(message) = &message
-            && self.reroutes.is_after_loss(number, message.origin(), epoch, Instant::now())
+            && self
+                .reroutes
+                .is_after_loss(number, message.origin(), epoch, Instant::now())
         {
             self.hubs.report_gap(&self.hubs.common, Cause::Moved, &[number]);
         }
 
-        let Some((hubs, hub)) = self.hub(number) else { return };
+        let Some((hubs, hub)) = self.hub(number) else {
+            return;
+        };
+
         match message {
             // A glob may also match the channels of a bus with a longer prefix.
             Some(message) if !is_of_database || !hubs.names.is_of(channel, message.topic()) => {}
@@ -238,7 +294,12 @@ impl ChannelSink for HubSink {
     }
 
     fn lost(&mut self, numbers: &[u64], why: Option<Error>) {
-        let cause = if why.is_some() { Cause::Disconnected } else { Cause::Moved };
+        let cause = if why.is_some() {
+            Cause::Disconnected
+        } else {
+            Cause::Moved
+        };
+
         let mut state = self.hubs.state.lock();
         for number in numbers {
             if let Some(entry) = state.hubs.get_mut(number) {
@@ -256,12 +317,18 @@ impl ChannelSink for HubSink {
                 Some((*number, entry.lost.take()?, Arc::clone(&entry.hub)))
             })
             .collect();
+
         drop(state);
+
         if !self.hubs.names.is_cluster() {
-            return repaired.iter().for_each(|(_, cause, hub)| self.hubs.report_gap(hub, *cause, &[]));
+            return repaired
+                .iter()
+                .for_each(|(_, cause, hub)| self.hubs.report_gap(hub, *cause, &[]));
         }
+
         // Report all slots together, so that a subscription with many channels sees one gap.
         repaired.sort_unstable_by_key(|(slot, ..)| *slot);
+
         if let Some((_, cause, hub)) = repaired.first() {
             let slots: Vec<_> = repaired.iter().map(|(slot, ..)| *slot).collect();
             self.hubs.report_gap(hub, *cause, &slots);

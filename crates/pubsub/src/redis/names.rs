@@ -7,8 +7,9 @@ use crate::{Message, Pattern, Topic, frame};
 
 const SLOTS: usize = 16_384;
 
-/// Channels are common to all databases of a server, so a frame names its database: the number plus one, in the bits of
-/// its flags from this one on. Earlier releases ignore these bits and leave them zero, so both hear each other.
+/// Channels are common to all databases of a server, so a frame names its database: the number plus one, in
+/// the bits of its flags from this one on. Earlier releases ignore these bits and leave them zero, so both
+/// hear each other.
 const DATABASE_SHIFT: u32 = 3;
 /// The highest number that fits. Higher ones share it.
 const MAX_DATABASE: u64 = 30;
@@ -42,22 +43,41 @@ impl Names {
     pub(super) fn new(prefix: &str, backend: &'static str, is_cluster: bool) -> Result<Self> {
         if prefix.contains('{') {
             // A hash tag in the prefix would put all channels into one slot.
-            return Err(Error::new(ErrorKind::Invalid, backend, "connect", "the prefix has a brace"));
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                backend,
+                "connect",
+                "the prefix has a brace",
+            ));
         }
-        Ok(Self { prefix: prefix.into(), by_slot: is_cluster.then(|| by_slot(prefix)), database: 1 })
+
+        Ok(Self {
+            prefix: prefix.into(),
+            by_slot: is_cluster.then(|| by_slot(prefix)),
+            database: 1,
+        })
     }
 
     /// Sets the database, which is 0 by default.
     pub(super) fn on_database(self, database: u64) -> Self {
-        Self { database: database.min(MAX_DATABASE) as u8 + 1, ..self }
+        Self {
+            database: database.min(MAX_DATABASE) as u8 + 1,
+            ..self
+        }
     }
 
-    /// Appends the frame of a message, tagged with the database. A cluster has only one, so there the tag is the low
-    /// bits of `epoch`, which changes with the route of messages.
+    /// Appends the frame of a message, tagged with the database. A cluster has only one, so there the tag is
+    /// the low bits of `epoch`, which changes with the route of messages.
     pub(super) fn encode(&self, message: &Message, epoch: u64, out: &mut Vec<u8>) {
         let start = out.len();
         frame::encode(message, out);
-        let tag = if self.is_cluster() { epoch as u8 } else { self.database };
+
+        let tag = if self.is_cluster() {
+            epoch as u8
+        } else {
+            self.database
+        };
+
         out[start + FLAGS] |= tag << DATABASE_SHIFT;
     }
 
@@ -98,16 +118,21 @@ impl Names {
                 for (n, token) in pattern.tokens().enumerate() {
                     glob.push_str(if n > 0 { "." } else { "" });
                     // No glob matches exactly one token; `*` also matches dots.
-                    glob.push_str(&if is_wild(token) { "*".to_owned() } else { escaped(token) });
+                    glob.push_str(&if is_wild(token) {
+                        "*".to_owned()
+                    } else {
+                        escaped(token)
+                    });
                 }
+
                 vec![Channel::pattern(glob)]
             }
         }
     }
 
-    /// Returns the glob for all channels of the bus. An ACL user with access to only these channels can subscribe to no
-    /// other glob, because the server compares globs with the ACL literally. Returns `None` if `channels` are not
-    /// globs, or are this one.
+    /// Returns the glob for all channels of the bus. An ACL user with access to only these channels can
+    /// subscribe to no other glob, because the server compares globs with the ACL literally. Returns `None`
+    /// if `channels` are not globs, or are this one.
     pub(super) fn widest(&self, channels: &[Channel]) -> Option<Channel> {
         let widest = Channel::pattern(escaped(&self.prefix) + "*");
         let [channel] = channels else { return None };
@@ -139,8 +164,8 @@ fn slot(first_token: &str) -> usize {
     hash_slot(first_token.as_bytes()).into()
 }
 
-/// Creates a channel name for each slot: the prefix and a number in braces, of which only the hash matters. Each slot
-/// gets the smallest number that maps to it.
+/// Creates a channel name for each slot: the prefix and a number in braces, of which only the hash matters.
+/// Each slot gets the smallest number that maps to it.
 fn by_slot(prefix: &str) -> Box<[Channel]> {
     let mut channels = vec![None; SLOTS];
     let mut left = SLOTS;
@@ -148,6 +173,7 @@ fn by_slot(prefix: &str) -> Box<[Channel]> {
         if left == 0 {
             break;
         }
+
         let name = format!("{prefix}{{{number}}}");
         let place = &mut channels[slot(&name)];
         if place.is_none() {
@@ -155,6 +181,7 @@ fn by_slot(prefix: &str) -> Box<[Channel]> {
             left -= 1;
         }
     }
+
     channels.into_iter().flatten().collect()
 }
 
@@ -166,6 +193,7 @@ fn escaped(text: &str) -> String {
         }
         glob.push(char);
     }
+
     glob
 }
 
@@ -177,7 +205,12 @@ mod tests {
         let names = Names::new("p[1]:", "redis", false).unwrap();
         let channels = names.of_pattern(&pattern.parse().unwrap());
         assert_eq!(channels.len(), 1);
-        format!("{:?} {}", channels[0].kind, str::from_utf8(&channels[0].name).unwrap())
+
+        format!(
+            "{:?} {}",
+            channels[0].kind,
+            str::from_utf8(&channels[0].name).unwrap()
+        )
     }
 
     #[test]
@@ -193,10 +226,12 @@ mod tests {
         let names = Names::new("p:", "redis", true).unwrap();
         let all = names.of_pattern(&">".parse().unwrap());
         assert!(all.iter().map(|channel| hash_slot(&channel.name)).eq(0..16_384));
+
         let orders = names.of_pattern(&"orders.*".parse().unwrap());
         assert_eq!(orders, names.of_pattern(&"orders.eu.>".parse().unwrap()));
         assert_eq!(orders[0].name, names.of_topic(&"orders.eu".parse().unwrap()));
         assert_eq!(hash_slot(&orders[0].name), hash_slot(b"orders"));
+
         let slots = [1, u64::from(hash_slot(b"orders"))];
         let is_among = |pattern: &str| Names::is_among(&pattern.parse().unwrap(), &slots);
         assert!(is_among("orders.x") && is_among("*.x") && is_among(">") && !is_among("x.orders"));
@@ -212,9 +247,11 @@ mod tests {
         for database in 0..=MAX_DATABASE {
             let mut sent = Vec::new();
             on(database).encode(&message, 9, &mut sent);
+
             for other in 0..=MAX_DATABASE {
                 assert_eq!(on(other).is_of_database(&sent), other == database);
             }
+
             assert!(on(database).is_of_database(&earlier));
             assert_eq!(frame::decode(sent.into()).unwrap().payload(), message.payload());
         }
@@ -236,6 +273,9 @@ mod tests {
 
     #[test]
     fn a_prefix_does_not_say_where_everything_goes() {
-        assert_eq!(Names::new("{p}", "redis-cluster", true).unwrap_err().kind(), ErrorKind::Invalid);
+        assert_eq!(
+            Names::new("{p}", "redis-cluster", true).unwrap_err().kind(),
+            ErrorKind::Invalid
+        );
     }
 }

@@ -1,11 +1,12 @@
 //! Finds the losses that a late message hides after a failover.
 //!
-//! A master that has become a replica still accepts messages, and forwards them to its successor. A publisher may therefore send
-//! message 1 to the old master and then 2 and 3 to the new one, where the subscriber arrives only after 2. The subscriber reports its
-//! gap, and receives the forwarded 1 followed by 3: the loss is not at the place of that gap.
+//! A master that has become a replica still accepts messages, and forwards them to its successor. A publisher
+//! may therefore send message 1 to the old master and then 2 and 3 to the new one, where the subscriber
+//! arrives only after 2. The subscriber reports its gap, and receives the forwarded 1 followed by 3: the loss
+//! is not at the place of that gap.
 //!
-//! A jump in a publisher's numbers is usually no loss, because it also publishes in other slots. So each frame carries the epoch of the
-//! publisher's slot map, and only a jump between two epochs is reported.
+//! A jump in a publisher's numbers is usually no loss, because it also publishes in other slots. So each
+//! frame carries the epoch of the publisher's slot map, and only a jump between two epochs is reported.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -13,7 +14,8 @@ use tokio::time::Instant;
 
 use crate::Origin;
 
-/// How long a slot is watched after its gap: twice the default time after which nodes give up the link between them.
+/// How long a slot is watched after its gap: twice the default time after which nodes give up the link
+/// between them.
 const WATCH_FOR: Duration = Duration::from_secs(30);
 /// The maximum number of pairs of slot and publisher that are remembered.
 const MAX_PUBLISHERS: usize = 65_536;
@@ -43,10 +45,12 @@ impl Reroutes {
         self.slots.extend(slots.iter().map(|slot| (*slot, end)));
 
         // That gap follows all earlier messages.
-        self.latest.retain(|(slot, _), _| slots.binary_search(slot).is_err());
+        self.latest
+            .retain(|(slot, _), _| slots.binary_search(slot).is_err());
     }
 
-    /// Whether any slot is watched. If not, messages need not be passed to [`is_after_loss`](Self::is_after_loss).
+    /// Whether any slot is watched. If not, messages need not be passed to
+    /// [`is_after_loss`](Self::is_after_loss).
     pub(super) fn is_watching(&self) -> bool {
         self.end.is_some()
     }
@@ -56,12 +60,17 @@ impl Reroutes {
         if self.end.is_some_and(|end| now >= end) {
             *self = Self::default();
         }
+
         if self.slots.get(&slot).is_none_or(|end| now >= *end) {
             return false;
         }
 
         let key = (slot, origin.publisher);
-        let message = Latest { sequence: origin.sequence, epoch };
+        let message = Latest {
+            sequence: origin.sequence,
+            epoch,
+        };
+
         let Some(latest) = self.latest.get_mut(&key) else {
             if self.latest.len() < MAX_PUBLISHERS {
                 self.latest.insert(key, message);
@@ -73,6 +82,7 @@ impl Reroutes {
         if message.sequence <= latest.sequence {
             return false;
         }
+
         let is_after_loss = message.epoch != latest.epoch && message.sequence - latest.sequence > 1;
         *latest = message;
         is_after_loss
@@ -83,14 +93,24 @@ impl Reroutes {
 mod tests {
     use super::*;
 
-    /// Passes pairs of sequence number and epoch in slot 7, and returns the numbers before which a loss is reported.
+    /// Passes pairs of sequence number and epoch in slot 7, and returns the numbers before which a loss is
+    /// reported.
     fn losses(reroutes: &mut Reroutes, now: Instant, messages: &[(u64, u8)]) -> Vec<u64> {
         let mut losses = Vec::new();
         for &(sequence, epoch) in messages {
-            if reroutes.is_after_loss(7, Origin { publisher: 1, sequence }, epoch, now) {
+            if reroutes.is_after_loss(
+                7,
+                Origin {
+                    publisher: 1,
+                    sequence,
+                },
+                epoch,
+                now,
+            ) {
                 losses.push(sequence);
             }
         }
+
         losses
     }
 
@@ -99,7 +119,10 @@ mod tests {
         let now = Instant::now();
         for (messages, expected) in [
             (&[(109, 0), (136, 1), (137, 1)][..], &[136][..]),
-            (&[(109, 0), (136, 1), (110, 0), (137, 1), (111, 0), (140, 1)], &[136]),
+            (
+                &[(109, 0), (136, 1), (110, 0), (137, 1), (111, 0), (140, 1)],
+                &[136],
+            ),
             (&[(109, 0), (110, 1)], &[]),
             (&[(136, 1), (109, 0), (150, 1)], &[]),
         ] {

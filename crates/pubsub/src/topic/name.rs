@@ -57,23 +57,32 @@ impl Name {
         if text.is_empty() {
             return refuse("is empty");
         }
+
         if text.len() > LENGTH {
             return refuse("is longer than 255 bytes");
         }
+
         // Only text with characters beyond ASCII is checked character by character.
         let is_plain = text.bytes().all(|byte| (b'!'..=b'~').contains(&byte));
         if !is_plain && text.chars().any(|char| char.is_whitespace() || char.is_control()) {
             return refuse("has white space or a control character");
         }
+
         let mut tokens = [Token::default(); DEPTH];
-        let (mut depth, mut start, mut hash, mut is_literal) = (0, 0, ROOT, true);
+        let mut depth = 0;
+        let mut start = 0;
+        let mut hash = ROOT;
+
+        let mut is_literal = true;
         while start <= text.len() {
             let rest = &text.as_bytes()[start..];
             let token = &rest[..rest.iter().position(|byte| *byte == b'.').unwrap_or(rest.len())];
             let end = start + token.len();
+
             if depth == DEPTH {
                 return refuse("has more than 32 tokens");
             }
+
             let of_token = match token {
                 b"" => return refuse("has an empty token"),
                 b"*" => ONE,
@@ -81,12 +90,28 @@ impl Name {
                 b">" => REST,
                 _ => xxh3_64(token),
             };
+
             is_literal &= !matches!(token, b"*" | b">");
             hash = extend(hash, of_token);
-            tokens[depth] = Token { hash: of_token, start: start as u8, end: end as u8 };
-            (depth, start) = (depth + 1, end + 1);
+
+            tokens[depth] = Token {
+                hash: of_token,
+                start: start as u8,
+                end: end as u8,
+            };
+
+            depth += 1;
+            start = end + 1;
         }
-        let head = Name { hash, text: text.into(), depth: depth as u8, is_literal, tokens: () };
+
+        let head = Name {
+            hash,
+            text: text.into(),
+            depth: depth as u8,
+            is_literal,
+            tokens: (),
+        };
+
         // Most names have few tokens. A name with more than 8 uses the maximum size.
         Ok(match depth {
             0..=4 => head.with::<4>(&tokens),
@@ -115,10 +140,24 @@ impl Name {
 
 impl Name<()> {
     fn with<const N: usize>(self, tokens: &[Token]) -> Arc<Name> {
-        let Self { hash, text, depth, is_literal, tokens: () } = self;
+        let Self {
+            hash,
+            text,
+            depth,
+            is_literal,
+            tokens: (),
+        } = self;
+
         let mut own = [Token::default(); N];
         own.copy_from_slice(&tokens[..N]);
-        Arc::new(Name { hash, text, depth, is_literal, tokens: own })
+
+        Arc::new(Name {
+            hash,
+            text,
+            depth,
+            is_literal,
+            tokens: own,
+        })
     }
 }
 
@@ -159,9 +198,16 @@ impl Hash for Name {
 /// Creates an error that quotes the beginning of `text`.
 pub(crate) fn invalid(text: &str, what: &'static str, reason: &str) -> Error {
     const QUOTED: usize = 40;
+
     let (quoted, rest) = match text.char_indices().nth(QUOTED) {
         Some((end, _)) => (&text[..end], ".."),
         None => (text, ""),
     };
-    Error::new(ErrorKind::Invalid, "pubsub", what, format!("{quoted:?}{rest} {reason}"))
+
+    Error::new(
+        ErrorKind::Invalid,
+        "pubsub",
+        what,
+        format!("{quoted:?}{rest} {reason}"),
+    )
 }

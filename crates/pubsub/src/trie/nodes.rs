@@ -4,8 +4,8 @@ use hashbrown::HashTable;
 
 use crate::topic::name::{Name, ROOT, extend};
 
-/// The prefixes of patterns with wildcards, by the hash of their tokens. Prefixes with equal hashes share a node. This
-/// may cause needless look-ups but no wrong results, because patterns are compared in the end.
+/// The prefixes of patterns with wildcards, by the hash of their tokens. Prefixes with equal hashes share a
+/// node. This may cause needless look-ups but no wrong results, because patterns are compared in the end.
 #[derive(Clone, Debug)]
 pub(super) struct Nodes {
     /// The empty prefix.
@@ -43,7 +43,12 @@ pub(super) struct Step {
 
 impl Nodes {
     pub(super) fn new() -> Self {
-        Self { root: Node::new(ROOT), below: HashTable::new(), patterns: 0, is_open: false }
+        Self {
+            root: Node::new(ROOT),
+            below: HashTable::new(),
+            patterns: 0,
+            is_open: false,
+        }
     }
 
     /// Returns the node of the empty prefix, if there is any pattern with a wildcard.
@@ -69,25 +74,40 @@ impl Nodes {
         if pattern.is_literal() {
             return;
         }
+
         self.patterns = self.patterns.wrapping_add_signed(by);
         if pattern.as_str() == ">" {
             self.is_open = by > 0;
             return;
         }
-        let (tokens, mut hash) = (pattern.tokens(), ROOT);
+
+        let tokens = pattern.tokens();
+        let mut hash = ROOT;
         for (place, token) in tokens.iter().enumerate() {
             let behind = &tokens[place + 1..];
-            let last = if let [last] = behind { pattern.text_of(*last) } else { "" };
+            let last = if let [last] = behind {
+                pattern.text_of(*last)
+            } else {
+                ""
+            };
+
             let count = |node: &mut Node| {
-                let step = if pattern.text_of(*token) == "*" { &mut node.star } else { &mut node.literal };
+                let step = if pattern.text_of(*token) == "*" {
+                    &mut node.star
+                } else {
+                    &mut node.literal
+                };
+
                 let count = match last {
                     ">" => &mut step.opens,
                     "*" => &mut step.ends_with_star,
                     _ if behind.is_empty() => &mut step.ends,
                     _ => &mut step.goes_on,
                 };
+
                 *count = count.wrapping_add_signed(by);
             };
+
             if place == 0 {
                 count(&mut self.root);
             } else {
@@ -98,6 +118,7 @@ impl Nodes {
                     entry.remove();
                 }
             }
+
             // No further node is needed: the search finds the last token by the hash of the whole pattern.
             if behind.len() <= 1 {
                 return;
@@ -109,10 +130,16 @@ impl Nodes {
 
 impl Node {
     fn new(hash: u64) -> Self {
-        Self { hash, literal: Step::default(), star: Step::default() }
+        Self {
+            hash,
+            literal: Step::default(),
+            star: Step::default(),
+        }
     }
 
     fn is_empty(&self) -> bool {
-        [&self.literal, &self.star].into_iter().all(|step| *step == Step::default())
+        [&self.literal, &self.star]
+            .into_iter()
+            .all(|step| *step == Step::default())
     }
 }

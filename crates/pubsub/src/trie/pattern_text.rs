@@ -44,8 +44,12 @@ impl PatternText {
 
     /// Returns whether this is the pattern that `derivation` derives from `topic`.
     pub(super) fn is(&self, topic: &Name, derivation: Derivation) -> bool {
-        let (text, tokens) = (topic.as_str().as_bytes(), topic.tokens());
-        let (mut rest, mut from, mut stars) = (self.as_bytes(), 0, derivation.stars);
+        let text = topic.as_str().as_bytes();
+        let tokens = topic.tokens();
+        let mut rest = self.as_bytes();
+        let mut from = 0;
+
+        let mut stars = derivation.stars;
         while stars != 0 {
             let range = tokens[stars.trailing_zeros() as usize].range();
             let behind = rest.strip_prefix(&text[from..range.start]);
@@ -53,13 +57,17 @@ impl PatternText {
                 Some(behind) => (rest, from) = (behind, range.end),
                 None => return false,
             }
+
             stars &= stars - 1;
         }
+
         if !derivation.is_open {
             return rest == &text[from..];
         }
+
         // Include the dot before the next token.
         let end = tokens[derivation.depth].range().start;
-        rest.strip_suffix(b">").is_some_and(|rest| rest == &text[from..end])
+        rest.strip_suffix(b">")
+            .is_some_and(|rest| rest == &text[from..end])
     }
 }

@@ -22,29 +22,47 @@ struct Kept;
 
 impl Link for Kept {}
 
-/// Messages that are dropped for lack of room are acknowledged automatically. Messages that a subscriber holds are not.
+/// Messages that are dropped for lack of room are acknowledged automatically. Messages that a subscriber
+/// holds are not.
 #[test]
 fn only_undelivered_messages_are_acknowledged_automatically() {
     for overflow in [Overflow::DropOldest, Overflow::DropNewest] {
-        let (hub, log) = (Hub::new("test"), Arc::new(Log::default()));
+        let hub = Hub::new("test");
+        let log = Arc::new(Log::default());
         let options = Options::new().capacity(100).overflow(overflow).acks(Acks::Manual);
-        let mut subscription = hub.subscribe(&"a".parse().unwrap(), &options, Some(Box::new(Kept))).unwrap();
+        let mut subscription = hub
+            .subscribe(&"a".parse().unwrap(), &options, Some(Box::new(Kept)))
+            .unwrap();
+
         let deliver = |place| {
-            let receipt = Receipt { log: Some(log.clone()), place };
+            let receipt = Receipt {
+                log: Some(log.clone()),
+                place,
+            };
             let message = Received::new("a".parse().unwrap(), Bytes::new(), Origin::default());
-            hub.try_deliver(message.receipt(receipt).build(), &mut Lot::default()).unwrap();
+            hub.try_deliver(message.receipt(receipt).build(), &mut Lot::default())
+                .unwrap();
         };
+
         (0..100).for_each(deliver);
-        let Some(Event::Message(first)) = subscription.try_next() else { panic!("no message") };
+        let Some(Event::Message(first)) = subscription.try_next() else {
+            panic!("no message")
+        };
+
         (100..150).for_each(deliver);
         let mut got = vec![first];
         while let Some(event) = subscription.try_next() {
             got.extend(event.message());
         }
+
         let lost = subscription.stats().lost as usize;
         let dropped = log.0.lock().unwrap().clone();
-        assert!(lost > 0 && dropped.len() == lost, "{overflow}: {lost} lost, {dropped:?} acknowledged");
+        assert!(
+            lost > 0 && dropped.len() == lost,
+            "{overflow}: {lost} lost, {dropped:?} acknowledged"
+        );
         got.iter().for_each(pubsub::Message::ack);
+
         let mut all = log.0.lock().unwrap().clone();
         all.sort_unstable();
         assert_eq!(all, (0..150).collect::<Vec<_>>());
@@ -55,15 +73,34 @@ fn only_undelivered_messages_are_acknowledged_automatically() {
 #[test]
 fn a_message_that_is_passed_on_is_not_acknowledged_there() {
     let log = Arc::new(Log::default());
-    let receipt = Receipt { log: Some(log.clone()), place: 1 };
-    let origin = Origin { publisher: 1, sequence: 1 };
-    let message = Received::new("a".parse().unwrap(), Bytes::new(), origin).receipt(receipt).build();
+    let receipt = Receipt {
+        log: Some(log.clone()),
+        place: 1,
+    };
+    let origin = Origin {
+        publisher: 1,
+        sequence: 1,
+    };
+
+    let message = Received::new("a".parse().unwrap(), Bytes::new(), origin)
+        .receipt(receipt)
+        .build();
     let bus = Memory::new();
+
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let mut subscription =
-        runtime.block_on(pubsub::Bus::subscribe(&bus, &"a".parse().unwrap(), Options::new())).unwrap();
+    let mut subscription = runtime
+        .block_on(pubsub::Bus::subscribe(
+            &bus,
+            &"a".parse().unwrap(),
+            Options::new(),
+        ))
+        .unwrap();
+
     bus.try_publish(message.clone()).unwrap();
-    let Some(Event::Message(copy)) = subscription.try_next() else { panic!("no message") };
+    let Some(Event::Message(copy)) = subscription.try_next() else {
+        panic!("no message")
+    };
+
     copy.ack();
     assert_eq!((copy.origin(), log.0.lock().unwrap().len()), (origin, 0));
     message.ack();

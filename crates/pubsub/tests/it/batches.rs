@@ -33,9 +33,16 @@ fn a_waiting_subscriber_is_woken_once_per_batch_or_at_once_if_room_is_short() {
             let mut subscription = hub.subscribe(&"a".parse().unwrap(), &options, None).unwrap();
             let woken = Arc::new(Woken::default());
             let waker = Waker::from(Arc::clone(&woken));
-            assert!(pin!(subscription.next()).poll(&mut Context::from_waker(&waker)).is_pending());
+
+            assert!(
+                pin!(subscription.next())
+                    .poll(&mut Context::from_waker(&waker))
+                    .is_pending()
+            );
+
             let mut batch = Lot::default();
-            hub.try_deliver(Message::new(&"a".parse().unwrap(), ""), &mut batch).unwrap();
+            hub.try_deliver(Message::new(&"a".parse().unwrap(), ""), &mut batch)
+                .unwrap();
             assert_eq!(woken.0.load(Ordering::Relaxed), at_once, "{overflow}, {capacity}");
             drop(batch);
             assert!(woken.0.load(Ordering::Relaxed), "{overflow}, {capacity}");

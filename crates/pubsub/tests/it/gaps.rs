@@ -7,8 +7,8 @@ use pubsub::{
     hub::{Hub, Lot, Publisher},
 };
 
-/// Reads all events: numbers are messages, `-n` is a loss of `n`, `?` is a gap, `!` is a gap after a move, and `.` is
-/// the end.
+/// Reads all events: numbers are messages, `-n` is a loss of `n`, `?` is a gap, `!` is a gap after a move,
+/// and `.` is the end.
 fn read(subscription: &mut Subscription) -> String {
     let mut text = String::new();
     while let Some(event) = subscription.try_next() {
@@ -20,25 +20,32 @@ fn read(subscription: &mut Subscription) -> String {
             Event::Closed => ".".to_owned(),
         };
     }
+
     text
 }
 
 /// Runs `script` on a hub with a capacity of two. `m` is a message; `?` and `!` are gaps.
 fn check(overflow: Overflow, script: &str, wanted: &str) {
-    let (hub, publisher) = (Hub::new("test"), Publisher::default());
+    let hub = Hub::new("test");
+    let publisher = Publisher::default();
     let options = Options::new().capacity(2).overflow(overflow);
     let mut subscription = hub.subscribe(&"a".parse().unwrap(), &options, None).unwrap();
+
     let mut got = String::new();
     for step in script.chars() {
         match step {
             'm' => hub
-                .try_deliver(publisher.stamp(Message::new(&"a".parse().unwrap(), "")), &mut Lot::default())
+                .try_deliver(
+                    publisher.stamp(Message::new(&"a".parse().unwrap(), "")),
+                    &mut Lot::default(),
+                )
                 .unwrap(),
             '?' => hub.gap(Cause::Disconnected),
             '!' => hub.gap(Cause::Moved),
             _ => got = got + &read(&mut subscription) + " ",
         }
     }
+
     hub.close();
     got += &read(&mut subscription);
     assert_eq!(got, wanted, "{overflow}: {script}");
@@ -46,7 +53,12 @@ fn check(overflow: Overflow, script: &str, wanted: &str) {
 
 #[test]
 fn a_gap_is_told_at_its_place() {
-    for overflow in [Overflow::DropOldest, Overflow::DropNewest, Overflow::Conflate, Overflow::Disconnect] {
+    for overflow in [
+        Overflow::DropOldest,
+        Overflow::DropNewest,
+        Overflow::Conflate,
+        Overflow::Disconnect,
+    ] {
         check(overflow, "?", "?.");
         check(overflow, "m?", "1?.");
         check(overflow, "m?r!m", "1? !2.");
@@ -74,19 +86,31 @@ fn conflating_does_not_reach_across_a_gap() {
 
 #[test]
 fn each_of_many_readers_is_told_once() {
-    let (hub, publisher) = (Hub::new("test"), Publisher::default());
-    let subscribe = || hub.subscribe(&"a".parse().unwrap(), &Options::new(), None).unwrap();
+    let hub = Hub::new("test");
+    let publisher = Publisher::default();
+
+    let subscribe = || {
+        hub.subscribe(&"a".parse().unwrap(), &Options::new(), None)
+            .unwrap()
+    };
+
     let publish = || {
         let message = publisher.stamp(Message::new(&"a".parse().unwrap(), ""));
         hub.try_deliver(message, &mut Lot::default()).unwrap();
     };
-    let (mut early, mut late) = (subscribe(), subscribe());
+
+    let mut early = subscribe();
+    let mut late = subscribe();
     (0..100).for_each(|_| publish());
     assert!(read(&mut early).ends_with("99100"));
     hub.gap(Cause::Moved);
+
     let mut newcomer = subscribe();
     publish();
-    assert_eq!((read(&mut early), read(&mut newcomer)), ("!101".into(), "101".into()));
+    assert_eq!(
+        (read(&mut early), read(&mut newcomer)),
+        ("!101".into(), "101".into())
+    );
     assert!(read(&mut late).ends_with("99100!101"));
 }
 
@@ -96,18 +120,23 @@ fn messages_are_freed_once_no_subscription_needs_them() {
     let hub = Hub::new("test");
     let options = Options::new().capacity(10_000);
     let subscribe = || hub.subscribe(&"a".parse().unwrap(), &options, None).unwrap();
-    let (mut reads, stalled) = (subscribe(), subscribe());
+    let mut reads = subscribe();
+    let stalled = subscribe();
     let payload: Arc<[u8]> = Arc::from([0; 8]);
     struct Owner(Arc<[u8]>);
+
     impl AsRef<[u8]> for Owner {
         fn as_ref(&self) -> &[u8] {
             &self.0
         }
     }
+
     for _ in 0..1_000 {
         let bytes = bytes::Bytes::from_owner(Owner(Arc::clone(&payload)));
-        hub.try_deliver(Message::new(&"a".parse().unwrap(), bytes), &mut Lot::default()).unwrap();
+        hub.try_deliver(Message::new(&"a".parse().unwrap(), bytes), &mut Lot::default())
+            .unwrap();
     }
+
     read(&mut reads);
     assert_eq!(Arc::strong_count(&payload), 1_001);
     drop(stalled);

@@ -13,12 +13,20 @@ struct Order<'a> {
 #[tokio::test]
 async fn a_subscriber_gets_the_value_that_was_published() {
     let bus = Memory::new();
-    let mut orders = bus.subscribe(&"orders.*".parse().unwrap(), Options::new()).await.unwrap();
+    let mut orders = bus
+        .subscribe(&"orders.*".parse().unwrap(), Options::new())
+        .await
+        .unwrap();
 
     let order = Order { customer: "ann" };
-    bus.publish(Message::from_json(&"orders.eu".parse().unwrap(), &order).unwrap()).await.unwrap();
+    bus.publish(Message::from_json(&"orders.eu".parse().unwrap(), &order).unwrap())
+        .await
+        .unwrap();
 
-    let Some(Event::Message(message)) = orders.next().await else { panic!("no message") };
+    let Some(Event::Message(message)) = orders.next().await else {
+        panic!("no message")
+    };
+
     assert_eq!(message.payload(), r#"{"customer":"ann"}"#);
     assert_eq!(message.json::<Order<'_>>().unwrap(), order);
 }
@@ -29,7 +37,10 @@ fn errors_name_their_cause() {
 
     let error = Message::new(&topic, "{}").json::<Order<'_>>().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Corrupt);
-    assert!(error.to_string().contains("orders.eu") && error.to_string().contains("`customer`"), "{error}");
+    assert!(
+        error.to_string().contains("orders.eu") && error.to_string().contains("`customer`"),
+        "{error}"
+    );
 
     let error = Message::from_json(&topic, &HashMap::from([((1, 2), 3)])).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);

@@ -9,7 +9,11 @@ use pubsub::{Bus, Event, Memory, Message, Options, Overflow, Subscription};
 const TAKEN: usize = 32;
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(future)
 }
 
 fn subscribe(bus: &Memory, pattern: &str, overflow: Overflow, capacity: usize) -> Subscription {
@@ -39,6 +43,7 @@ fn read(subscription: &mut Subscription) -> String {
             Event::Closed => ".".to_owned(),
         });
     }
+
     events.join(" ")
 }
 
@@ -47,13 +52,16 @@ fn each_policy_keeps_what_it_says() {
     let check = |overflow, wanted: &str| {
         let bus = Memory::new();
         let mut subscription = subscribe(&bus, "a", overflow, 3);
+
         // The keys alternate between 0 and 1.
         (1..=7).for_each(|number| publish(&bus, "a", number % 2, number));
         assert_eq!(read(&mut subscription), wanted, "{overflow}");
         publish(&bus, "a", 0, 8);
+
         let wanted = if overflow == Overflow::Disconnect { "" } else { "8" };
         assert_eq!(read(&mut subscription), wanted, "{overflow}");
     };
+
     check(Overflow::DropOldest, "-4 5 6 7");
     check(Overflow::DropNewest, "1 2 3 -4");
     check(Overflow::Conflate, "-3 7 -2 6");
@@ -75,6 +83,7 @@ fn read_as_fast_as_published(bus: &Memory, subscription: &mut Subscription, time
     let mut events = Vec::new();
     for number in 0..times {
         publish(bus, "a", 0, 100 + number);
+
         events.push(match subscription.try_next() {
             Some(Event::Message(_)) => "m",
             Some(Event::Lagged(_)) => "-",
@@ -82,6 +91,7 @@ fn read_as_fast_as_published(bus: &Memory, subscription: &mut Subscription, time
             Some(Event::Gap(_)) | None => "",
         });
     }
+
     events.concat()
 }
 
@@ -93,10 +103,15 @@ fn a_subscriber_that_keeps_up_gets_messages() {
             let options = Options::new().capacity(2).overflow(overflow);
             let options = group.into_iter().fold(options, Options::group);
             let subscribe = || block_on(bus.subscribe(&"a".parse().unwrap(), options.clone())).unwrap();
-            let (mut subscription, _other) = (subscribe(), subscribe());
+            let mut subscription = subscribe();
+            let _other = subscribe();
+
             (0..20).for_each(|number| publish(&bus, "a", 0, number));
             let events = read_as_fast_as_published(&bus, &mut subscription, 20);
-            assert!(events.matches('m').count() >= 9, "{overflow}, {group:?}: {events}");
+            assert!(
+                events.matches('m').count() >= 9,
+                "{overflow}, {group:?}: {events}"
+            );
         }
     }
 }
@@ -113,12 +128,18 @@ fn a_subscription_that_was_cut_off_ends_while_messages_come() {
 fn a_group_goes_on_after_a_member_was_cut_off() {
     let bus = Memory::new();
     let subscribe = || {
-        let options = Options::new().capacity(1).overflow(Overflow::Disconnect).group("g");
+        let options = Options::new()
+            .capacity(1)
+            .overflow(Overflow::Disconnect)
+            .group("g");
         block_on(bus.subscribe(&"a".parse().unwrap(), options)).unwrap()
     };
-    let (mut cut, _still_there) = (subscribe(), subscribe());
+
+    let mut cut = subscribe();
+    let _still_there = subscribe();
     (0..3).for_each(|number| publish(&bus, "a", 0, number));
     assert_eq!(read(&mut cut), "0 -2 .");
+
     let mut again = subscribe();
     publish(&bus, "a", 0, 3);
     assert_eq!(read(&mut again), "3");
@@ -131,6 +152,7 @@ fn what_a_member_took_and_did_not_ask_for_goes_to_another() {
     let mut first = subscribe();
     (0..50).for_each(|number| publish(&bus, "a", 0, number));
     assert!(matches!(first.try_next(), Some(Event::Message(_))));
+
     let mut second = subscribe();
     drop(first);
     let all: Vec<_> = (1..50).map(|number| number.to_string()).collect();
@@ -141,9 +163,11 @@ fn what_a_member_took_and_did_not_ask_for_goes_to_another() {
 fn a_busy_member_of_a_group_holds_up_one_message() {
     let bus = Memory::new();
     let subscribe = || block_on(bus.subscribe(&"a".parse().unwrap(), Options::new().group("g"))).unwrap();
-    let (mut busy, mut other) = (subscribe(), subscribe());
+    let mut busy = subscribe();
+    let mut other = subscribe();
     (0..50).for_each(|number| publish(&bus, "a", 0, number));
     assert!(matches!(busy.try_next(), Some(Event::Message(_))));
+
     let all: Vec<_> = (1..50).map(|number| number.to_string()).collect();
     assert_eq!(read(&mut other), all.join(" "));
     assert!(busy.try_next().is_none());
@@ -154,11 +178,12 @@ fn the_capacity_of_a_group_is_constant_when_members_leave() {
     let bus = Memory::new();
     let options = || Options::new().group("g").overflow(Overflow::Block).capacity(32);
     let subscribe = || block_on(bus.subscribe(&"a".parse().unwrap(), options())).unwrap();
+
     let mut member = subscribe();
     for _ in 0..3 {
         assert_eq!(publish_until_full(&bus), 32);
-        // The member takes the queued messages, and new ones fill the queue. When it leaves, it returns the unread
-        // ones.
+        // The member takes the queued messages, and new ones fill the queue. When it leaves, it returns the
+        // unread ones.
         assert!(member.try_next().is_some());
         publish_until_full(&bus);
         member = subscribe();
@@ -173,14 +198,17 @@ fn a_flood_does_not_keep_other_tasks_from_running() {
         let options = Options::new().capacity(100_000);
         let mut subscription = bus.subscribe(&"a".parse().unwrap(), options).await.unwrap();
         (0..10_000).for_each(|number| publish(&bus, "a", 0, number));
+
         let has_run = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
         let other = std::sync::Arc::clone(&has_run);
         tokio::spawn(async move { other.store(true, std::sync::atomic::Ordering::Relaxed) });
+
         let mut read = 0;
         while !has_run.load(std::sync::atomic::Ordering::Relaxed) {
             assert!(subscription.next().await.is_some());
             read += 1;
         }
+
         assert!(read < 1_000, "{read} messages were read before");
     });
 }
@@ -188,12 +216,17 @@ fn a_flood_does_not_keep_other_tasks_from_running() {
 #[test]
 fn a_publisher_that_would_wait_can_be_told_instead() {
     let bus = Memory::new();
-    let (mut full, mut other) =
-        (subscribe(&bus, "a", Overflow::Block, 1), subscribe(&bus, "*", Overflow::DropOldest, 8));
+    let mut full = subscribe(&bus, "a", Overflow::Block, 1);
+    let mut other = subscribe(&bus, "*", Overflow::DropOldest, 8);
     publish(&bus, "a", 0, 1);
+
     let message = Message::new(&"a".parse().unwrap(), "2");
-    assert_eq!(bus.try_publish(message.clone()).unwrap_err().kind(), pubsub::ErrorKind::Overloaded);
+    assert_eq!(
+        bus.try_publish(message.clone()).unwrap_err().kind(),
+        pubsub::ErrorKind::Overloaded
+    );
     publish(&bus, "b", 0, 3);
+
     // No subscription received it, not even the one with room.
     assert_eq!((read(&mut full), read(&mut other)), ("1".into(), "1 3".into()));
     bus.try_publish(message).unwrap();
@@ -205,11 +238,13 @@ fn a_publisher_that_gives_up_has_published_nothing() {
     let bus = Memory::new();
     let mut full = subscribe(&bus, "a", Overflow::Block, 1);
     publish(&bus, "a", 0, 1);
+
     block_on(async {
         let mut waiting = std::pin::pin!(bus.publish(Message::new(&"a".parse().unwrap(), "2")));
         let polled = std::future::poll_fn(|context| std::task::Poll::Ready(waiting.as_mut().poll(context)));
         assert!(polled.await.is_pending());
     });
+
     assert_eq!(read(&mut full), "1");
     publish(&bus, "a", 0, 3);
     assert_eq!(read(&mut full), "3");
@@ -223,6 +258,7 @@ fn a_publisher_that_waits_goes_on_when_the_subscriber_does_not() {
         let full = bus.subscribe(&"a".parse().unwrap(), options).await.unwrap();
         let message = || Message::new(&"a".parse().unwrap(), "");
         bus.publish(message()).await.unwrap();
+
         let publishing = bus.clone();
         let waiting = tokio::spawn(async move { publishing.publish(message()).await });
         tokio::task::yield_now().await;
@@ -268,9 +304,17 @@ struct Reader {
 impl Reader {
     fn new(bus: &Memory, n: usize) -> Self {
         let pattern = ["a.*", "a.1", ">"][n % 3];
-        let policies = [Overflow::DropOldest, Overflow::DropNewest, Overflow::Conflate, Overflow::Disconnect];
-        let (overflow, capacity) = (policies[n / 3], [1, 5, 64][n % 3]);
+        let policies = [
+            Overflow::DropOldest,
+            Overflow::DropNewest,
+            Overflow::Conflate,
+            Overflow::Disconnect,
+        ];
+
+        let overflow = policies[n / 3];
+        let capacity = [1, 5, 64][n % 3];
         let subscription = subscribe(bus, pattern, overflow, capacity);
+
         Self {
             subscription,
             pattern,
@@ -294,6 +338,7 @@ impl Reader {
             Some(Event::Lagged(lost)) => {
                 self.at += usize::try_from(lost).unwrap();
                 let kept = self.published.len() - self.at;
+
                 match self.overflow {
                     Overflow::DropOldest => assert!(kept >= self.capacity),
                     Overflow::Disconnect => {
@@ -306,11 +351,17 @@ impl Reader {
             Some(Event::Message(message)) => {
                 let number: usize = std::str::from_utf8(message.payload()).unwrap().parse().unwrap();
                 if self.overflow == Overflow::Conflate {
-                    let key = self.published.iter().find(|(published, _)| *published == number).unwrap().1;
+                    let key = self
+                        .published
+                        .iter()
+                        .find(|(published, _)| *published == number)
+                        .unwrap()
+                        .1;
                     assert!(self.newest.insert(key, number).is_none_or(|last| last < number));
                 } else {
                     assert_eq!(number, self.published[self.at].0);
                 }
+
                 self.at += 1;
             }
             Some(Event::Closed) => {
@@ -324,6 +375,7 @@ impl Reader {
                 return false;
             }
         }
+
         true
     }
 }

@@ -34,13 +34,15 @@ fn what_stays_is_found_once_while_others_come_and_go() {
     let routes = Routes::new();
     let texts = ["a.b", "a.*", "a.>", ">"];
     texts.iter().for_each(|text| routes.insert(&pattern(text), 0));
+
     let ended = AtomicBool::new(false);
     thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
                 let topic = topic("a.b");
                 while !ended.load(Ordering::Relaxed) {
-                    let (mut staying, mut others) = (0, 0);
+                    let mut staying = 0;
+                    let mut others = 0;
                     routes.for_each(&topic, |value| {
                         *(if *value == 0 { &mut staying } else { &mut others }) += 1;
                     });
@@ -49,6 +51,7 @@ fn what_stays_is_found_once_while_others_come_and_go() {
                 }
             });
         }
+
         let writers = [1, 2].map(|value| {
             let routes = &routes;
             scope.spawn(move || {
@@ -56,16 +59,21 @@ fn what_stays_is_found_once_while_others_come_and_go() {
                 for _ in 0..CHANGES {
                     let pattern = pattern(random.of(&texts));
                     routes.insert(&pattern, value);
-                    assert!(found(routes, "a.b").contains(&value), "it does not see what it inserted");
+                    assert!(
+                        found(routes, "a.b").contains(&value),
+                        "it does not see what it inserted"
+                    );
                     assert!(routes.remove(&pattern, &value));
                     assert!(!found(routes, "a.b").contains(&value), "it sees what it removed");
                 }
             })
         });
+
         let results = writers.map(thread::ScopedJoinHandle::join);
         ended.store(true, Ordering::Relaxed);
         assert!(results.iter().all(Result::is_ok));
     });
+
     assert_eq!(routes.len(), texts.len());
 }
 
@@ -74,12 +82,14 @@ fn other_threads_see_a_change_as_soon_as_it_is_made() {
     let routes = Routes::new();
     let (tell, told) = mpsc::sync_channel(1);
     let (agree, agreed) = mpsc::sync_channel(1);
+
     thread::scope(|scope| {
         scope.spawn(|| {
             for expected in told {
                 agree.send(found(&routes, "a") == expected).unwrap();
             }
         });
+
         for number in 0..CHANGES {
             routes.insert(&pattern("*"), number);
             tell.send(vec![number]).unwrap();
@@ -88,6 +98,7 @@ fn other_threads_see_a_change_as_soon_as_it_is_made() {
             tell.send(vec![]).unwrap();
             assert_eq!(agreed.recv(), Ok(true), "{number} was found");
         }
+
         drop(tell);
     });
 }
@@ -96,6 +107,7 @@ fn other_threads_see_a_change_as_soon_as_it_is_made() {
 fn a_match_that_takes_long_holds_no_change_up() {
     let routes = Routes::new();
     routes.insert(&pattern("a"), 0);
+
     routes.for_each(&topic("a"), |_| {
         // Each change happens while the match above, and later those below, still read the patterns.
         for value in 1..10 {
@@ -104,6 +116,7 @@ fn a_match_that_takes_long_holds_no_change_up() {
         }
         assert!(routes.remove(&pattern("a"), &5) && !routes.remove(&pattern("a"), &5));
     });
+
     assert_eq!(found(&routes, "a"), [0, 1, 2, 3, 4, 6, 7, 8, 9]);
 }
 
@@ -139,6 +152,7 @@ fn a_value_may_use_the_routes_when_it_is_dropped() {
     routes.insert(&pattern("a"), Arc::new(Leaving(Some(Arc::clone(&routes)))));
     assert!(routes.remove(&pattern("a"), &Arc::new(Leaving(None))));
     assert_eq!(routes.len(), 1);
+
     let mut has_left = false;
     routes.for_each(&topic("left"), |_| has_left = true);
     assert!(has_left);

@@ -1,5 +1,5 @@
-//! Uses a bus that is chosen at run time as services do: in a spawned task and in the handler of a web server. The main
-//! purpose is that this compiles.
+//! Uses a bus that is chosen at run time as services do: in a spawned task and in the handler of a web
+//! server. The main purpose is that this compiles.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,12 +18,19 @@ async fn ask(bus: Arc<dyn pubsub::DynBus>) -> Vec<u8> {
 #[tokio::test]
 async fn a_bus_that_is_chosen_at_run_time_serves_requests() {
     let bus: Arc<dyn pubsub::DynBus> = Arc::new(Memory::new());
-    let mut questions = bus.subscribe(&"questions".parse().unwrap(), Options::new()).await.unwrap();
+    let mut questions = bus
+        .subscribe(&"questions".parse().unwrap(), Options::new())
+        .await
+        .unwrap();
     let answers = bus.clone();
+
     let answering = tokio::spawn(async move {
-        let Some(Event::Message(asked)) = questions.next().await else { panic!("no question") };
+        let Some(Event::Message(asked)) = questions.next().await else {
+            panic!("no question")
+        };
         answers.publish(reply(&asked, "!").unwrap()).await.unwrap();
     });
+
     assert_eq!(answered(ask, bus).await, b"!");
     answering.await.unwrap();
 }

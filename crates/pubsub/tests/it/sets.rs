@@ -1,4 +1,5 @@
-//! Compares random sets of patterns with a matcher that tries every pattern. `PUBSUB_SETS` sets the number of sets.
+//! Compares random sets of patterns with a matcher that tries every pattern. `PUBSUB_SETS` sets the number of
+//! sets.
 
 use std::env;
 
@@ -22,6 +23,7 @@ fn text(random: &mut SplitMix64, is_pattern: bool) -> String {
         2 if is_pattern && place + 1 == depth => ">",
         _ => random.of(&TOKENS),
     };
+
     (0..depth).map(token).collect::<Vec<_>>().join(".")
 }
 
@@ -38,6 +40,7 @@ fn matches(pattern: &[&str], topic: &[&str]) -> bool {
 fn set(seed: u64) {
     let mut random = SplitMix64(seed);
     let mut trie = Trie::new();
+
     let mut all: Vec<(Pattern, u64)> = Vec::new();
     for _ in 0..STEPS {
         // Sometimes choose a pattern that is or was in the set.
@@ -45,34 +48,61 @@ fn set(seed: u64) {
             Some((pattern, _)) => pattern.clone(),
             None => Pattern::parse(&text(&mut random, true)).unwrap(),
         };
+
         let value = random.below(VALUES);
         if random.below(5) < 2 {
             let place = all.iter().position(|own| *own == (pattern.clone(), value));
-            assert_eq!(trie.remove(&pattern, &value), place.is_some(), "seed {seed}: removal of {pattern}");
+            assert_eq!(
+                trie.remove(&pattern, &value),
+                place.is_some(),
+                "seed {seed}: removal of {pattern}"
+            );
+
             place.map(|place| all.swap_remove(place));
         } else {
             trie.insert(&pattern, value);
             all.push((pattern, value));
         }
+
         let topic = Topic::parse(&text(&mut random, false)).unwrap();
         let tokens: Vec<_> = topic.tokens().collect();
-        let (mut expected, mut found) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut found = Vec::new();
+
         for (pattern, value) in &all {
             let is_match = matches(&pattern.tokens().collect::<Vec<_>>(), &tokens);
-            assert_eq!(pattern.matches(&topic), is_match, "seed {seed}: {pattern} and {topic}");
+            assert_eq!(
+                pattern.matches(&topic),
+                is_match,
+                "seed {seed}: {pattern} and {topic}"
+            );
+
             expected.extend(is_match.then_some(*value));
         }
+
         trie.for_each(&topic, |value| found.push(*value));
         expected.sort_unstable();
         found.sort_unstable();
         assert_eq!(found, expected, "seed {seed}: {topic} among {all:?}");
-        assert_eq!((trie.len(), trie.is_empty()), (all.len(), all.is_empty()), "seed {seed}");
+
+        assert_eq!(
+            (trie.len(), trie.is_empty()),
+            (all.len(), all.is_empty()),
+            "seed {seed}"
+        );
     }
+
     for (pattern, value) in all {
         assert!(trie.remove(&pattern, &value), "seed {seed}: removal of {pattern}");
     }
+
     assert!(trie.is_empty(), "seed {seed}");
-    assert_eq!(format!("{trie:?}"), format!("{:?}", Trie::<u64>::new()), "seed {seed}: something is left");
+
+    assert_eq!(
+        format!("{trie:?}"),
+        format!("{:?}", Trie::<u64>::new()),
+        "seed {seed}: something is left"
+    );
 }
 
 #[test]

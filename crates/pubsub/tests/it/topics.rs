@@ -5,16 +5,32 @@ use pubsub::{ErrorKind, Pattern, Retry, Topic};
 /// Pairs of patterns and topics. Every backend gives the same result.
 const TABLE: [(&str, &[&str], &[&str]); 12] = [
     ("foo", &["foo"], &["fo", "fooo", "Foo", "foo.bar"]),
-    ("foo.bar", &["foo.bar"], &["foo", "foo.bar.baz", "foo.baz", "foobar"]),
+    (
+        "foo.bar",
+        &["foo.bar"],
+        &["foo", "foo.bar.baz", "foo.baz", "foobar"],
+    ),
     ("*", &["foo", "fo*"], &["foo.bar"]),
     ("foo.*", &["foo.bar"], &["foo", "foo.bar.baz", "fool.bar"]),
     ("*.bar", &["foo.bar"], &["bar", "foo.foo.bar", "foo.bar.bar"]),
-    ("foo.*.baz", &["foo.bar.baz"], &["foo.baz", "foo.bar.bar.baz", "foo.bar.bar"]),
+    (
+        "foo.*.baz",
+        &["foo.bar.baz"],
+        &["foo.baz", "foo.bar.bar.baz", "foo.bar.bar"],
+    ),
     ("*.*", &["foo.bar"], &["foo", "foo.bar.baz"]),
     (">", &["foo", "foo.bar", "foo.bar.baz"], &[]),
-    ("foo.>", &["foo.bar", "foo.bar.baz"], &["foo", "fool.bar", "bar.foo"]),
+    (
+        "foo.>",
+        &["foo.bar", "foo.bar.baz"],
+        &["foo", "fool.bar", "bar.foo"],
+    ),
     ("*.>", &["foo.bar", "foo.bar.baz"], &["foo"]),
-    ("foo.*.>", &["foo.bar.baz", "foo.bar.baz.foo"], &["foo", "foo.bar"]),
+    (
+        "foo.*.>",
+        &["foo.bar.baz", "foo.bar.baz.foo"],
+        &["foo", "foo.bar"],
+    ),
     ("fo*.ba>", &["fo*.ba>"], &["foo.bar", "fo.ba"]),
 ];
 
@@ -30,8 +46,12 @@ fn pattern(text: &str) -> Pattern {
 fn wildcards_stand_for_whole_tokens() {
     for (text, matching, others) in TABLE {
         for name in matching {
-            assert!(pattern(text).matches(&topic(name)), "{text} does not match {name}");
+            assert!(
+                pattern(text).matches(&topic(name)),
+                "{text} does not match {name}"
+            );
         }
+
         for name in others {
             assert!(!pattern(text).matches(&topic(name)), "{text} matches {name}");
         }
@@ -42,6 +62,7 @@ fn wildcards_stand_for_whole_tokens() {
 fn what_is_no_name_is_refused() {
     let long = "a".repeat(256);
     let deep = ["a"; 33].join(".");
+
     let neither = [
         ("", "is empty"),
         (".", "has an empty token"),
@@ -55,14 +76,17 @@ fn what_is_no_name_is_refused() {
         (long.as_str(), "is longer than 255 bytes"),
         (deep.as_str(), "has more than 32 tokens"),
     ];
+
     for (text, reason) in neither {
         refused(Topic::parse(text), reason);
         refused(Pattern::parse(text), reason);
     }
+
     for text in ["*", ">", "a.*", "*.a", "a.*.b", "a.>"] {
         refused(Topic::parse(text), "wildcard");
         assert_eq!(pattern(text).as_str(), text);
     }
+
     for text in [">.a", "a.>.b", ">.>"] {
         refused(Pattern::parse(text), "before its end");
     }
@@ -72,8 +96,12 @@ fn what_is_no_name_is_refused() {
 fn refused<T: std::fmt::Debug>(result: pubsub::Result<T>, reason: &str) {
     let error = result.unwrap_err();
     assert_eq!((error.kind(), error.retry()), (ErrorKind::Invalid, Retry::Never));
+
     let text = error.to_string();
-    assert!(text.contains(reason) && !text.contains('\n') && text.len() < 120, "{text}");
+    assert!(
+        text.contains(reason) && !text.contains('\n') && text.len() < 120,
+        "{text}"
+    );
 }
 
 #[test]
@@ -89,15 +117,26 @@ fn the_longest_names_are_names() {
 fn names_have_parts_and_an_order() {
     let name = topic("orders.eu.created");
     assert_eq!(name.tokens().collect::<Vec<_>>(), ["orders", "eu", "created"]);
-    assert_eq!((name.first_token(), topic("orders").first_token()), ("orders", "orders"));
+    assert_eq!(
+        (name.first_token(), topic("orders").first_token()),
+        ("orders", "orders")
+    );
     assert_eq!(pattern("*.eu").first_token(), "*");
+
     assert_eq!(
         (name.to_string(), format!("{name:?}")),
-        (name.as_str().to_owned(), r#"Topic("orders.eu.created")"#.to_owned())
+        (
+            name.as_str().to_owned(),
+            r#"Topic("orders.eu.created")"#.to_owned()
+        )
     );
+
     assert!(topic("a") < topic("b") && pattern("a") < pattern("b"));
     assert_eq!("a.b".parse::<Topic>().unwrap(), Topic::try_from("a.b").unwrap());
-    assert_eq!("a.*".parse::<Pattern>().unwrap(), Pattern::try_from("a.*").unwrap());
+    assert_eq!(
+        "a.*".parse::<Pattern>().unwrap(),
+        Pattern::try_from("a.*").unwrap()
+    );
 }
 
 #[test]

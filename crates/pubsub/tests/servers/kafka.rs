@@ -55,6 +55,7 @@ pub(crate) fn trials() -> Trials {
         "a_killed_member_loses_nothing",
         "a_member_that_joins_takes_over_without_repeating",
     ];
+
     let own = ["a_killed_broker_loses_nothing", "what_may_not_be_read_is_told"];
     Suite::new(shared.to_vec(), |case| case)
         .on(Backend::Kafka, kafka())

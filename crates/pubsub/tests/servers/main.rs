@@ -13,6 +13,7 @@ fn main() -> ExitCode {
     if let Some(code) = kafka::members::part() {
         return code;
     }
+
     let mut trials = Trials::default();
     trials.add("redis", redis::trials());
     trials.add("open", open::trials());

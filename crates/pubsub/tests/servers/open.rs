@@ -15,21 +15,34 @@ pub(crate) fn trials() -> Trials {
         (Server::Redis, cfg!(feature = "redis")),
         (Server::Kafka, cfg!(feature = "kafka")),
     ];
+
     let databases = [(Server::Redis, cfg!(feature = "redis"))];
-    on_storages("a_bus_is_where_the_text_says", &storages, async |text: &str| delivers(text).await)
-        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
-        .and(on_storages("databases_separate", &databases, async |url: &str| on_databases(url).await))
-        .into()
+    on_storages("a_bus_is_where_the_text_says", &storages, async |text: &str| {
+        delivers(text).await
+    })
+    .and(on_storages("names_separate", &storages, async |text: &str| {
+        names(text).await
+    }))
+    .and(on_storages(
+        "databases_separate",
+        &databases,
+        async |url: &str| on_databases(url).await,
+    ))
+    .into()
 }
 
 async fn delivers(text: &str) -> Result<(), Failed> {
-    let (backend, name) = (Backend::open(text).await?, unique("open"));
-    let (bus, same) = (pubsub::open(&backend, &name).await?, pubsub::open(&backend, &name).await?);
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
+    let bus = pubsub::open(&backend, &name).await?;
+    let same = pubsub::open(&backend, &name).await?;
     let other = pubsub::open(&backend, &format!("{name}-other")).await?;
     let topic: Topic = "orders".parse()?;
     let mut orders = bus.subscribe(&"orders".parse()?, Options::default()).await?;
+
     other.publish(Message::new(&topic, "of another bus")).await?;
     same.publish(Message::new(&topic, "3 books")).await?;
+
     let order = loop {
         match timeout(PATIENCE, orders.next()).await? {
             Some(Event::Message(order)) => break order,
@@ -37,15 +50,24 @@ async fn delivers(text: &str) -> Result<(), Failed> {
             None => return Err("the subscription has ended".into()),
         }
     };
-    assert_eq!(&order.payload()[..], b"3 books", "the same name is the same bus, another name another bus");
+
+    assert_eq!(
+        &order.payload()[..],
+        b"3 books",
+        "the same name is the same bus, another name another bus"
+    );
+
     Ok(())
 }
 
 async fn names(text: &str) -> Result<(), Failed> {
-    let (backend, unique) = (Backend::open(text).await?, unique("names"));
-    let (topic, pattern): (Topic, _) = ("visits".parse()?, "visits".parse()?);
+    let backend = Backend::open(text).await?;
+    let unique = unique("names");
+    let topic: Topic = "visits".parse()?;
+    let pattern = "visits".parse()?;
 
-    // A bus keeps no messages, so a subscription stays, and counts all that it receives before the latest one.
+    // A bus keeps no messages, so a subscription stays, and counts all that it receives before the latest
+    // one.
     let mut listeners = HashMap::new();
     let visit = async |name: &str| {
         let bus = pubsub::open(&backend, name).await?;
@@ -53,6 +75,7 @@ async fn names(text: &str) -> Result<(), Failed> {
             let subscription = bus.subscribe(&pattern, Options::default()).await?;
             listeners.insert(name.to_owned(), (bus.clone(), subscription, 0));
         }
+
         let (_, subscription, received) = listeners.get_mut(name).expect("just inserted");
 
         let mark = testkit::unique("visit");
@@ -60,6 +83,7 @@ async fn names(text: &str) -> Result<(), Failed> {
         *received += count_until(subscription, &mark).await;
         Ok(*received - 1)
     };
+
     names_separate(&backend, &unique, visit).await;
 
     #[cfg(feature = "kafka")]
@@ -69,14 +93,20 @@ async fn names(text: &str) -> Result<(), Failed> {
             crate::kafka::clean::clean(text, &prefix).await?;
         }
     }
+
     Ok(())
 }
 
 async fn on_databases(url: &str) -> Result<(), Failed> {
-    let (name, topic) = (unique("databases"), "orders".parse()?);
+    let name = unique("databases");
+    let topic = "orders".parse()?;
+
     let on =
         async |database: u32| pubsub::open(&Backend::open(&format!("{url}/{database}")).await?, &name).await;
-    let (bus, same, other) = (on(1).await?, on(1).await?, on(2).await?);
+
+    let bus = on(1).await?;
+    let same = on(1).await?;
+    let other = on(2).await?;
 
     let mut all = bus.subscribe(&">".parse()?, Options::default()).await?;
     other.publish(Message::new(&topic, "of another database")).await?;

@@ -1,5 +1,5 @@
-//! Subscriptions during server faults. Servers are killed, frozen and cut off, and slots move. Each missing message
-//! must lie where a loss or a gap was reported.
+//! Subscriptions during server faults. Servers are killed, frozen and cut off, and slots move. Each missing
+//! message must lie where a loss or a gap was reported.
 
 use testkit::{Setup, Suite, Trials};
 

@@ -75,8 +75,14 @@ async fn a_cost_is_taken_whole_or_not_at_all(f: Fixture) {
 async fn a_cost_above_the_burst_never_fits(f: Fixture) {
     let limit = f.limit("10/s");
     assert_eq!(f.take("k", &limit, 11).await, Decision::NeverFits { burst: 10 });
-    assert_eq!(f.take("k", &limit, u32::MAX).await, Decision::NeverFits { burst: 10 });
-    assert!(f.allows("k", &limit, 10).await, "a request that never fits must take nothing");
+    assert_eq!(
+        f.take("k", &limit, u32::MAX).await,
+        Decision::NeverFits { burst: 10 }
+    );
+    assert!(
+        f.allows("k", &limit, 10).await,
+        "a request that never fits must take nothing"
+    );
     assert_eq!(f.take("k", &limit, 11).await, Decision::NeverFits { burst: 10 });
 }
 
@@ -110,9 +116,13 @@ async fn retry_after_covers_the_cost_that_was_asked(f: Fixture) {
         f.drain("k", &limit).await;
         f.advance(Duration::from_millis(700)).await;
         f.drain("k", &limit).await;
+
         let wait = retry_after(f.take("k", &limit, cost).await);
         f.advance(wait - Duration::from_micros(1)).await;
-        assert!(!f.allows("k", &limit, cost).await, "cost {cost}: earlier than told");
+        assert!(
+            !f.allows("k", &limit, cost).await,
+            "cost {cost}: earlier than told"
+        );
         f.advance(Duration::from_micros(1)).await;
         assert!(f.allows("k", &limit, cost).await, "cost {cost}: later than told");
     }
@@ -124,6 +134,7 @@ async fn reset_after_is_when_the_quota_is_whole(f: Fixture) {
         let Decision::Allowed { reset_after, .. } = f.take("k", &limit, cost).await else {
             panic!("expected a grant")
         };
+
         assert!(reset_after <= Duration::from_secs(4), "{reset_after:?}");
         f.advance(reset_after).await;
         assert!(f.allows("k", &limit, 8).await, "after cost {cost}");
@@ -133,7 +144,11 @@ async fn reset_after_is_when_the_quota_is_whole(f: Fixture) {
 
 async fn an_idle_key_has_its_whole_quota_and_no_more(f: Fixture) {
     let limit = f.limit("15/s");
-    for idle in [Duration::from_secs(15), Duration::from_millis(17_321), Duration::from_secs(86_400)] {
+    for idle in [
+        Duration::from_secs(15),
+        Duration::from_millis(17_321),
+        Duration::from_secs(86_400),
+    ] {
         f.drain("k", &limit).await;
         f.advance(idle).await;
         assert_eq!(f.drain("k", &limit).await, 15, "after {idle:?}");
@@ -145,7 +160,11 @@ async fn peeking_takes_nothing_and_foretells(f: Fixture) {
     for cost in [1, 2, 3, 4, 6, 7, 1, 1] {
         let foretold = f.ask("k", &limit, Ask::Peek(cost)).await;
         assert_eq!(foretold.taken, 0);
-        assert_eq!(f.ask("k", &limit, Ask::Peek(cost)).await.decision, foretold.decision);
+        assert_eq!(
+            f.ask("k", &limit, Ask::Peek(cost)).await.decision,
+            foretold.decision
+        );
+
         let told = f.take("k", &limit, cost).await;
         match (foretold.decision, told) {
             (Decision::Allowed { remaining: a, .. }, Decision::Allowed { remaining: b, .. }) => {
@@ -153,6 +172,7 @@ async fn peeking_takes_nothing_and_foretells(f: Fixture) {
             }
             (a, b) => assert_eq!(a, b),
         }
+
         f.advance(Duration::from_millis(150)).await;
     }
 }
@@ -161,6 +181,7 @@ async fn up_to_takes_what_is_there(f: Fixture) {
     let limit = f.limit("10/h");
     assert_eq!(f.ask("k", &limit, Ask::TakeUpTo(4)).await.taken, 4);
     assert_eq!(f.ask("k", &limit, Ask::TakeUpTo(u32::MAX)).await.taken, 6);
+
     let Answer { decision, taken, .. } = f.ask("k", &limit, Ask::TakeUpTo(5)).await;
     assert_eq!(taken, 0);
     f.advance(retry_after(decision)).await;
@@ -179,6 +200,7 @@ async fn a_refund_is_given_back_once(f: Fixture) {
 async fn a_refund_is_no_more_than_the_quota(f: Fixture) {
     let limit = f.limit("10/s");
     let answer = f.ask("k", &limit, Ask::Take(6)).await;
+
     // By then, all tokens have flowed back.
     f.advance(Duration::from_secs(3_600)).await;
     f.refund("k", &limit, 6, answer.at).await;
@@ -197,6 +219,7 @@ async fn a_changed_quota_grants_no_more_than_its_burst(f: Fixture) {
     assert!(f.drain("down", &small).await <= 10);
     f.advance(Duration::from_secs(3_600)).await;
     assert_eq!(f.drain("down", &small).await, 10);
+
     let slow = f.limit("3/day");
     f.drain("slower", &small).await;
     assert!(f.drain("slower", &slow).await <= 3);
@@ -207,47 +230,79 @@ async fn a_changed_quota_grants_no_more_than_its_burst(f: Fixture) {
 /// Bursts around the edges of windows, where loose rules admit the most.
 async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
     const TOKENS: u64 = 12;
+
     let limit = f.limit("12/100ms");
     let period = 100_000;
     let mut admitted: Vec<(u64, u64)> = Vec::new();
-    let (mut now, mut random) = (0_u64, 7_u64);
+    let mut now = 0_u64;
+
+    let mut random = 7_u64;
     for _ in 0..f.size(1_500, 100) {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+
         let step = [1, 500, 3_000, 20_000, 49_999, 100_000 - now % 100_000][(random >> 33) as usize % 6];
         let cost = 1 + (random >> 40) as u32 % 12;
         f.advance(Duration::from_micros(step)).await;
         now += step;
+
         if f.allows("k", &limit, cost).await {
             admitted.push((now, u64::from(cost)));
         }
     }
+
     let within = |end: u64| -> u64 {
-        admitted.iter().filter(|(at, _)| *at <= end && at + period > end).map(|(_, cost)| cost).sum()
+        admitted
+            .iter()
+            .filter(|(at, _)| *at <= end && at + period > end)
+            .map(|(_, cost)| cost)
+            .sum()
     };
+
     let most = admitted.iter().map(|(at, _)| within(*at)).max().unwrap_or(0);
-    let bound = if f.algorithm == Algorithm::SlidingWindowLog { TOKENS } else { 2 * TOKENS };
-    assert!(most <= bound, "{most} admitted in a trailing window, at most {bound}");
+    let bound = if f.algorithm == Algorithm::SlidingWindowLog {
+        TOKENS
+    } else {
+        2 * TOKENS
+    };
+
+    assert!(
+        most <= bound,
+        "{most} admitted in a trailing window, at most {bound}"
+    );
     assert!(most >= TOKENS, "the demand was not enough to test the bound");
 }
 
 async fn greedy_demand_gets_its_due(f: Fixture) {
     let limit = f.limit("10/100ms");
     let mut admitted = 0;
+
     let steps = f.size(1_000, 100);
     for _ in 0..steps {
         admitted += f.drain("k", &limit).await;
         f.advance(Duration::from_secs(1) / steps).await;
     }
-    // For one second. The sliding counter treats requests from the start of a window as if they were spread over it.
-    let due = if f.algorithm == Algorithm::SlidingWindowCounter { 80 } else { 99 };
+
+    // For one second. The sliding counter treats requests from the start of a window as if they were spread
+    // over it.
+    let due = if f.algorithm == Algorithm::SlidingWindowCounter {
+        80
+    } else {
+        99
+    };
+
     assert!((due..=110).contains(&admitted), "{admitted} admitted");
 }
 
 async fn concurrent_callers_share_one_quota_exactly(f: Fixture) {
     let quota = f.size(1_000, 20);
     let limit = f.limit(&format!("{quota}/day"));
+
     let callers = (0..f.size(64, 4)).map(|_| {
-        let (f, limit) = (f.clone(), limit.clone());
+        let f = f.clone();
+        let limit = limit.clone();
+
         tokio::spawn(async move {
             let mut granted = 0;
             for _ in 0..f.size(50, 10) {
@@ -257,6 +312,7 @@ async fn concurrent_callers_share_one_quota_exactly(f: Fixture) {
             granted
         })
     });
+
     let mut granted = 0;
     for caller in callers.collect::<Vec<_>>() {
         granted += done(caller.await);

@@ -15,7 +15,11 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 const fn rolling_updates(capability: &Capability) -> Result<(), &'static str> {
-    if capability.rolling_updates { Ok(()) } else { Err("rolling_updates") }
+    if capability.rolling_updates {
+        Ok(())
+    } else {
+        Err("rolling_updates")
+    }
 }
 
 /// Parses parts like `gcra 10/day, fixed-window 5/s`.
@@ -24,19 +28,33 @@ fn parse(text: &str) -> Limit {
     for (algorithm, quota) in text.split(", ").filter_map(|part| part.split_once(' ')) {
         parts.push(done(Limit::new(done(algorithm.parse()), done(quota.parse()))));
     }
-    if parts.len() == 1 { parts.remove(0) } else { done(Limit::all_of(parts)) }
+
+    if parts.len() == 1 {
+        parts.remove(0)
+    } else {
+        done(Limit::all_of(parts))
+    }
 }
 
 /// Both limits under one name: as this release stores them, and with the old one as release 0.1.0 does.
 fn deployments(old: &str, new: &str) -> [(String, Limit, Limit); 2] {
-    // A limit whose name is derived from its parts has the format of 0.1.0, and its successor inherits the name.
+    // A limit whose name is derived from its parts has the format of 0.1.0, and its successor inherits the
+    // name.
     let mut limiter = RateLimiter::new((), parse(old));
     let earlier = limiter.limit().clone();
     limiter.set_limit(parse(new));
 
     [
-        (format!("{old} to {new}"), parse(old).named("api"), parse(new).named("api")),
-        (format!("{old} of 0.1.0 to {new}"), earlier, limiter.limit().clone()),
+        (
+            format!("{old} to {new}"),
+            parse(old).named("api"),
+            parse(new).named("api"),
+        ),
+        (
+            format!("{old} of 0.1.0 to {new}"),
+            earlier,
+            limiter.limit().clone(),
+        ),
     ]
 }
 
@@ -46,8 +64,16 @@ async fn two_releases_admit_no_more_than_both_allow(f: Fixture) {
         ("gcra 10/day", "sliding-window-log 10/day", 20),
         ("gcra 10/day", "gcra 5/min", 15),
         ("gcra 1/h burst 20", "gcra 1/h burst 2", 22),
-        ("sliding-window-log 10/day", "sliding-window-log 1/10ms, gcra 5/day", 15),
-        ("fixed-window 1000/s, fixed-window 10/day", "fixed-window 10/day, fixed-window 1000/s", 20),
+        (
+            "sliding-window-log 10/day",
+            "sliding-window-log 1/10ms, gcra 5/day",
+            15,
+        ),
+        (
+            "fixed-window 1000/s, fixed-window 10/day",
+            "fixed-window 10/day, fixed-window 1000/s",
+            20,
+        ),
     ] {
         for (key, old, new) in deployments(old, new) {
             let mut admitted = 0;
@@ -61,14 +87,23 @@ async fn two_releases_admit_no_more_than_both_allow(f: Fixture) {
 }
 
 async fn parts_that_do_not_change_keep_their_state(f: Fixture) {
-    for algorithm in ["gcra", "fixed-window", "sliding-window-counter", "sliding-window-log"] {
+    for algorithm in [
+        "gcra",
+        "fixed-window",
+        "sliding-window-counter",
+        "sliding-window-log",
+    ] {
         let day = format!("{algorithm} 10/day");
         let second = format!("{algorithm} 1000/s");
+
         for (old, new) in [
             (day.clone(), format!("{second}, {day}")),
             (format!("{second}, {day}"), day.clone()),
             (format!("{second}, {day}"), format!("{day}, {second}")),
-            (format!("{day}, gcra 50/h"), format!("{day}, sliding-window-log 50/h")),
+            (
+                format!("{day}, gcra 50/h"),
+                format!("{day}, sliding-window-log 50/h"),
+            ),
         ] {
             for (key, old, new) in deployments(&old, &new) {
                 assert!(f.allows(&key, &old, 4).await);
@@ -77,7 +112,8 @@ async fn parts_that_do_not_change_keep_their_state(f: Fixture) {
         }
     }
 
-    let (old, new) = (parse("gcra 10/day").named("api"), parse("gcra 1000/s, gcra 10/day").named("api"));
+    let old = parse("gcra 10/day").named("api");
+    let new = parse("gcra 1000/s, gcra 10/day").named("api");
     assert!(f.allows("both", &new, 4).await);
     assert_eq!(f.drain("both", &old).await, 6, "equal parts count together");
     assert_eq!(f.drain("both", &new).await, 0);
@@ -99,7 +135,11 @@ async fn a_changed_part_keeps_what_still_counts(f: Fixture) {
 }
 
 async fn a_named_limit_decides_as_an_unnamed_one(f: Fixture) {
-    for text in ["leaky-bucket-queue 20/300ms", "fixed-window 20/300ms", "sliding-window-counter 20/300ms"] {
+    for text in [
+        "leaky-bucket-queue 20/300ms",
+        "fixed-window 20/300ms",
+        "sliding-window-counter 20/300ms",
+    ] {
         compare(&f, text, 100).await;
     }
 
@@ -114,13 +154,18 @@ async fn a_named_limit_decides_as_an_unnamed_one(f: Fixture) {
 
 /// Makes the same random requests with a name and without one. The text of the limit is the key.
 async fn compare(f: &Fixture, text: &str, steps: u32) {
-    let (unnamed, named) = (parse(text), parse(text).named("api"));
+    let unnamed = parse(text);
+    let named = parse(text).named("api");
     let unnamed_key = format!("unnamed {text}");
 
-    let (mut random, mut taken_at) = (7_u64, 0);
+    let mut random = 7_u64;
+    let mut taken_at = 0;
     for step in 0..steps {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         f.advance(Duration::from_micros((random >> 40) % 12_000)).await;
+
         let ask = match (random >> 32) % 32 {
             0 => {
                 f.refund(&unnamed_key, &unnamed, 1, taken_at).await;

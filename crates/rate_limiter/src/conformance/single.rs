@@ -59,22 +59,28 @@ async fn fractions_of_a_token_are_not_lost(f: Fixture) {
     let limit = f.limit("1/h burst 2");
     f.drain("k", &limit).await;
     let mut granted = 0;
+
     // Frequent requests for 20 hours. A limiter that rounds at each call grants far fewer than 20.
     let seconds = f.size(7, 700);
     for _ in 0..(20 * 3_600_u64).div_ceil(seconds) {
         f.advance(Duration::from_secs(seconds)).await;
         granted += u64::from(f.allows("k", &limit, 1).await);
     }
+
     assert_eq!(granted, 20);
 }
 
 async fn a_slow_quota_is_counted_exactly(f: Fixture) {
     let limit = f.limit("1/30day burst 1000000");
     assert!(f.allows("k", &limit, 1_000_000).await);
+
     let wait = retry_after(f.take("k", &limit, 1).await);
     // A millionth of 30 days is 2.6 s.
     let month = Duration::from_secs(30 * 86_400);
-    assert!(wait.abs_diff(month) <= Duration::from_micros(2_592_000), "{wait:?}");
+    assert!(
+        wait.abs_diff(month) <= Duration::from_micros(2_592_000),
+        "{wait:?}"
+    );
     f.advance(wait).await;
     assert!(f.allows("k", &limit, 1).await);
     assert!(!f.allows("k", &limit, 1).await);
@@ -102,15 +108,23 @@ async fn a_queue_spaces_a_burst_evenly(f: Fixture) {
         };
         assert_eq!(delay, place * Duration::from_millis(100));
     }
-    assert_eq!(retry_after(f.take("k", &limit, 1).await), Duration::from_millis(100));
+
+    assert_eq!(
+        retry_after(f.take("k", &limit, 1).await),
+        Duration::from_millis(100)
+    );
     f.advance(Duration::from_millis(250)).await;
-    let Decision::Allowed { delay, .. } = f.take("k", &limit, 2).await else { panic!("expected a grant") };
+
+    let Decision::Allowed { delay, .. } = f.take("k", &limit, 2).await else {
+        panic!("expected a grant")
+    };
     assert_eq!(delay, Duration::from_millis(750));
 }
 
 async fn windows_begin_with_the_clock(f: Fixture) {
     let limit = f.limit("5/s");
     f.drain("k", &limit).await;
+
     // To just before the next window, whatever time the clock shows.
     let wait = retry_after(f.take("k", &limit, 1).await);
     f.advance(wait - Duration::from_micros(1)).await;
@@ -124,10 +138,12 @@ async fn windows_begin_with_the_clock(f: Fixture) {
 async fn the_earlier_window_counts_by_the_part_still_covered(f: Fixture) {
     let limit = f.limit("100/s");
     f.drain("k", &limit).await;
+
     // The window after the next, so that a new window has just begun.
     let Decision::Denied { retry_after } = f.take("k", &limit, 100).await else {
         panic!("expected a denial")
     };
+
     f.advance(retry_after).await;
     assert_eq!(f.drain("k", &limit).await, 100);
     f.advance(Duration::from_secs(1)).await;
@@ -144,6 +160,7 @@ async fn each_entry_leaves_a_period_after_it_came(f: Fixture) {
         assert!(f.allows("k", &limit, cost).await);
         f.advance(Duration::from_millis(200)).await;
     }
+
     f.advance(Duration::from_micros(399_999)).await;
     assert_eq!(f.drain("k", &limit).await, 0);
     f.advance(Duration::from_micros(1)).await;
@@ -162,15 +179,27 @@ fn several(f: &Fixture) -> Limit {
 async fn several_quotas_take_from_all_or_none(f: Fixture) {
     let limit = several(&f);
     assert_eq!(f.drain("k", &limit).await, 3);
+
     for _ in 0..50 {
         assert!(!f.allows("k", &limit, 1).await);
     }
+
     f.advance(Duration::from_secs(1)).await;
-    assert_eq!(f.drain("k", &limit).await, 3, "denials by one quota took from the other");
+
+    assert_eq!(
+        f.drain("k", &limit).await,
+        3,
+        "denials by one quota took from the other"
+    );
+
     f.advance(Duration::from_secs(1)).await;
     assert_eq!(f.drain("k", &limit).await, 1);
+
     // The hour still has to be waited for, minus the two seconds since the log began.
-    assert_eq!(retry_after(f.take("k", &limit, 1).await), Duration::from_secs(3_598));
+    assert_eq!(
+        retry_after(f.take("k", &limit, 1).await),
+        Duration::from_secs(3_598)
+    );
     assert_eq!(f.take("k", &limit, 4).await, Decision::NeverFits { burst: 3 });
 }
 
@@ -178,6 +207,7 @@ async fn several_quotas_refund_to_all(f: Fixture) {
     let limit = several(&f);
     let answer = f.ask("k", &limit, Ask::Take(3)).await;
     f.refund("k", &limit, 3, answer.at).await;
+
     for expected in [3, 3, 1, 0] {
         assert_eq!(f.drain("k", &limit).await, expected);
         f.advance(Duration::from_secs(1)).await;
@@ -218,15 +248,19 @@ async fn keys_may_be_any_bytes(f: Fixture) {
 
 async fn long_keys_have_quotas_of_their_own(f: Fixture) {
     // Like a bearer token, it does not compress.
-    let token: String = (1..=400_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
+    let token: String = (1..=400_u64)
+        .map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string())
+        .collect();
     let keys = [format!("{token}a"), format!("{token}b"), "short".to_owned()];
     let limit = f.limit("1/s burst 2");
 
     let mut callers = tokio::task::JoinSet::new();
     for key in keys.clone() {
-        let (f, limit) = (f.clone(), limit.clone());
+        let f = f.clone();
+        let limit = limit.clone();
         callers.spawn(async move { f.drain(&key, &limit).await });
     }
+
     assert_eq!(callers.join_all().await, [2, 2, 2]);
 
     f.advance(Duration::from_secs(1)).await;
@@ -242,7 +276,14 @@ async fn a_closed_store_says_so(f: Fixture) {
     for _ in 0..2 {
         done(f.store.close().await);
     }
-    assert_eq!(kind_of(f.try_ask("k", &limit, Ask::Take(1)).await), ErrorKind::Closed);
-    assert_eq!(kind_of(f.store.refund(b"k", &limit, 1, 0).await), ErrorKind::Closed);
+
+    assert_eq!(
+        kind_of(f.try_ask("k", &limit, Ask::Take(1)).await),
+        ErrorKind::Closed
+    );
+    assert_eq!(
+        kind_of(f.store.refund(b"k", &limit, 1, 0).await),
+        ErrorKind::Closed
+    );
     assert_eq!(kind_of(f.store.health().await), ErrorKind::Closed);
 }

@@ -17,8 +17,8 @@ use crate::{Answer, Ask, Decision, Limit, rule::span, store::closed};
 /// How many trips a request waits for before it asks the source itself.
 pub(super) const PATIENCE: usize = 3;
 const SHARDS: usize = 64;
-/// The intended duration of a batch in microseconds. One that is used up sooner is too small, one that lasts four times as long is too
-/// large.
+/// The intended duration of a batch in microseconds. One that is used up sooner is too small, one that lasts
+/// four times as long is too large.
 const AIM: u64 = 10_000;
 
 /// The leases of all keys.
@@ -99,8 +99,13 @@ impl RequestWaiter {
 }
 
 fn no_lease(kind: ErrorKind) -> Error {
-    Error::new(kind, BACKEND, "acquire", "the source of permits could not be asked")
-        .with_retry(backends::Retry::Safe)
+    Error::new(
+        kind,
+        BACKEND,
+        "acquire",
+        "the source of permits could not be asked",
+    )
+    .with_retry(backends::Retry::Safe)
 }
 
 impl RequestNotifier {
@@ -129,9 +134,15 @@ impl Lease {
             Ask::Take(cost) | Ask::Peek(cost) => (cost <= there).then_some(cost)?,
             Ask::TakeUpTo(most) => (there > 0).then_some(most.min(there))?,
         };
+
         let decision = Decision::allowed((there - taken).into(), Duration::ZERO);
         let taken = if matches!(ask, Ask::Peek(_)) { 0 } else { taken };
-        Some(Answer { decision, taken, at: self.at })
+
+        Some(Answer {
+            decision,
+            taken,
+            at: self.at,
+        })
     }
 }
 
@@ -153,7 +164,11 @@ impl Leases {
     }
 
     pub(super) fn check_open(&self, op: &'static str) -> Result<()> {
-        if self.closed.load(Ordering::Relaxed) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.closed.load(Ordering::Relaxed) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     fn shard(&self, key: &[u8]) -> &Shard {
@@ -164,8 +179,10 @@ impl Leases {
     pub(super) fn look(&self, key: &[u8], now: u64, ask: Ask) -> Result<(Lookup, Option<RequestNotifier>)> {
         let is_peek = matches!(ask, Ask::Peek(_));
         let mut shard = self.shard(key).lock();
+
         // Checked under the lock: `close` sees everything that is put into a shard after this.
         self.check_open("acquire")?;
+
         let lease = match shard.get_mut(key) {
             Some(lease) => lease,
             None if is_peek => return Ok((Lookup::Nothing, None)),
@@ -175,12 +192,14 @@ impl Leases {
                         lease.request.is_some() || lease.permits > 0 || lease.denied_until > now
                     });
                 }
+
                 if shard.len() >= self.most_per_shard {
                     return Ok((Lookup::Nothing, None));
                 }
                 shard.entry(key.into()).or_insert_with(Lease::new)
             }
         };
+
         if now < lease.ends_at
             && let Some(answer) = lease.answer(ask)
         {
@@ -188,25 +207,41 @@ impl Leases {
             // Fetch the next batch before this one is used up.
             let is_low =
                 lease.permits < lease.size / 2 && lease.request.is_none() && lease.denied_until <= now;
-            return Ok((Lookup::Here(answer), is_low.then(|| lease.start_request(&self.in_progress))));
+            return Ok((
+                Lookup::Here(answer),
+                is_low.then(|| lease.start_request(&self.in_progress)),
+            ));
         }
+
         if is_peek {
             return Ok((Lookup::Nothing, None));
         }
+
         if now < lease.denied_until {
             let retry_after = Duration::from_micros(lease.denied_until - now);
             let decision = Decision::Denied { retry_after };
-            return Ok((Lookup::Here(Answer { decision, taken: 0, at: lease.at }), None));
+
+            return Ok((
+                Lookup::Here(Answer {
+                    decision,
+                    taken: 0,
+                    at: lease.at,
+                }),
+                None,
+            ));
         }
+
         let (notifier, is_new) = match &lease.request {
             Some(notifier) => (notifier.clone(), false),
             None => (lease.start_request(&self.in_progress), true),
         };
+
         let wait = RequestWaiter(notifier.0.subscribe());
         Ok((Lookup::InProgress(wait), is_new.then_some(notifier)))
     }
 
-    /// Begins a request: returns the rest of the previous batch, which has to be given back, and how many permits to take.
+    /// Begins a request: returns the rest of the previous batch, which has to be given back, and how many
+    /// permits to take.
     pub(super) fn begin_request(
         &self,
         key: &[u8],
@@ -216,7 +251,10 @@ impl Leases {
     ) -> (Option<UnusedPermits>, u32) {
         self.trips.fetch_add(1, Ordering::Relaxed);
         let mut shard = self.shard(key).lock();
-        let Some(lease) = shard.get_mut(key) else { return (None, cost) };
+        let Some(lease) = shard.get_mut(key) else {
+            return (None, cost);
+        };
+
         let age = now.saturating_sub(lease.leased_at);
         lease.size = match age {
             age if age < AIM => lease.size.saturating_mul(2),
@@ -224,6 +262,7 @@ impl Leases {
             _ => lease.size,
         }
         .clamp(1, largest);
+
         let has_ended = now >= lease.ends_at && lease.permits > 0;
         let held = match &lease.limit {
             Some(limit) if has_ended => Some(UnusedPermits {
@@ -234,13 +273,15 @@ impl Leases {
             }),
             _ => None,
         };
+
         if has_ended {
             lease.permits = 0;
         }
         (held, lease.size.max(cost))
     }
 
-    /// Ends a request with its result. Returns `false` if there is no lease for it any more, because all have ended.
+    /// Ends a request with its result. Returns `false` if there is no lease for it any more, because all have
+    /// ended.
     pub(super) fn finish_request(
         &self,
         key: &[u8],
@@ -253,9 +294,13 @@ impl Leases {
         if let Ok(answer) = result {
             self.leased.fetch_add(answer.taken.into(), Ordering::Relaxed);
         }
+
         let mut shard = self.shard(key).lock();
         let is_closed = self.closed.load(Ordering::Relaxed);
-        let Some(lease) = shard.get_mut(key).filter(|_| !is_closed) else { return false };
+        let Some(lease) = shard.get_mut(key).filter(|_| !is_closed) else {
+            return false;
+        };
+
         let notifier = lease.request.take();
         let outcome = match result {
             Ok(answer) => {
@@ -264,11 +309,13 @@ impl Leases {
                 lease.limit = Some(limit.clone());
                 lease.leased_at = now;
                 lease.ends_at = now + span(lasts.as_micros());
+
                 if answer.taken < asked {
                     // The quota is used up. Do not ask again for each token that flows in.
                     let wait = answer.decision.retry_after().unwrap_or_default();
                     lease.denied_until = now + span(wait.as_micros()).max(time_for(limit, lease.size));
                 }
+
                 Outcome::Over
             }
             Err(error) => {
@@ -276,6 +323,7 @@ impl Leases {
                 Outcome::Failed(error.kind())
             }
         };
+
         drop(shard);
         if let Some(notifier) = notifier {
             notifier.notify(outcome);
@@ -304,8 +352,14 @@ impl Leases {
     /// Returns `cost` permits to a lease that is still valid.
     pub(super) fn put_back(&self, key: &[u8], now: u64, cost: u32) -> Result<bool> {
         if cost == 0 {
-            return Err(Error::new(ErrorKind::Invalid, BACKEND, "refund", "a refund of nothing"));
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                BACKEND,
+                "refund",
+                "a refund of nothing",
+            ));
         }
+
         self.check_open("refund")?;
         let mut shard = self.shard(key).lock();
         let lease = shard.get_mut(key).filter(|lease| now < lease.ends_at);
@@ -333,11 +387,18 @@ impl Leases {
                 if let Some(notifier) = &lease.request {
                     notifier.notify(Outcome::Failed(ErrorKind::Closed));
                 }
+
                 if let Some(limit) = lease.limit.filter(|_| lease.permits > 0) {
-                    all.push(UnusedPermits { key, limit, permits: lease.permits, at: lease.at });
+                    all.push(UnusedPermits {
+                        key,
+                        limit,
+                        permits: lease.permits,
+                        at: lease.at,
+                    });
                 }
             }
         }
+
         all
     }
 

@@ -30,7 +30,13 @@ impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
         notifier: RequestNotifier,
     ) {
         let lease = with_name(key, limit, |lease| Box::from(lease));
-        let request = Self { shared: Arc::clone(shared), key: key.into(), lease, notifier: Some(notifier) };
+        let request = Self {
+            shared: Arc::clone(shared),
+            key: key.into(),
+            lease,
+            notifier: Some(notifier),
+        };
+
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(request.make(limit.clone(), cost))),
             // Without a runtime, the next request tries again.
@@ -42,13 +48,22 @@ impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
         let shared = Arc::clone(&self.shared);
         let largest = shared.largest_batch(&limit);
         let now = || shared.clock.now().as_micros();
-        let (ended, asked) = shared.leases.begin_request(&self.lease, now(), cost.min(largest), largest);
+        let (ended, asked) = shared
+            .leases
+            .begin_request(&self.lease, now(), cost.min(largest), largest);
+
         if let Some(unused) = ended {
-            shared.give_back(&self.key, &unused.limit, unused.permits, unused.at).await;
+            shared
+                .give_back(&self.key, &unused.limit, unused.permits, unused.at)
+                .await;
         }
+
         let result = shared.source.lease(&self.key, &limit, asked).await;
         self.notifier = None;
-        if !shared.leases.finish_request(&self.lease, &limit, now(), shared.options.lasts, &result, asked)
+
+        if !shared
+            .leases
+            .finish_request(&self.lease, &limit, now(), shared.options.lasts, &result, asked)
             && let Ok(answer) = result
             && answer.taken > 0
         {

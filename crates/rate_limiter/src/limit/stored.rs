@@ -1,8 +1,9 @@
-//! The state of a named limit on a server, where releases with different limits meet. `redis/lua/get_named.lua` and `set_named.lua`
-//! mirror this.
+//! The state of a named limit on a server, where releases with different limits meet.
+//! `redis/lua/get_named.lua` and `set_named.lua` mirror this.
 //!
-//! The state is a list of slots. A part uses the slot with its kind of state and its [`PartId`], and leaves all others as they are until
-//! they expire. So no release resets what another one has counted, and equal parts count together.
+//! The state is a list of slots. A part uses the slot with its kind of state and its [`PartId`], and leaves
+//! all others as they are until they expire. So no release resets what another one has counted, and equal
+//! parts count together.
 
 #![cfg_attr(
     not(all(feature = "postgres", feature = "redis")),
@@ -19,12 +20,14 @@ const MAX_OTHERS: usize = 32;
 
 /// Parts with the same id and the same kind of state can share a state, whatever their tokens.
 ///
-/// Others cannot: a rule takes a state that lasts much longer than its own for a clock that was set back, and shortens it.
+/// Others cannot: a rule takes a state that lasts much longer than its own for a clock that was set back, and
+/// shortens it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartId {
     /// Microseconds.
     pub(crate) period: u64,
-    /// The periods in which a burst refills, rounded up, times 2^16; plus the number of earlier parts of the limit that are alike.
+    /// The periods in which a burst refills, rounded up, times 2^16; plus the number of earlier parts of the
+    /// limit that are alike.
     pub(crate) variant: u64,
 }
 
@@ -37,8 +40,16 @@ pub(crate) struct Slot {
 
 impl PartId {
     fn of(part: &Part) -> Self {
-        let periods = part.quota.burst().div_ceil(part.quota.tokens()).min(u32::MAX.into());
-        Self { period: part.quota.period().as_micros() as u64, variant: periods << 16 }
+        let periods = part
+            .quota
+            .burst()
+            .div_ceil(part.quota.tokens())
+            .min(u32::MAX.into());
+
+        Self {
+            period: part.quota.period().as_micros() as u64,
+            variant: periods << 16,
+        }
     }
 
     /// Whether such a part could have left `state` behind.
@@ -51,21 +62,46 @@ impl PartId {
 impl Limit {
     /// Whether a server keeps slots for this limit. That is not needed if its name is derived from its parts.
     pub(crate) const fn has_slots(&self) -> bool {
-        matches!(self.1, Some(Name { hash: 1.., is_derived: false }))
+        matches!(
+            self.1,
+            Some(Name {
+                hash: 1..,
+                is_derived: false
+            })
+        )
     }
 
-    /// The name under which the state is stored. Slots have a name of their own, because release 0.1.0 cannot read them.
+    /// The name under which the state is stored. Slots have a name of their own, because release 0.1.0 cannot
+    /// read them.
     pub(crate) fn stored_name(&self) -> u64 {
-        if self.has_slots() { Name::of(&[b"slots", &self.name().to_be_bytes()]).hash } else { self.name() }
+        if self.has_slots() {
+            Name::of(&[b"slots", &self.name().to_be_bytes()]).hash
+        } else {
+            self.name()
+        }
     }
 
     /// The ids of the parts, in their order.
     pub(crate) fn part_ids(&self) -> impl Iterator<Item = PartId> {
-        let class = |part: &Part| (PartId::of(part), Some(part.algorithm()).filter(|it| it.is_windowed()));
+        let class = |part: &Part| {
+            (
+                PartId::of(part),
+                Some(part.algorithm()).filter(|it| it.is_windowed()),
+            )
+        };
+
         self.parts().enumerate().map(move |(index, part)| {
-            let alike = self.parts().take(index).filter(|other| class(other) == class(part)).count();
+            let alike = self
+                .parts()
+                .take(index)
+                .filter(|other| class(other) == class(part))
+                .count();
+
             let id = PartId::of(part);
-            PartId { variant: id.variant + alike.min(u16::MAX.into()) as u64, ..id }
+            PartId {
+                variant: id.variant + alike.min(u16::MAX.into()) as u64,
+                ..id
+            }
         })
     }
 
@@ -88,6 +124,7 @@ impl Limit {
             (Parts::One(_), [state]) => state.clone(),
             _ => AnyState::All(before.clone().into()),
         });
+
         self.mend(&mut state, now);
         let result = change(&mut state);
 
@@ -95,18 +132,25 @@ impl Limit {
             AnyState::All(states) => states.into_vec(),
             state => vec![state],
         };
+
         if after != before {
             stored.0 = self.put(after, mem::take(&mut stored.0), now);
         }
         result
     }
 
-    /// The state of each part. One without a slot begins with a copy of the most used state that it could have left itself.
+    /// The state of each part. One without a slot begins with a copy of the most used state that it could
+    /// have left itself.
     fn states_in(&self, stored: &AnyState, now: u64) -> Vec<AnyState> {
         let (slots, spare): (&[Slot], Vec<&AnyState>) = match stored {
-            AnyState::Slots(slots) => {
-                (slots, slots.iter().filter(|slot| !self.owns(slot)).map(|slot| &slot.state).collect())
-            }
+            AnyState::Slots(slots) => (
+                slots,
+                slots
+                    .iter()
+                    .filter(|slot| !self.owns(slot))
+                    .map(|slot| &slot.state)
+                    .collect(),
+            ),
             AnyState::All(states) if self.has_layout_of(states, now) => return states.to_vec(),
             AnyState::All(states) => (&[], states.iter().collect()),
             state => (&[], vec![state]),
@@ -114,11 +158,19 @@ impl Limit {
 
         let mut states = Vec::with_capacity(self.parts().len());
         for (part, id) in self.parts().zip(self.part_ids()) {
-            let own = slots.iter().find(|slot| slot.id == id && slot.state.is_of(&part.rule));
-            let similar = spare.iter().filter(|state| state.is_of(&part.rule) && id.explains(state, now));
-            let state = own.map(|slot| &slot.state).or_else(|| similar.copied().max_by_key(|it| usage(it)));
+            let own = slots
+                .iter()
+                .find(|slot| slot.id == id && slot.state.is_of(&part.rule));
+            let similar = spare
+                .iter()
+                .filter(|state| state.is_of(&part.rule) && id.explains(state, now));
+            let state = own
+                .map(|slot| &slot.state)
+                .or_else(|| similar.copied().max_by_key(|it| usage(it)));
+
             states.push(state.cloned().unwrap_or_default());
         }
+
         states
     }
 
@@ -131,7 +183,9 @@ impl Limit {
     }
 
     fn owns(&self, slot: &Slot) -> bool {
-        self.parts().zip(self.part_ids()).any(|(part, id)| slot.id == id && slot.state.is_of(&part.rule))
+        self.parts()
+            .zip(self.part_ids())
+            .any(|(part, id)| slot.id == id && slot.state.is_of(&part.rule))
     }
 
     /// The slots for `states`, followed by those in `stored` that other releases still need.
@@ -140,14 +194,18 @@ impl Limit {
         let mut slots: Vec<Slot> = own.filter(|slot| slot.state != AnyState::Fresh).collect();
 
         if let AnyState::Slots(stored) = stored {
-            let others = stored.into_iter().filter(|slot| !self.owns(slot) && slot.state.fresh_at() > now);
+            let others = stored
+                .into_iter()
+                .filter(|slot| !self.owns(slot) && slot.state.fresh_at() > now);
             slots.extend(others.take(MAX_OTHERS));
         }
+
         AnyState::Slots(slots.into())
     }
 }
 
-/// Orders states of one kind by how much they restrict a key: the tokens of a log, and the time up to which any other state reaches.
+/// Orders states of one kind by how much they restrict a key: the tokens of a log, and the time up to which
+/// any other state reaches.
 fn usage(state: &AnyState) -> u64 {
     match state {
         AnyState::Bucket(state) => state.whole_at,

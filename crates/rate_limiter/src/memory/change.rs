@@ -6,20 +6,25 @@ use clock::Clock;
 
 use crate::{Decision, Rule, State, rule::take_up_to};
 
-/// A change of a state. It may be applied several times, to different states and at different times; the last application counts. Times
-/// are microseconds.
+/// A change of a state. It may be applied several times, to different states and at different times; the last
+/// application counts. Times are microseconds.
 ///
-/// This is a trait rather than a closure, so that the result can be kept in registers: copying a decision through memory costs more than
-/// finding its key.
+/// This is a trait rather than a closure, so that the result can be kept in registers: copying a decision
+/// through memory costs more than finding its key.
 pub(super) trait Change<R: Rule> {
     type Result;
 
     fn apply(&self, state: &mut R::State, now: u64) -> Self::Result;
 
-    /// The same on a packed state. `None` if the new state cannot be packed, or the old one is [ahead](Rule::is_ahead).
+    /// The same on a packed state. `None` if the new state cannot be packed, or the old one is
+    /// [ahead](Rule::is_ahead).
     #[inline(always)]
     fn apply_packed(&self, word: u64, now: u64) -> Option<(u64, Self::Result)> {
-        if self.rule().is_ahead(word, now) { None } else { self.apply_unpacked(word, now) }
+        if self.rule().is_ahead(word, now) {
+            None
+        } else {
+            self.apply_unpacked(word, now)
+        }
     }
 
     /// The same without checking whether the state is ahead. `None` if the new state cannot be packed.
@@ -32,7 +37,8 @@ pub(super) trait Change<R: Rule> {
 
     fn rule(&self) -> &R;
 
-    /// Reads the clock. Call it as late as possible: a concurrent change with a later reading leaves a state that is ahead of this one.
+    /// Reads the clock. Call it as late as possible: a concurrent change with a later reading leaves a state
+    /// that is ahead of this one.
     fn read_clock(&self) -> u64;
 }
 
@@ -110,14 +116,27 @@ macro_rules! change {
     };
 }
 
-change!(Take, Decision, |own, state, now| own.rule.take(state, now, own.cost), |own, word, now| own
+change!(
+    Take,
+    Decision,
+    |own, state, now| own.rule.take(state, now, own.cost),
+    |own, word, now| own.rule.take_packed(word, now, own.cost)
+);
+change!(
+    Allow,
+    bool,
+    |own, state, now| own.rule.take(state, now, 1).is_allowed(),
+    |own, word, now| own.rule.allow_packed(word, now)
+);
+change!(Peek, Decision, |own, state, now| own
     .rule
-    .take_packed(word, now, own.cost));
-change!(Allow, bool, |own, state, now| own.rule.take(state, now, 1).is_allowed(), |own, word, now| own
-    .rule
-    .allow_packed(word, now));
-change!(Peek, Decision, |own, state, now| own.rule.peek(state, now, own.cost));
-change!(Refund, (), |own, state, now| own.rule.refund(state, now, own.taken_at, own.cost));
+    .peek(state, now, own.cost));
+change!(Refund, (), |own, state, now| own.rule.refund(
+    state,
+    now,
+    own.taken_at,
+    own.cost
+));
 change!(TakeUpTo, Decision, |own, state, now| {
     let (decision, cost) = take_up_to(own.rule, state, now, own.most);
     own.taken.set(cost);

@@ -50,7 +50,8 @@ struct RuleAt<'a, R> {
 
 /// The keys that a rebuilt ring keeps.
 enum Keep<'a, R> {
-    /// All keys, including those with a full quota, because their slots are not needed and they may be used again.
+    /// All keys, including those with a full quota, because their slots are not needed and they may be used
+    /// again.
     All,
     InUse(&'a RuleAt<'a, R>),
 }
@@ -81,11 +82,22 @@ impl Context<'_> {
 
 impl<S: State> Shard<S> {
     pub(super) const fn new() -> Self {
-        Self { wide: HashTable::new(), in_ring: 0, filled: 0, latest: 0, crowded_out: 0, evicted: 0 }
+        Self {
+            wide: HashTable::new(),
+            in_ring: 0,
+            filled: 0,
+            latest: 0,
+            crowded_out: 0,
+            evicted: 0,
+        }
     }
 
     pub(super) fn stats(&self) -> Stats {
-        Stats { crowded_out: self.crowded_out, evicted: self.evicted, keys: self.keys() }
+        Stats {
+            crowded_out: self.crowded_out,
+            evicted: self.evicted,
+            keys: self.keys(),
+        }
     }
 
     /// The latest time at which a new key was added, in microseconds.
@@ -112,14 +124,17 @@ impl<S: State> Shard<S> {
                 }
                 return Ok(changed.result);
             }
+
             // The state no longer fits in a word.
             let mut state = S::unpack(ring.remove(slot));
             self.in_ring -= 1;
+
             // Until now, the state could be changed without the lock.
             let result = change.apply(&mut state, change.read_clock());
             self.put_wide(context, tag, state);
             return Ok(result);
         }
+
         // From here on, all changes need the lock, so none can come first with a later reading.
         let now = change.read_clock();
         if let Some((_, state)) = self.wide.find_mut(tag.hash(), |(other, _)| *other == tag) {
@@ -127,17 +142,26 @@ impl<S: State> Shard<S> {
             context.expect_fresh_at(state.fresh_at());
             return Ok(result);
         }
+
         let mut state = S::default();
         let result = change.apply(&mut state, now);
+
         if state.fresh_at() <= now {
             return Ok(result);
         }
-        let at = RuleAt { rule: change.rule(), now };
+
+        let at = RuleAt {
+            rule: change.rule(),
+            now,
+        };
+
         let is_in = match state.pack() {
             Some(word) => self.insert(context, &at, tag, word),
             None => self.insert_wide(context, &at, tag, state),
         };
+
         self.latest = now;
+
         if is_in {
             Ok(result)
         } else {
@@ -157,6 +181,7 @@ impl<S: State> Shard<S> {
         if self.keys() < context.room && !context.ring().has_room(self.filled) {
             self.rebuild(context, &Keep::All::<R>);
         }
+
         if !self.put(context, at.now, tag, word) {
             self.forget(context, at);
             return self.put(context, at.now, tag, word);
@@ -177,11 +202,13 @@ impl<S: State> Shard<S> {
                 slot
             }
             FreeSlot::Empty(slot) if has_room => {
-                (self.in_ring, self.filled) = (self.in_ring + 1, self.filled + 1);
+                self.in_ring += 1;
+                self.filled += 1;
                 slot
             }
             _ => return false,
         };
+
         ring.put(slot, tag, word);
         context.expect_fresh_at(S::unpack(word).fresh_at());
         true
@@ -197,6 +224,7 @@ impl<S: State> Shard<S> {
         if self.keys() >= context.room {
             self.forget(context, at);
         }
+
         let has_room = self.keys() < context.room;
         if has_room {
             self.put_wide(context, tag, state);
@@ -206,6 +234,7 @@ impl<S: State> Shard<S> {
 
     fn put_wide(&mut self, context: &Context<'_>, tag: Tag, state: S) {
         context.expect_fresh_at(state.fresh_at());
+
         if self.wide.len() == self.wide.capacity() {
             // By itself, a table full of removed entries would double beyond its limit.
             let mut larger = HashTable::with_capacity((2 * self.wide.len()).clamp(4, context.room.max(4)));
@@ -214,7 +243,9 @@ impl<S: State> Shard<S> {
             }
             self.wide = larger;
         }
-        self.wide.insert_unique(tag.hash(), (tag, state), |(tag, _)| tag.hash());
+
+        self.wide
+            .insert_unique(tag.hash(), (tag, state), |(tag, _)| tag.hash());
     }
 
     /// Evicts keys whose quota is full again.
@@ -235,6 +266,7 @@ impl<S: State> Shard<S> {
     fn rebuild<R: Rule<State = S>>(&mut self, context: &Context<'_>, keep: &Keep<'_, R>) {
         let before = self.keys();
         let is_set_back = matches!(keep, Keep::InUse(at) if self.was_set_back(at.now));
+
         let mut next = u64::MAX;
         let mut stays = |state: &mut S| {
             let stays = match keep {
@@ -246,21 +278,27 @@ impl<S: State> Shard<S> {
                     state.fresh_at() > now
                 }
             };
+
             if stays {
                 next = next.min(state.fresh_at());
             }
             stays
         };
+
         self.wide.retain(|(_, state)| stays(state));
         let mut moving = context.moving.lock();
         moving.clear();
+
         context.slots.clear(context.shard, &mut moving, |word| {
             let mut state = S::unpack(word);
             // A corrected state needs no more bits than before.
             stays(&mut state).then(|| state.pack().unwrap_or(word))
         });
-        (self.in_ring, self.filled) = (moving.len(), moving.len());
+
+        self.in_ring = moving.len();
+        self.filled = moving.len();
         self.evicted += (before - self.keys()) as u64;
+
         // Set before any thread can make a key fresh earlier.
         context.none_fresh_until.store(next, Ordering::Relaxed);
         context.slots.fill(context.shard, &moving);

@@ -1,11 +1,13 @@
 //! The keys whose state fits in a word: a hash table that is read and updated without a lock.
 //!
-//! Each shard has a ring of slots, whose size grows with the number of keys. Rings of the same size are adjacent in memory, so that few
-//! keys use few pages. A key is found by linear probing. The key of a slot changes only under the lock of its shard, and the word is
-//! `BUSY` during the change. The word itself is changed by compare-and-swap from any thread.
+//! Each shard has a ring of slots, whose size grows with the number of keys. Rings of the same size are
+//! adjacent in memory, so that few keys use few pages. A key is found by linear probing. The key of a slot
+//! changes only under the lock of its shard, and the word is `BUSY` during the change. The word itself is
+//! changed by compare-and-swap from any thread.
 //!
-//! A thread without the lock may search a ring that is being rebuilt and miss a key. It then repeats the search under the lock. A match is
-//! always correct: a slot with the tag of the key and a word that is not `BUSY` is the only one of that key.
+//! A thread without the lock may search a ring that is being rebuilt and miss a key. It then repeats the
+//! search under the lock. A match is always correct: a slot with the tag of the key and a word that is not
+//! `BUSY` is the only one of that key.
 
 use super::change::Change;
 use crate::{
@@ -17,8 +19,8 @@ use crate::{
 const EMPTY: u64 = 0;
 /// The tag of a slot whose key was removed. A search continues.
 const DEAD: u64 = 1;
-/// This bit of the word flips each time the slot gets another key, so that a compare-and-swap with the old key's word fails even if the
-/// words are otherwise equal.
+/// This bit of the word flips each time the slot gets another key, so that a compare-and-swap with the old
+/// key's word fails even if the words are otherwise equal.
 const GENERATION: u64 = 1 << 63;
 /// The word of a slot whose key is being changed, without the generation bit.
 const BUSY: u64 = !GENERATION;
@@ -37,8 +39,8 @@ impl Tag {
         self.0
     }
 
-    /// Chooses one of `shards`, which is a power of two, by the upper half of the hash. With some seeds, the lowest bits of successive
-    /// numbers are so uneven that shards overflow.
+    /// Chooses one of `shards`, which is a power of two, by the upper half of the hash. With some seeds, the
+    /// lowest bits of successive numbers are so uneven that shards overflow.
     #[inline]
     pub(super) const fn shard(self, shards: usize) -> usize {
         (self.0 >> 32) as usize & (shards - 1)
@@ -70,8 +72,8 @@ pub(super) struct Changed<T> {
 impl Slot {
     /// Changes the state, if the slot belongs to `tag` and the new state fits in a word.
     ///
-    /// Fails if the state is ahead of `now`. If `now` is `None`, the clock is read after the state: a state that is still ahead shows that
-    /// the clock was set back.
+    /// Fails if the state is ahead of `now`. If `now` is `None`, the clock is read after the state: a state
+    /// that is still ahead shows that the clock was set back.
     #[inline(always)]
     pub(super) fn change<R: Rule, T: Change<R>>(
         &self,
@@ -81,23 +83,38 @@ impl Slot {
     ) -> Option<Changed<T::Result>> {
         let mut seen = self.word.load(Ordering::Acquire);
         loop {
-            let (word, generation) = (seen & !GENERATION, seen & GENERATION);
-            // Check the tag after loading the word: if the slot has changed its key since, the word has another generation.
+            let word = seen & !GENERATION;
+            let generation = seen & GENERATION;
+
+            // Check the tag after loading the word: if the slot has changed its key since, the word has
+            // another generation.
             if word == BUSY || self.tag.load(Ordering::Acquire) != tag.0 {
                 return None;
             }
+
             let (next, result) = match now {
                 Some(now) => change.apply_packed(word, now)?,
                 None => change.apply_unpacked(word, change.read_clock())?,
             };
+
             if next == word {
-                return Some(Changed { result, is_sooner_fresh: false });
+                return Some(Changed {
+                    result,
+                    is_sooner_fresh: false,
+                });
             }
+
             let next = next | generation;
-            match self.word.compare_exchange_weak(seen, next, Ordering::AcqRel, Ordering::Acquire) {
+            match self
+                .word
+                .compare_exchange_weak(seen, next, Ordering::AcqRel, Ordering::Acquire)
+            {
                 Ok(_) => {
                     let fresh_at = |word| R::State::packed_fresh_at(word & !GENERATION);
-                    return Some(Changed { result, is_sooner_fresh: fresh_at(next) < fresh_at(seen) });
+                    return Some(Changed {
+                        result,
+                        is_sooner_fresh: fresh_at(next) < fresh_at(seen),
+                    });
                 }
                 Err(other) => seen = other,
             }
@@ -108,7 +125,10 @@ impl Slot {
     fn evict<S: State>(&self, now: u64) -> bool {
         let word = self.word.load(Ordering::Acquire);
         S::packed_fresh_at(word & !GENERATION) <= now
-            && self.word.compare_exchange(word, word | BUSY, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+            && self
+                .word
+                .compare_exchange(word, word | BUSY, Ordering::AcqRel, Ordering::Relaxed)
+                .is_ok()
     }
 
     /// Removes the key, and returns its word. Needs the lock.
@@ -149,7 +169,8 @@ pub(super) enum FreeSlot<'a> {
 
 const SMALLEST_RING: usize = 8;
 
-/// A ring may be filled to two thirds. An unsuccessful search then reads five slots, of which a cache line holds four.
+/// A ring may be filled to two thirds. An unsuccessful search then reads five slots, of which a cache line
+/// holds four.
 const fn fits(keys: usize, slots: usize) -> bool {
     keys * 3 <= slots * 2
 }
@@ -161,18 +182,27 @@ const fn start_of(shards: usize, len: usize) -> usize {
 }
 
 impl Slots {
-    /// Slots for `shards` with up to `room` keys each. `None` if there is not enough memory. The system allocates the pages as they are
-    /// used.
+    /// Slots for `shards` with up to `room` keys each. `None` if there is not enough memory. The system
+    /// allocates the pages as they are used.
     pub(super) fn new(shards: usize, room: usize) -> Option<Self> {
         let mut per_shard = SMALLEST_RING;
         while !fits(room, per_shard) {
             per_shard *= 2;
         }
+
         #[cfg(not(patterns_loom))]
         let all = bytemuck::allocation::try_zeroed_slice_box(start_of(shards, 2 * per_shard)).ok()?;
         #[cfg(patterns_loom)]
-        let all = (0..start_of(shards, 2 * per_shard)).map(|_| Slot::default()).collect();
-        let slots = Self { all, per_shard, rings: (0..shards).map(|_| AtomicU64::new(0)).collect() };
+        let all = (0..start_of(shards, 2 * per_shard))
+            .map(|_| Slot::default())
+            .collect();
+
+        let slots = Self {
+            all,
+            per_shard,
+            rings: (0..shards).map(|_| AtomicU64::new(0)).collect(),
+        };
+
         for shard in 0..shards {
             slots.set_ring(shard, SMALLEST_RING);
         }
@@ -182,15 +212,23 @@ impl Slots {
     #[inline]
     pub(super) fn ring(&self, shard: usize) -> Ring<'_> {
         let ring = self.rings[shard].load(Ordering::Relaxed);
-        Ring { all: &self.all, start: (ring >> 6) as usize, mask: (1 << (ring & 63)) - 1 }
+        Ring {
+            all: &self.all,
+            start: (ring >> 6) as usize,
+            mask: (1 << (ring & 63)) - 1,
+        }
     }
 
     fn set_ring(&self, shard: usize, len: usize) {
         let start = start_of(self.rings.len(), len) + shard * len;
-        self.rings[shard].store((start as u64) << 6 | u64::from(len.trailing_zeros()), Ordering::Relaxed);
+        self.rings[shard].store(
+            (start as u64) << 6 | u64::from(len.trailing_zeros()),
+            Ordering::Relaxed,
+        );
     }
 
-    /// Removes all keys from the ring of `shard`. `sort` decides what is kept of each, which is added to `kept`. Needs the lock.
+    /// Removes all keys from the ring of `shard`. `sort` decides what is kept of each, which is added to
+    /// `kept`. Needs the lock.
     pub(super) fn clear(
         &self,
         shard: usize,
@@ -208,14 +246,17 @@ impl Slots {
         }
     }
 
-    /// Fills the empty ring of `shard` with `keys`, and leaves room for as many again if possible. Needs the lock.
+    /// Fills the empty ring of `shard` with `keys`, and leaves room for as many again if possible. Needs the
+    /// lock.
     pub(super) fn fill(&self, shard: usize, keys: &[(Tag, u64)]) {
         let mut len = self.ring(shard).len();
         while len < self.per_shard && !fits(keys.len() * 3 / 2, len) {
             len *= 2;
         }
+
         self.set_ring(shard, len);
         let ring = self.ring(shard);
+
         for &(tag, word) in keys {
             if let FreeSlot::Empty(slot) = ring.first_free(tag) {
                 ring.put(slot, tag, word);
@@ -250,11 +291,12 @@ impl<'a> Ring<'a> {
                 _ => {}
             }
         }
+
         None
     }
 
-    /// A slot for `tag`, which must not be in the ring. With `evict_at`, a key on the way whose quota is full at that time is evicted.
-    /// Needs the lock.
+    /// A slot for `tag`, which must not be in the ring. With `evict_at`, a key on the way whose quota is full
+    /// at that time is evicted. Needs the lock.
     pub(super) fn place<S: State>(self, tag: Tag, evict_at: Option<u64>) -> FreeSlot<'a> {
         for slot in self.chain(tag) {
             match slot.tag.load(Ordering::Relaxed) {
@@ -264,11 +306,14 @@ impl<'a> Ring<'a> {
                 _ => {}
             }
         }
+
         FreeSlot::None
     }
 
     fn first_free(self, tag: Tag) -> FreeSlot<'a> {
-        let empty = self.chain(tag).find(|slot| slot.tag.load(Ordering::Relaxed) == EMPTY);
+        let empty = self
+            .chain(tag)
+            .find(|slot| slot.tag.load(Ordering::Relaxed) == EMPTY);
         empty.map_or(FreeSlot::None, FreeSlot::Empty)
     }
 

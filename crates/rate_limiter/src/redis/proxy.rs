@@ -1,6 +1,7 @@
 //! Tells a single server from a proxy that spreads keys over several, such as twemproxy.
 //!
-//! Such a proxy sends a script to the server of its first key. The other keys would get a second state there, and so a second quota.
+//! Such a proxy sends a script to the server of its first key. The other keys would get a second state there,
+//! and so a second quota.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -38,15 +39,24 @@ impl Probe {
     }
 }
 
-/// Writes random keys one by one, and counts how many of them a script finds. This needs no further permissions.
+/// Writes random keys one by one, and counts how many of them a script finds. This needs no further
+/// permissions.
 async fn run(connection: &RedisConnection, prefix: &[u8]) -> bool {
     let random = RandomState::new();
-    let name = |number| [prefix, format!("{{{:016x}}}probe", random.hash_one(number)).as_bytes()].concat();
+    let name = |number| {
+        [
+            prefix,
+            format!("{{{:016x}}}probe", random.hash_one(number)).as_bytes(),
+        ]
+        .concat()
+    };
+
     let keys: [Vec<u8>; KEYS] = std::array::from_fn(name);
 
     let mut batch = Batch::with_capacity(KEYS + 1);
     let mut set = KeyedCommand::new(["SET"]);
     set.arg("1").arg("PX").number(TTL);
+
     for key in &keys {
         batch.push_keyed(&set, key);
     }
@@ -55,6 +65,7 @@ async fn run(connection: &RedisConnection, prefix: &[u8]) -> bool {
     for key in &keys[1..] {
         count.arg(key);
     }
+
     batch.push_keyed(&count, &keys[0]);
 
     let found = connection.send("acquire", &batch).await.pop();

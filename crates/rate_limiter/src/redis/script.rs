@@ -10,14 +10,16 @@
 //! | 4 | when the tokens were taken, for a refund; otherwise 0 |
 //! | 5, .. | for each part of the limit: 1 and the five numbers of a bucket; 2 and the same for a queue; 3 and the two numbers of a fixed window; 4 and the three of a sliding counter; 5 and the two of a log |
 //!
-//! It replies with integers: `{0, 0, at, retry_after}` for a denial, `{1, taken, at, remaining, reset_after, delay}` for a grant,
-//! `{2, 0, at, burst}` for a cost that exceeds the burst, and `{3, 0, at}` for a refund. If it replies with an error, nothing was changed:
-//! [`NEWER`], [`DAMAGED`], or `WRONGTYPE` if the key holds another type.
+//! It replies with integers: `{0, 0, at, retry_after}` for a denial,
+//! `{1, taken, at, remaining, reset_after, delay}` for a grant, `{2, 0, at, burst}` for a cost that exceeds
+//! the burst, and `{3, 0, at}` for a refund. If it replies with an error, nothing was changed: [`NEWER`],
+//! [`DAMAGED`], or `WRONGTYPE` if the key holds another type.
 //!
-//! The [scripts for many keys](Script::text_for_many) receive one or more keys, and the same arguments. They reply with one list of
-//! integers, which [`answers`] parses.
+//! The [scripts for many keys](Script::text_for_many) receive one or more keys, and the same arguments. They
+//! reply with one list of integers, which [`answers`] parses.
 //!
-//! For a [named](Limit::named) limit, [`RedisStore`](super::RedisStore) runs other scripts, which keep a state for each part. They are not public.
+//! For a [named](Limit::named) limit, [`RedisStore`](super::RedisStore) runs other scripts, which keep a
+//! state for each part. They are not public.
 //!
 //! Waiting times of more than 2^53 microseconds (285 years) are reported as 2^53.
 
@@ -61,7 +63,8 @@ macro_rules! lua {
     };
 }
 
-/// Builds a script for limits of one part, from the first two bytes of the state and the files behind the prelude.
+/// Builds a script for limits of one part, from the first two bytes of the state and the files behind the
+/// prelude.
 macro_rules! one {
     ($head:literal $($file:literal)+) => {
         concat!(lua!("prelude"), "local head = ", $head, "\n", lua!($($file)+))
@@ -94,7 +97,8 @@ macro_rules! functions {
     };
 }
 
-/// Builds a script for any number of parts, from the number of arguments in the id of a part, and the files around the algorithms.
+/// Builds a script for any number of parts, from the number of arguments in the id of a part, and the files
+/// around the algorithms.
 macro_rules! parts {
     ($id_args:literal, $($before:literal)+, $($after:literal)+) => {
         concat!(lua!("prelude" $($before)+), "local id_args = ", $id_args, "\n", functions!(), lua!($($after)+))
@@ -125,7 +129,11 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn new() -> Self {
-        let source = |text| Source { text, hash: ::redis::Script::new(text).get_hash().to_owned() };
+        let source = |text| Source {
+            text,
+            hash: ::redis::Script::new(text).get_hash().to_owned(),
+        };
+
         Self {
             unnamed: Script::ALL.map(|script| [script.text(), script.text_for_many()].map(source)),
             named: NAMED.map(source),
@@ -141,7 +149,11 @@ impl Sources {
     }
 
     fn of(&self, limit: &Limit) -> &[Source; 2] {
-        if limit.has_slots() { &self.named } else { &self.unnamed[Script::of(limit) as usize] }
+        if limit.has_slots() {
+            &self.named
+        } else {
+            &self.unnamed[Script::of(limit) as usize]
+        }
     }
 }
 
@@ -231,15 +243,22 @@ pub(super) fn arguments_with_ids(
         Request::Ask(Ask::Peek(cost)) => (3, cost, 0),
         Request::Refund { cost, taken_at } => (4, cost, taken_at.min(MOST_TOKENS)),
     };
+
     if cost == 0 {
         return Err(no_cost(BACKEND));
     }
+
     let parts = limit.parts();
     if parts.len() > MOST_PARTS {
-        return Err(uncountable(format!("{} quotas on one key: at most {MOST_PARTS}", parts.len())));
+        return Err(uncountable(format!(
+            "{} quotas on one key: at most {MOST_PARTS}",
+            parts.len()
+        )));
     }
+
     let mut arguments = Vec::with_capacity(4 + 8 * parts.len());
     arguments.extend([op, u64::from(cost), now.unwrap_or(0), taken_at]);
+
     for part in parts {
         let (numbers, count) = part.numbers();
         let (rule, exact) = match part.algorithm() {
@@ -251,22 +270,27 @@ pub(super) fn arguments_with_ids(
             Algorithm::SlidingWindowCounter => (4, true),
             Algorithm::SlidingWindowLog => (5, numbers[0] <= MOST_TOKENS),
         };
+
         if !exact {
             return Err(uncountable(format!(
                 "{} cannot be counted exactly in Lua: use fewer tokens",
                 part.quota()
             )));
         }
+
         arguments.push(rule);
         arguments.extend(&numbers[..count]);
+
         if let Some(id) = ids.next() {
             arguments.extend([id.period, id.variant]);
         }
     }
+
     Ok(arguments)
 }
 
-/// Whether the ticks until a bucket is full, plus the largest difference between concurrent calls, stay exact.
+/// Whether the ticks until a bucket is full, plus the largest difference between concurrent calls, stay
+/// exact.
 fn is_exact_in_lua([burst, scale, inflow, _, period]: [u64; 5]) -> bool {
     (burst * scale).div_ceil(inflow) + period < EXACT
 }
@@ -279,12 +303,16 @@ fn is_exact_in_lua([burst, scale, inflow, _, period]: [u64; 5]) -> bool {
 pub fn answer(reply: &[i64]) -> Result<Answer> {
     let mut numbers = [0; 6];
     let count = reply.len();
+
     for (number, replied) in numbers.iter_mut().zip(reply) {
         *number = u64::try_from(*replied).map_err(|_| unlike(reply))?;
     }
+
     let [status, taken, at, a, b, c] = numbers;
     let decision = match (status, count) {
-        (0, 4) => Decision::Denied { retry_after: Duration::from_micros(a) },
+        (0, 4) => Decision::Denied {
+            retry_after: Duration::from_micros(a),
+        },
         (1, 6) => Decision::Allowed {
             remaining: a,
             reset_after: Duration::from_micros(b),
@@ -293,17 +321,22 @@ pub fn answer(reply: &[i64]) -> Result<Answer> {
         (2, 4) => Decision::NeverFits { burst: a },
         _ => return Err(unlike(reply)),
     };
+
     let taken = u32::try_from(taken).map_err(|_| unlike(reply))?;
     Ok(Answer { decision, taken, at })
 }
 
-/// Parses the reply of a [script for many keys](Script::text_for_many): the answers for the first keys, up to the first error.
+/// Parses the reply of a [script for many keys](Script::text_for_many): the answers for the first keys, up to
+/// the first error.
 ///
 /// # Errors
 ///
 /// `Corrupt` if no script of this release replies like this.
 pub fn answers(reply: &[i64]) -> Result<Vec<Answer>> {
-    let Some((&at, mut rest)) = reply.split_first() else { return Err(unlike(reply)) };
+    let Some((&at, mut rest)) = reply.split_first() else {
+        return Err(unlike(reply));
+    };
+
     let mut answers = Vec::with_capacity(rest.len() / 2);
     while !rest.is_empty() {
         let (one, after) = match *rest {
@@ -313,9 +346,11 @@ pub fn answers(reply: &[i64]) -> Result<Vec<Answer>> {
             [status, left, ..] => (answer(&[status, 0, at, left])?, &rest[2..]),
             _ => return Err(unlike(reply)),
         };
+
         answers.push(one);
         rest = after;
     }
+
     Ok(answers)
 }
 
@@ -336,7 +371,12 @@ const BACKEND: &str = "redis";
 #[cold]
 fn unlike(reply: &[i64]) -> Error {
     let shown = &reply[..reply.len().min(8)];
-    Error::new(ErrorKind::Corrupt, BACKEND, "acquire", format!("the script replied {shown:?}"))
+    Error::new(
+        ErrorKind::Corrupt,
+        BACKEND,
+        "acquire",
+        format!("the script replied {shown:?}"),
+    )
 }
 
 #[cold]
@@ -355,23 +395,73 @@ mod tests {
     #[test]
     fn a_reply_is_an_answer() {
         let us = Duration::from_micros;
-        let decision = Decision::Allowed { remaining: 7, reset_after: us(8), delay: us(9) };
-        assert_eq!(answer(&[1, 3, 5, 7, 8, 9]).unwrap(), Answer { decision, taken: 3, at: 5 });
+        let decision = Decision::Allowed {
+            remaining: 7,
+            reset_after: us(8),
+            delay: us(9),
+        };
+
+        assert_eq!(
+            answer(&[1, 3, 5, 7, 8, 9]).unwrap(),
+            Answer {
+                decision,
+                taken: 3,
+                at: 5
+            }
+        );
+
         let decision = Decision::Denied { retry_after: us(7) };
-        assert_eq!(answer(&[0, 0, 5, 7]).unwrap(), Answer { decision, taken: 0, at: 5 });
+        assert_eq!(
+            answer(&[0, 0, 5, 7]).unwrap(),
+            Answer {
+                decision,
+                taken: 0,
+                at: 5
+            }
+        );
+
         let decision = Decision::NeverFits { burst: 7 };
-        assert_eq!(answer(&[2, 0, 5, 7]).unwrap(), Answer { decision, taken: 0, at: 5 });
+        assert_eq!(
+            answer(&[2, 0, 5, 7]).unwrap(),
+            Answer {
+                decision,
+                taken: 0,
+                at: 5
+            }
+        );
+
         refunded(&[3, 0, 5]).unwrap();
     }
 
     #[test]
     fn a_reply_for_many_keys_is_the_answers_for_each() {
-        let one_by_one = [&[1, 3, 5, 7, 8, 9][..], &[0, 0, 5, 7], &[2, 0, 5, 6], &[1, 1, 5, 0, 1, 0]];
+        let one_by_one = [
+            &[1, 3, 5, 7, 8, 9][..],
+            &[0, 0, 5, 7],
+            &[2, 0, 5, 6],
+            &[1, 1, 5, 0, 1, 0],
+        ];
+
         let expected: Vec<_> = one_by_one.iter().map(|reply| answer(reply).unwrap()).collect();
-        assert_eq!(answers(&[5, 1, 3, 7, 8, 9, 0, 7, 2, 6, 1, 1, 0, 1, 0]).unwrap(), expected);
+        assert_eq!(
+            answers(&[5, 1, 3, 7, 8, 9, 0, 7, 2, 6, 1, 1, 0, 1, 0]).unwrap(),
+            expected
+        );
         assert_eq!(answers(&[5]).unwrap(), [], "an error on the first key");
-        for reply in [&[][..], &[5, 0], &[5, 1, 3, 7, 8], &[5, 3, 0], &[5, 0, 7, 4, 1], &[-5, 0, 7]] {
-            assert_eq!(answers(reply).unwrap_err().kind(), ErrorKind::Corrupt, "{reply:?}");
+
+        for reply in [
+            &[][..],
+            &[5, 0],
+            &[5, 1, 3, 7, 8],
+            &[5, 3, 0],
+            &[5, 0, 7, 4, 1],
+            &[-5, 0, 7],
+        ] {
+            assert_eq!(
+                answers(reply).unwrap_err().kind(),
+                ErrorKind::Corrupt,
+                "{reply:?}"
+            );
         }
     }
 
@@ -388,6 +478,7 @@ mod tests {
             &[1, 1 << 32, 5, 7, 8, 9],
             &[1, 3, 5, 7, 8, 9, 10],
         ];
+
         for reply in malformed {
             assert_eq!(answer(reply).unwrap_err().kind(), ErrorKind::Corrupt, "{reply:?}");
         }
@@ -398,13 +489,27 @@ mod tests {
     fn arguments_are_the_request_and_the_numbers_of_each_part() {
         let take = Request::Ask(Ask::Take(3));
         let of = |algorithm, quota| arguments(&limit(algorithm, quota), take, None).unwrap();
-        assert_eq!(of(Algorithm::Gcra, "10/s burst 20"), [1, 3, 0, 0, 1, 20, 100_000, 1, 1, 1_000_000]);
+        assert_eq!(
+            of(Algorithm::Gcra, "10/s burst 20"),
+            [1, 3, 0, 0, 1, 20, 100_000, 1, 1, 1_000_000]
+        );
         assert_eq!(of(Algorithm::FixedWindow, "10/s"), [1, 3, 0, 0, 3, 10, 1_000_000]);
-        assert_eq!(of(Algorithm::SlidingWindowCounter, "10/s"), [1, 3, 0, 0, 4, 10, 1_000_000, 1]);
-        assert_eq!(of(Algorithm::SlidingWindowLog, "10/s"), [1, 3, 0, 0, 5, 10, 1_000_000]);
-        let two = [limit(Algorithm::FixedWindow, "1/s"), limit(Algorithm::SlidingWindowLog, "9/h")];
+        assert_eq!(
+            of(Algorithm::SlidingWindowCounter, "10/s"),
+            [1, 3, 0, 0, 4, 10, 1_000_000, 1]
+        );
+        assert_eq!(
+            of(Algorithm::SlidingWindowLog, "10/s"),
+            [1, 3, 0, 0, 5, 10, 1_000_000]
+        );
+
+        let two = [
+            limit(Algorithm::FixedWindow, "1/s"),
+            limit(Algorithm::SlidingWindowLog, "9/h"),
+        ];
         let two = Limit::all_of(two).unwrap();
         let refund = Request::Refund { cost: 2, taken_at: 5 };
+
         assert_eq!(
             arguments(&two, refund, Some(7)).unwrap(),
             [4, 2, 7, 5, 3, 1, 1_000_000, 5, 9, 3_600_000_000]
@@ -414,13 +519,27 @@ mod tests {
 
     #[test]
     fn what_lua_cannot_count_is_refused() {
-        let refused = |limit: &Limit| arguments(limit, Request::Ask(Ask::Take(1)), None).unwrap_err().kind();
+        let refused = |limit: &Limit| {
+            arguments(limit, Request::Ask(Ask::Take(1)), None)
+                .unwrap_err()
+                .kind()
+        };
+
         for algorithm in [Algorithm::FixedWindow, Algorithm::SlidingWindowLog] {
-            assert_eq!(refused(&limit(algorithm, "31536000000000000/365day")), ErrorKind::Config);
+            assert_eq!(
+                refused(&limit(algorithm, "31536000000000000/365day")),
+                ErrorKind::Config
+            );
         }
-        assert_eq!(refused(&limit(Algorithm::TokenBucket, "1/365day burst 285")), ErrorKind::Config);
+
+        assert_eq!(
+            refused(&limit(Algorithm::TokenBucket, "1/365day burst 285")),
+            ErrorKind::Config
+        );
+
         let many = Limit::all_of((0..256).map(|_| limit(Algorithm::FixedWindow, "1/s"))).unwrap();
         assert_eq!(refused(&many), ErrorKind::Config);
+
         let zero = arguments(&limit(Algorithm::Gcra, "1/s"), Request::Ask(Ask::Peek(0)), None);
         assert_eq!(zero.unwrap_err().kind(), ErrorKind::Invalid);
     }

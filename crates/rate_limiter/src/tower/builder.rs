@@ -39,8 +39,8 @@ impl<L: Limited, F> RateLimitBuilder<L, F> {
 }
 
 impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
-    /// Names the policy of the first limiter: 1 to 64 printable ASCII characters, `default` by default. If the limit has several parts,
-    /// the rate of each is appended: `default-10/s`.
+    /// Names the policy of the first limiter: 1 to 64 printable ASCII characters, `default` by default. If
+    /// the limit has several parts, the rate of each is appended: `default-10/s`.
     pub fn policy(mut self, name: impl Into<String>) -> Self {
         if let Some((first, _)) = self.tiers.first_mut() {
             *first = name.into();
@@ -50,14 +50,15 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
 
     /// Adds a limiter for the requests of a tier. `name` is also the name of its policy.
     ///
-    /// Each tier has its own quota, algorithm and shadow mode. A key that changes its tier starts with a full quota, unless the tiers
-    /// share a store and their limits have the same [name](crate::Limit::named).
+    /// Each tier has its own quota, algorithm and shadow mode. A key that changes its tier starts with a full
+    /// quota, unless the tiers share a store and their limits have the same [name](crate::Limit::named).
     pub fn tier(mut self, name: impl Into<String>, limiter: impl Into<Arc<L>>) -> Self {
         self.tiers.push((name.into(), limiter.into()));
         self
     }
 
-    /// Sets how the tier of a request is chosen by name. Without a name, or with an unknown one, the first limiter decides.
+    /// Sets how the tier of a request is chosen by name. Without a name, or with an unknown one, the first
+    /// limiter decides.
     pub fn tier_by<B, G>(self, tier: G) -> RateLimitBuilder<L, WithTier<F, G>, R>
     where
         G: Fn(&Request<B>) -> Option<&'static str>,
@@ -65,10 +66,12 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self.with_key(|key| WithTier { key, tier })
     }
 
-    /// Sets how the [`Plan`] of a request is found, for limits that are known only at run time, such as one for each customer. It
-    /// replaces the limit and the policy of the limiter, whose store and shadow mode still apply. For `None`, the limiter's own limit does.
+    /// Sets how the [`Plan`] of a request is found, for limits that are known only at run time, such as one
+    /// for each customer. It replaces the limit and the policy of the limiter, whose store and shadow mode
+    /// still apply. For `None`, the limiter's own limit does.
     ///
-    /// If the plan is in a database, load it in an earlier layer, and pass it on as an extension of the request.
+    /// If the plan is in a database, load it in an earlier layer, and pass it on as an extension of the
+    /// request.
     pub fn plan_by<B, G>(self, plan: G) -> RateLimitBuilder<L, WithPlan<F, G>, R>
     where
         G: Fn(&Request<B>) -> Option<Plan>,
@@ -96,7 +99,10 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
 
     /// Sets what happens to requests if the store fails.
     pub fn on_store_error(self, on_store_error: OnStoreError) -> Self {
-        Self { on_store_error, ..self }
+        Self {
+            on_store_error,
+            ..self
+        }
     }
 
     /// Sets which responses contain the fields.
@@ -106,8 +112,25 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
 
     /// Sets how refused requests are answered: with problem details by default.
     pub fn on_denied<N>(self, on_denied: N) -> RateLimitBuilder<L, F, N> {
-        let Self { tiers, key, on_denied: _, unit, on_no_key, on_store_error, send_fields } = self;
-        RateLimitBuilder { tiers, key, on_denied, unit, on_no_key, on_store_error, send_fields }
+        let Self {
+            tiers,
+            key,
+            on_denied: _,
+            unit,
+            on_no_key,
+            on_store_error,
+            send_fields,
+        } = self;
+
+        RateLimitBuilder {
+            tiers,
+            key,
+            on_denied,
+            unit,
+            on_no_key,
+            on_store_error,
+            send_fields,
+        }
     }
 
     /// Builds the layer.
@@ -123,12 +146,14 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
                 return Err(Error::new(ErrorKind::Config, "any", "build", message));
             }
         }
+
         let unit = self.unit;
         let tier = |(name, limiter): (String, Arc<L>)| Tier {
             policies: Policies::new(&name, unit, limiter.limit()),
             name: name.into(),
             limiter,
         };
+
         Ok(RateLimitLayer {
             shared: Arc::new(Inner {
                 tiers: self.tiers.into_iter().map(tier).collect(),
@@ -144,8 +169,25 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
     }
 
     fn with_key<N>(self, with: impl FnOnce(F) -> N) -> RateLimitBuilder<L, N, R> {
-        let Self { tiers, key, on_denied, unit, on_no_key, on_store_error, send_fields } = self;
-        RateLimitBuilder { tiers, key: with(key), on_denied, unit, on_no_key, on_store_error, send_fields }
+        let Self {
+            tiers,
+            key,
+            on_denied,
+            unit,
+            on_no_key,
+            on_store_error,
+            send_fields,
+        } = self;
+
+        RateLimitBuilder {
+            tiers,
+            key: with(key),
+            on_denied,
+            unit,
+            on_no_key,
+            on_store_error,
+            send_fields,
+        }
     }
 }
 

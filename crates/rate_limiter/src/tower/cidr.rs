@@ -15,6 +15,7 @@ impl Cidr {
             Some((address, prefix)) => (address, Some(prefix)),
             None => (text, None),
         };
+
         let base: IpAddr = address.parse().map_err(|_| malformed())?;
         let prefix = match prefix {
             // Refuse the signs and leading zeros that `parse` accepts.
@@ -25,16 +26,24 @@ impl Cidr {
             Some(_) => return Err(malformed()),
             None => width(base),
         };
+
         if prefix > width(base) {
             return Err(malformed());
         }
+
         if base.to_canonical() != base {
-            return Err(format!("{text:?} is an IPv4 address in IPv6 form: write it as IPv4"));
+            return Err(format!(
+                "{text:?} is an IPv4 address in IPv6 form: write it as IPv4"
+            ));
         }
+
         if masked(base, prefix) != base {
             let meant = masked(base, prefix);
-            return Err(format!("{text:?} has bits set after its prefix: did you mean {meant}/{prefix}?"));
+            return Err(format!(
+                "{text:?} has bits set after its prefix: did you mean {meant}/{prefix}?"
+            ));
         }
+
         Ok(Self { base, prefix })
     }
 
@@ -55,11 +64,15 @@ const fn width(address: IpAddr) -> u8 {
 pub(super) fn masked(address: IpAddr, prefix: u8) -> IpAddr {
     match address {
         IpAddr::V4(v4) => {
-            let mask = u32::MAX.checked_shl(32_u32.saturating_sub(prefix.into())).unwrap_or(0);
+            let mask = u32::MAX
+                .checked_shl(32_u32.saturating_sub(prefix.into()))
+                .unwrap_or(0);
             IpAddr::V4((v4.to_bits() & mask).into())
         }
         IpAddr::V6(v6) => {
-            let mask = u128::MAX.checked_shl(128_u32.saturating_sub(prefix.into())).unwrap_or(0);
+            let mask = u128::MAX
+                .checked_shl(128_u32.saturating_sub(prefix.into()))
+                .unwrap_or(0);
             IpAddr::V6((v6.to_bits() & mask).into())
         }
     }

@@ -15,14 +15,16 @@ const NO_ADDRESS: &str = "the server does not provide the peer address: with axu
 
 /// Uses the address of the client as the key, and reads it from headers of listed proxies only.
 ///
-/// A client cannot choose the address of its connection. If that address is a listed proxy, the last entry of `X-Forwarded-For` is the
-/// address that this proxy saw. If that one is a listed proxy as well, the entry before it counts, and so on. The first address that is
-/// not listed is the client. Entries further to the left were sent by the client and are ignored. If an entry cannot be parsed, the proxy
-/// that passed it on counts as the client.
+/// A client cannot choose the address of its connection. If that address is a listed proxy, the last entry of
+/// `X-Forwarded-For` is the address that this proxy saw. If that one is a listed proxy as well, the entry
+/// before it counts, and so on. The first address that is not listed is the client. Entries further to the
+/// left were sent by the client and are ignored. If an entry cannot be parsed, the proxy that passed it on
+/// counts as the client.
 ///
-/// An IPv6 client is identified by its /64 prefix, because a customer usually has all addresses of it. An IPv4 address in IPv6 form is
-/// treated as the IPv4 address, also after NAT64 with the prefix `64:ff9b::/96`. An address in `64:ff9b:1::/48`, the block for local
-/// translators, counts as a whole. If your translator has another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
+/// An IPv6 client is identified by its /64 prefix, because a customer usually has all addresses of it. An
+/// IPv4 address in IPv6 form is treated as the IPv4 address, also after NAT64 with the prefix `64:ff9b::/96`.
+/// An address in `64:ff9b:1::/48`, the block for local translators, counts as a whole. If your translator has
+/// another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
 ///
 /// ```
 /// use std::net::SocketAddr;
@@ -47,8 +49,8 @@ pub struct ClientIp {
 impl ClientIp {
     /// Trusts these proxies, given as blocks like `10.0.0.0/8` or as addresses.
     ///
-    /// List only proxies that append the address they see to the field. A proxy that passes the client's field on unchanged lets the
-    /// client choose its address.
+    /// List only proxies that append the address they see to the field. A proxy that passes the client's
+    /// field on unchanged lets the client choose its address.
     ///
     /// # Errors
     ///
@@ -57,24 +59,36 @@ impl ClientIp {
         let blocks = proxies.into_iter().map(|text| Cidr::parse(text.as_ref()));
         let trusted = blocks.collect::<Result<_, _>>();
         let trusted = trusted.map_err(|why| Error::new(ErrorKind::Config, "any", "client_ip", why))?;
-        Ok(Self { trusted, ..Self::direct() })
+        Ok(Self {
+            trusted,
+            ..Self::direct()
+        })
     }
 
     /// Trusts no header: the address of the connection is that of the client.
     #[must_use]
     pub fn direct() -> Self {
         let peer = |extensions: &Extensions| extensions.get::<SocketAddr>().map(SocketAddr::ip);
-        Self { trusted: Box::default(), field: Field::XForwardedFor, peer, ipv6_prefix: 64 }
+        Self {
+            trusted: Box::default(),
+            field: Field::XForwardedFor,
+            peer,
+            ipv6_prefix: 64,
+        }
     }
 
-    /// Reads `Forwarded` (RFC 7239) instead of `X-Forwarded-For`. It never reads both: a proxy writes one of them, and passes on what a
-    /// client has sent in the other.
+    /// Reads `Forwarded` (RFC 7239) instead of `X-Forwarded-For`. It never reads both: a proxy writes one of
+    /// them, and passes on what a client has sent in the other.
     #[must_use]
     pub fn forwarded(self) -> Self {
-        Self { field: Field::Forwarded, ..self }
+        Self {
+            field: Field::Forwarded,
+            ..self
+        }
     }
 
-    /// Sets how to get the address of the connection from the request. By default it is read from an extension of type [`SocketAddr`].
+    /// Sets how to get the address of the connection from the request. By default it is read from an
+    /// extension of type [`SocketAddr`].
     ///
     /// With axum: `.peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()))`.
     #[must_use]
@@ -85,7 +99,10 @@ impl ClientIp {
     /// Sets how many bits of the address identify an IPv6 client: 64 by default, 128 at most.
     #[must_use]
     pub fn ipv6_prefix(self, bits: u8) -> Self {
-        Self { ipv6_prefix: bits, ..self }
+        Self {
+            ipv6_prefix: bits,
+            ..self
+        }
     }
 
     /// Converts the address to text, like `203.0.113.9`, for a layer over a store, whose keys are bytes:
@@ -118,6 +135,7 @@ impl ClientIp {
                 }
             }
         }
+
         Some(self.identify(client))
     }
 
@@ -135,8 +153,9 @@ impl ClientIp {
 
     /// The address of the connection, if it is not a trusted proxy but sent a header that names a client.
     ///
-    /// All clients behind an unlisted proxy share its address, and so one quota. Log this address to tell the operator which proxy to
-    /// list. [`RateLimitLayer`](super::RateLimitLayer) does so once, with the feature `tracing`.
+    /// All clients behind an unlisted proxy share its address, and so one quota. Log this address to tell the
+    /// operator which proxy to list. [`RateLimitLayer`](super::RateLimitLayer) does so once, with the feature
+    /// `tracing`.
     pub fn unlisted<B>(&self, request: &Request<B>) -> Option<IpAddr> {
         hops(request.headers(), self.field).next()?;
         let peer = (self.peer)(request.extensions())?.to_canonical();
@@ -148,6 +167,7 @@ impl ClientIp {
         #[cfg(feature = "tracing")]
         {
             static TOLD: std::sync::Once = std::sync::Once::new();
+
             if !TOLD.is_completed()
                 && let Some(peer) = self.unlisted(request)
             {
@@ -159,6 +179,7 @@ impl ClientIp {
                 });
             }
         }
+
         self.of(request)
     }
 

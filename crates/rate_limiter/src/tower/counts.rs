@@ -41,6 +41,7 @@ impl Counters {
             Denial::NoKey => &self.no_key,
             Denial::StoreFailed(_) => &self.store_failed,
         };
+
         counter.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -54,11 +55,17 @@ impl Counters {
             OnStoreError::Allow => ("allow", "go ahead without a limit"),
             OnStoreError::Deny => ("deny", "are refused"),
         };
+
         telemetry::decided_here(error.backend(), policy);
 
         let now = WallClock.now().as_micros();
         let if_due = |at: u64| (now.abs_diff(at) >= WARNING_INTERVAL).then_some(now);
-        if self.warned_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_due).is_err() {
+
+        if self
+            .warned_at
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_due)
+            .is_err()
+        {
             return;
         }
 

@@ -23,7 +23,8 @@ pub trait Decide<K>: Limited {
         None
     }
 
-    /// The same as [`decide`](Decide::decide) under the limit of a [`Plan`](super::Plan). `Unsupported` by default.
+    /// The same as [`decide`](Decide::decide) under the limit of a [`Plan`](super::Plan). `Unsupported` by
+    /// default.
     fn decide_under(
         &self,
         key: K,

@@ -13,7 +13,8 @@ pub enum Denial<'a> {
     Denied {
         /// The policy that was exceeded.
         policy: &'a str,
-        /// The time until the request would be allowed. `Retry-After` contains it in whole seconds, rounded up.
+        /// The time until the request would be allowed. `Retry-After` contains it in whole seconds, rounded
+        /// up.
         retry_after: Duration,
     },
     /// The request costs more than can ever be allowed at once, so repeating it does not help.
@@ -47,14 +48,14 @@ impl Denial<'_> {
 
 /// Makes the response to a refused request.
 ///
-/// Implemented for functions `Fn(&Denial<'_>) -> Response<B>`. The layer adds the fields `RateLimit-Policy`, `RateLimit` and, unless
-/// present, `Retry-After`.
+/// Implemented for functions `Fn(&Denial<'_>) -> Response<B>`. The layer adds the fields `RateLimit-Policy`,
+/// `RateLimit` and, unless present, `Retry-After`.
 pub trait OnDenied<B> {
     /// The response.
     fn respond(&self, denial: &Denial<'_>) -> Response<B>;
 
-    /// The response to a request without a key, if the [`KeyFn`](super::KeyFn) knows a reason. By default it is the response to
-    /// [`Denial::NoKey`].
+    /// The response to a request without a key, if the [`KeyFn`](super::KeyFn) knows a reason. By default it
+    /// is the response to [`Denial::NoKey`].
     fn respond_without_key(&self, why: &str) -> Response<B> {
         let _ = why;
         self.respond(&Denial::NoKey)
@@ -84,7 +85,9 @@ impl<B: From<String>> OnDenied<B> for ProblemJson {
 fn respond<B: From<String>>(denial: &Denial<'_>, no_key: &str) -> Response<B> {
     let mut response = Response::new(B::from(problem(denial, no_key)));
     *response.status_mut() = denial.status();
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
     response
 }
 
@@ -92,15 +95,18 @@ fn respond<B: From<String>>(denial: &Denial<'_>, no_key: &str) -> Response<B> {
 fn problem(denial: &Denial<'_>, no_key: &str) -> String {
     let status = denial.status();
     let (policy, detail) = match denial {
-        Denial::Denied { policy, retry_after } => {
-            (Some(policy), format!("retry after {} s", whole_seconds(*retry_after).max(1)))
-        }
-        Denial::NeverFits { policy, cost, burst } => {
-            (Some(policy), format!("the request costs {cost}; at most {burst} are allowed at once"))
-        }
+        Denial::Denied { policy, retry_after } => (
+            Some(policy),
+            format!("retry after {} s", whole_seconds(*retry_after).max(1)),
+        ),
+        Denial::NeverFits { policy, cost, burst } => (
+            Some(policy),
+            format!("the request costs {cost}; at most {burst} are allowed at once"),
+        ),
         Denial::NoKey => (None, escape(no_key)),
         Denial::StoreFailed(_) => (None, "the rate limit cannot be checked now".to_owned()),
     };
+
     let (kind, title) = match policy {
         Some(_) => (
             "https://iana.org/assignments/http-problem-types#quota-exceeded",
@@ -108,12 +114,14 @@ fn problem(denial: &Denial<'_>, no_key: &str) -> String {
         ),
         None => ("about:blank", status.canonical_reason().unwrap_or_default()),
     };
+
     let status = status.as_u16();
     let mut text = format!(r#"{{"type":"{kind}","title":"{title}","status":{status},"detail":"{detail}""#);
     if let Some(policy) = policy {
         // Names are printable ASCII, which is escaped alike in JSON strings and structured fields.
         let _ = write!(text, r#","violated-policies":["{}"]"#, escape(policy));
     }
+
     text.push('}');
     text
 }

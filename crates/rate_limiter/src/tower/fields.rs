@@ -61,17 +61,25 @@ impl Policies {
     pub(super) fn new(name: &str, unit: QuotaUnit, limit: &Limit) -> Self {
         let is_one = limit.parts().len() == 1;
         let mut header = String::new();
+
         let mut items = Vec::new();
         for part in limit.parts() {
             let quota = part.quota();
-            let name = if is_one { name.to_owned() } else { format!("{name}-{}", rate(quota)) };
+            let name = if is_one {
+                name.to_owned()
+            } else {
+                format!("{name}-{}", rate(quota))
+            };
+
             let prefix = format!("\"{}\"", escape(&name));
             let (q, w) = per_window(quota);
             let separator = if header.is_empty() { "" } else { ", " };
             header += &format!("{separator}{prefix};q={q};w={w}");
+
             if unit == QuotaUnit::ContentBytes {
                 header += ";qu=\"content-bytes\"";
             }
+
             items.push(Item {
                 name: name.into(),
                 prefix: format!("{prefix};r=").into_bytes().into(),
@@ -81,7 +89,11 @@ impl Policies {
                 is_windowed: part.algorithm().is_windowed(),
             });
         }
-        Self { header: value(header.as_bytes()), items: items.into() }
+
+        Self {
+            header: value(header.as_bytes()),
+            items: items.into(),
+        }
     }
 
     /// The field `RateLimit-Policy`.
@@ -106,41 +118,64 @@ impl Policies {
         // The part with the shortest maximum wait that can explain `retry_after`.
         let by_wait = |item: &&Item| item.longest_wait(cost);
         let explains = self.items.iter().filter(|item| item.longest_wait(cost) >= waited);
-        let item = explains.min_by_key(by_wait).or_else(|| self.items.iter().max_by_key(by_wait));
+        let item = explains
+            .min_by_key(by_wait)
+            .or_else(|| self.items.iter().max_by_key(by_wait));
         let seconds = whole_seconds(retry_after).max(1);
+
         match item {
-            Some(item) => Exceeded { policy: &item.name, seconds, field: item.field(0, seconds) },
-            None => Exceeded { policy: "", seconds, field: value(b"") },
+            Some(item) => Exceeded {
+                policy: &item.name,
+                seconds,
+                field: item.field(0, seconds),
+            },
+            None => Exceeded {
+                policy: "",
+                seconds,
+                field: value(b""),
+            },
         }
     }
 
     /// The name of the policy with this burst.
     pub(super) fn with_burst(&self, burst: u64) -> &str {
-        let item = self.items.iter().find(|item| item.burst == burst).or_else(|| self.items.first());
+        let item = self
+            .items
+            .iter()
+            .find(|item| item.burst == burst)
+            .or_else(|| self.items.first());
         item.map_or("", |item| &item.name)
     }
 }
 
-/// The slowest part that can have `remaining` tokens. The figures hold for each part, as they are the minimum of all, and a store does not
-/// tell which part they come from.
+/// The slowest part that can have `remaining` tokens. The figures hold for each part, as they are the minimum
+/// of all, and a store does not tell which part they come from.
 fn strictest(items: &[Item], remaining: u64, reset_micros: u64) -> &Item {
     let may_be = |item: &&Item| {
         let missing = item.burst.saturating_sub(remaining).saturating_sub(1);
         let fits = item.is_windowed || item.time_for(missing) <= reset_micros;
         item.burst >= remaining && fits
     };
+
     let slowest = |item: &&Item| item.time_for(1);
     let found = items.iter().filter(may_be).max_by_key(slowest);
-    found.or_else(|| items.iter().max_by_key(slowest)).unwrap_or(&items[0])
+    found
+        .or_else(|| items.iter().max_by_key(slowest))
+        .unwrap_or(&items[0])
 }
 
 impl Item {
-    /// The effective window `t`: the time in which `remaining` tokens flow in. A client that spreads its requests over this time keeps to
-    /// the rate.
+    /// The effective window `t`: the time in which `remaining` tokens flow in. A client that spreads its
+    /// requests over this time keeps to the rate.
     #[inline]
     fn window(&self, remaining: u64, reset_micros: u64) -> u64 {
         let paced = self.time_for(remaining.max(1));
-        let micros = if self.is_windowed { paced.max(reset_micros) } else { paced };
+        let micros = if self.is_windowed {
+            paced.max(reset_micros)
+        } else {
+            paced
+        };
+
         micros.div_ceil(1_000_000).min(MAX_INTEGER)
     }
 
@@ -158,12 +193,19 @@ impl Item {
 
     /// The maximum time that a request of this cost may have to wait.
     fn longest_wait(&self, cost: u32) -> u64 {
-        if self.is_windowed { self.period_micros } else { self.time_for(u64::from(cost)) }
+        if self.is_windowed {
+            self.period_micros
+        } else {
+            self.time_for(u64::from(cost))
+        }
     }
 
     #[inline]
     fn field(&self, remaining: u64, seconds: u64) -> HeaderValue {
-        let mut line = Line { bytes: [0; MAX_ITEM], len: 0 };
+        let mut line = Line {
+            bytes: [0; MAX_ITEM],
+            len: 0,
+        };
         line.push(&self.prefix);
         line.push_integer(remaining.min(MAX_INTEGER));
         line.push(b";t=");
@@ -196,17 +238,22 @@ impl Line {
             // A digit fits into a byte.
             digits[at] = b'0' + (integer % 10) as u8;
             integer /= 10;
+
             if integer == 0 {
                 break;
             }
         }
+
         self.push(&digits[at..]);
     }
 }
 
 /// Seconds, rounded up.
 pub(super) fn whole_seconds(duration: Duration) -> u64 {
-    duration.as_secs().saturating_add(u64::from(duration.subsec_nanos() > 0)).min(MAX_INTEGER)
+    duration
+        .as_secs()
+        .saturating_add(u64::from(duration.subsec_nanos() > 0))
+        .min(MAX_INTEGER)
 }
 
 /// Escapes printable ASCII for a quoted string.

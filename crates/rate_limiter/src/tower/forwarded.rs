@@ -1,7 +1,7 @@
 //! Reads the addresses that proxies have recorded, starting with the last one.
 //!
-//! Only entries of the nearest proxies can be trusted, so parsing stops as early as possible: entries that a client has sent are not
-//! parsed.
+//! Only entries of the nearest proxies can be trusted, so parsing stops as early as possible: entries that a
+//! client has sent are not parsed.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -24,12 +24,16 @@ pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Op
         Field::XForwardedFor => (HeaderName::from_static("x-forwarded-for"), node),
         Field::Forwarded => (FORWARDED, forwarded_for),
     };
+
     let lines = headers.get_all(name).into_iter().rev();
-    let elements = lines.flat_map(|line| ElementsFromRight { rest: Some(line.as_bytes()) });
+    let elements = lines.flat_map(|line| ElementsFromRight {
+        rest: Some(line.as_bytes()),
+    });
     elements.map(move |element| parse(str::from_utf8(element?).ok()?.trim_matches([' ', '\t'])))
 }
 
-/// Splits a list at its commas, except for those in quoted strings. An element with unbalanced quotes is `None`, and the last one.
+/// Splits a list at its commas, except for those in quoted strings. An element with unbalanced quotes is
+/// `None`, and the last one.
 struct ElementsFromRight<'a> {
     rest: Option<&'a [u8]>,
 }
@@ -50,6 +54,7 @@ impl<'a> Iterator for ElementsFromRight<'a> {
                 _ => {}
             }
         }
+
         Some((!is_quoted).then_some(rest))
     }
 }
@@ -59,9 +64,14 @@ fn node(text: &str) -> Option<IpAddr> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Some(address.to_canonical());
     }
+
     if let Some(inner) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
-        return inner.parse().ok().map(|address: std::net::Ipv6Addr| IpAddr::V6(address).to_canonical());
+        return inner
+            .parse()
+            .ok()
+            .map(|address: std::net::Ipv6Addr| IpAddr::V6(address).to_canonical());
     }
+
     // An address with a scope is meaningful only on the machine that wrote it.
     let address = text.parse::<SocketAddr>().ok().filter(|_| !text.contains('%'))?;
     Some(address.ip().to_canonical())
@@ -75,12 +85,19 @@ fn forwarded_for(element: &str) -> Option<IpAddr> {
         if !name.trim_matches([' ', '\t']).eq_ignore_ascii_case("for") {
             continue;
         }
+
         if found.is_some() {
             return None;
         }
+
         let value = value.trim_matches([' ', '\t']);
-        let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
+        let value = value
+            .strip_prefix('"')
+            .and_then(|value| value.strip_suffix('"'))
+            .unwrap_or(value);
+
         found = Some(node(value)?);
     }
+
     found
 }

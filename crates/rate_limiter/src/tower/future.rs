@@ -28,6 +28,7 @@ impl Fields {
         if let Some(policy) = self.policy {
             headers.append(RATE_LIMIT_POLICY, policy);
         }
+
         if let Some(limit) = self.limit {
             headers.append(RATE_LIMIT, limit);
         }
@@ -57,16 +58,24 @@ type Later<B, E> = BoxFuture<'static, Result<Response<B>, E>>;
 impl<F, B, E> ResponseFuture<F, B, E> {
     #[inline]
     pub(super) const fn inner(future: F, fields: Fields) -> Self {
-        Self { state: State::Inner { future, fields } }
+        Self {
+            state: State::Inner { future, fields },
+        }
     }
 
     #[inline]
     pub(super) const fn refused(response: Response<B>) -> Self {
-        Self { state: State::Refused { response: Some(response) } }
+        Self {
+            state: State::Refused {
+                response: Some(response),
+            },
+        }
     }
 
     pub(super) fn later(future: Later<B, E>) -> Self {
-        Self { state: State::Later { future } }
+        Self {
+            state: State::Later { future },
+        }
     }
 }
 

@@ -4,9 +4,10 @@ use super::Plan;
 
 /// Determines the key, the cost and the tier of a request.
 ///
-/// Implemented for closures `Fn(&Request<B>) -> Option<K>`. [`RateLimitBuilder::cost`](super::RateLimitBuilder::cost) and
-/// [`tier_by`](super::RateLimitBuilder::tier_by) add the cost and the tier. Do not use a value that clients can choose freely: they would
-/// get a new quota with each request.
+/// Implemented for closures `Fn(&Request<B>) -> Option<K>`.
+/// [`RateLimitBuilder::cost`](super::RateLimitBuilder::cost) and
+/// [`tier_by`](super::RateLimitBuilder::tier_by) add the cost and the tier. Do not use a value that clients
+/// can choose freely: they would get a new quota with each request.
 pub trait KeyFn<B> {
     /// The type of the keys.
     type Key;
@@ -14,8 +15,9 @@ pub trait KeyFn<B> {
     /// The key whose quota pays for `request`. For `None`, [`OnNoKey`](super::OnNoKey) applies.
     fn key(&self, request: &Request<B>) -> Option<Self::Key>;
 
-    /// Why requests may lack a key because of a wrong setup, as a message for the operator. The first refusal of this kind is logged as a
-    /// warning with this text (feature `tracing`), and [`ProblemJson`](super::ProblemJson) includes it in each response.
+    /// Why requests may lack a key because of a wrong setup, as a message for the operator. The first refusal
+    /// of this kind is logged as a warning with this text (feature `tracing`), and
+    /// [`ProblemJson`](super::ProblemJson) includes it in each response.
     fn missing(&self) -> Option<&'static str> {
         None
     }

@@ -5,12 +5,13 @@ use backends::Result;
 use super::fields::{Policies, QuotaUnit, check_name};
 use crate::Limit;
 
-/// A limit with the name of its policy, which [`plan_by`](super::RateLimitBuilder::plan_by) chooses for a request at run time.
+/// A limit with the name of its policy, which [`plan_by`](super::RateLimitBuilder::plan_by) chooses for a
+/// request at run time.
 ///
 /// Cloning is cheap. Create a plan when it is loaded, and keep it with the customer's record.
 ///
-/// A key has a separate state for each limit, so a customer who changes to another limit starts with a full quota. To keep the state, or
-/// to separate equal limits on one store, give the limit a [name](Limit::named).
+/// A key has a separate state for each limit, so a customer who changes to another limit starts with a full
+/// quota. To keep the state, or to separate equal limits on one store, give the limit a [name](Limit::named).
 ///
 /// ```
 /// use http::Request;
@@ -55,7 +56,12 @@ impl Plan {
         check_name(&name)?;
 
         let limit = limit.or_named_as(None);
-        Ok(Self(Arc::new(Inner { name, limit, in_requests: OnceLock::new(), in_bytes: OnceLock::new() })))
+        Ok(Self(Arc::new(Inner {
+            name,
+            limit,
+            in_requests: OnceLock::new(),
+            in_bytes: OnceLock::new(),
+        })))
     }
 
     /// The same with a limit as text, such as `100/s` or `10/s and 1000/h`.

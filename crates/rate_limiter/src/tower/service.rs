@@ -29,7 +29,10 @@ pub struct RateLimit<S, L, F, R = ProblemJson> {
 
 impl<S: Clone, L, F, R> Clone for RateLimit<S, L, F, R> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), shared: Arc::clone(&self.shared) }
+        Self {
+            inner: self.inner.clone(),
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
@@ -66,9 +69,11 @@ where
                 OnNoKey::Refuse => ResponseFuture::refused(shared.refuse_without_key(shared.key.missing())),
             };
         };
+
         let tier = shared.tier(shared.key.tier(&request));
         let plan = shared.key.plan(&request);
         let policies = shared.policies(tier, plan.as_ref());
+
         let cost = shared.key.cost(&request);
         if cost == 0 {
             let fields = shared.fields_of_pass(policies, |_| None);
@@ -80,6 +85,7 @@ where
             None => limiter.decide_now(&key, cost),
             Some(plan) => limiter.decide_now_under(&key, plan.limit(), cost),
         };
+
         let Some(decided) = decided else {
             let shared = Arc::clone(&self.shared);
             return self.later(request, async move {
@@ -93,7 +99,10 @@ where
         };
 
         match shared.judge(policies, cost, decided) {
-            Verdict::Pass { delay: Duration::ZERO, fields } => self.pass(request, fields),
+            Verdict::Pass {
+                delay: Duration::ZERO,
+                fields,
+            } => self.pass(request, fields),
             Verdict::Pass { delay, fields } => {
                 self.later(request, async move { Verdict::Pass { delay, fields } })
             }
@@ -130,9 +139,11 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
                 Verdict::Pass { delay, fields } => (delay, fields),
                 Verdict::Refuse(response) => return Ok(response),
             };
+
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
+
             let mut response = inner.call(request).await?;
             fields.add_to(&mut response);
             Ok(response)
@@ -147,9 +158,16 @@ impl<L, F, R> Inner<L, F, R> {
         R: OnDenied<C>,
     {
         match decided {
-            Ok(Decision::Allowed { delay, remaining, reset_after }) => {
+            Ok(Decision::Allowed {
+                delay,
+                remaining,
+                reset_after,
+            }) => {
                 let told = |policies: &Policies| Some(policies.allowed(remaining, reset_after));
-                Verdict::Pass { delay, fields: self.fields_of_pass(policies, told) }
+                Verdict::Pass {
+                    delay,
+                    fields: self.fields_of_pass(policies, told),
+                }
             }
             other => self.judge_rare(policies, cost, other),
         }
@@ -162,7 +180,10 @@ impl<L, F, R> Inner<L, F, R> {
         limit: impl FnOnce(&Policies) -> Option<HeaderValue>,
     ) -> Fields {
         match self.send_fields {
-            SendFields::Always => Fields { policy: Some(policies.header()), limit: limit(policies) },
+            SendFields::Always => Fields {
+                policy: Some(policies.header()),
+                limit: limit(policies),
+            },
             SendFields::WhenRefused => Fields::default(),
         }
     }
@@ -176,21 +197,40 @@ impl<L, F, R> Inner<L, F, R> {
             self.counts.report(error, self.on_store_error);
         }
 
-        let fields = |limit| Fields { policy: Some(policies.header()), limit };
+        let fields = |limit| Fields {
+            policy: Some(policies.header()),
+            limit,
+        };
+
         Verdict::Refuse(match decided {
             Ok(Decision::Allowed { delay, .. }) => {
-                return Verdict::Pass { delay, fields: Fields::default() };
+                return Verdict::Pass {
+                    delay,
+                    fields: Fields::default(),
+                };
             }
             Ok(Decision::Denied { retry_after }) => {
                 let exceeded = policies.denied(cost, retry_after);
-                let denial = Denial::Denied { policy: exceeded.policy, retry_after };
+                let denial = Denial::Denied {
+                    policy: exceeded.policy,
+                    retry_after,
+                };
                 let mut response = self.refuse(&denial, fields(Some(exceeded.field)));
+
                 // Not before the end of the effective window.
-                response.headers_mut().entry(RETRY_AFTER).or_insert_with(|| exceeded.seconds.into());
+                response
+                    .headers_mut()
+                    .entry(RETRY_AFTER)
+                    .or_insert_with(|| exceeded.seconds.into());
                 response
             }
             Ok(Decision::NeverFits { burst }) => {
-                let denial = Denial::NeverFits { policy: policies.with_burst(burst), cost, burst };
+                let denial = Denial::NeverFits {
+                    policy: policies.with_burst(burst),
+                    cost,
+                    burst,
+                };
+
                 // The remaining tokens are unknown here, and irrelevant.
                 self.refuse(&denial, fields(None))
             }
@@ -198,7 +238,10 @@ impl<L, F, R> Inner<L, F, R> {
                 OnStoreError::Allow => {
                     self.counts.store_failed();
                     let fields = self.fields_of_pass(policies, |_| None);
-                    return Verdict::Pass { delay: Duration::ZERO, fields };
+                    return Verdict::Pass {
+                        delay: Duration::ZERO,
+                        fields,
+                    };
                 }
                 OnStoreError::Deny => self.refuse(&Denial::StoreFailed(&error), fields(None)),
             },
@@ -211,12 +254,16 @@ impl<L, F, R> Inner<L, F, R> {
     where
         R: OnDenied<C>,
     {
-        let Some(why) = why else { return self.refuse(&Denial::NoKey, Fields::default()) };
+        let Some(why) = why else {
+            return self.refuse(&Denial::NoKey, Fields::default());
+        };
+
         let before = self.counts.refused(&Denial::NoKey);
         #[cfg(feature = "tracing")]
         if before == 0 {
             tracing::warn!("a request without a key is refused: {why}");
         }
+
         #[cfg(not(feature = "tracing"))]
         let _ = before;
         self.on_denied.respond_without_key(why)

@@ -1,4 +1,5 @@
-//! A clock that is set back causes no panic and no more than a burst, and every limiter recovers within a period or two.
+//! A clock that is set back causes no panic and no more than a burst, and every limiter recovers within a
+//! period or two.
 
 use std::time::Duration;
 
@@ -13,8 +14,14 @@ fn limit(algorithm: Algorithm, quota: &str) -> Limit {
 
 /// A limiter with keys and one without.
 fn limiters(limit: Limit, clock: &ManualClock) -> [Box<dyn Fn() -> bool>; 2] {
-    let keyed =
-        RateLimiter::new(Memory::builder().clock(clock.clone()).build::<String, _>().unwrap(), limit.clone());
+    let keyed = RateLimiter::new(
+        Memory::builder()
+            .clock(clock.clone())
+            .build::<String, _>()
+            .unwrap(),
+        limit.clone(),
+    );
+
     let direct = Direct::with_clock(limit, clock.clone());
     [
         Box::new(move || keyed.try_acquire("k", 1).unwrap().is_allowed()),
@@ -36,7 +43,13 @@ fn an_hour_back_and_forth_grants_at_most_the_burst_each_time() {
             clock.set(Time::ZERO + 9 * HOUR);
             assert_eq!(drain(&allow), 0, "{algorithm}");
             clock.advance(Duration::from_secs(4));
-            assert_eq!(drain(&allow), 20, "{algorithm}: the quota flows from where the clock is now");
+
+            assert_eq!(
+                drain(&allow),
+                20,
+                "{algorithm}: the quota flows from where the clock is now"
+            );
+
             clock.set(Time::ZERO + 10 * HOUR);
             assert!(drain(&allow) <= 20, "{algorithm}");
             clock.set(Time::ZERO);
@@ -54,6 +67,7 @@ fn a_moment_back_is_not_inflow() {
         for allow in limiters(limit(algorithm, "1/ms"), &clock) {
             clock.set(Time::ZERO + HOUR);
             let mut granted = 0;
+
             // The readings of two threads repeatedly overtake each other by 0.3 ms, for 10 ms.
             for step in 0..100_u32 {
                 let now = Time::ZERO + HOUR + step * Duration::from_micros(100);
@@ -62,6 +76,7 @@ fn a_moment_back_is_not_inflow() {
                 clock.set(Time::from_nanos(now.as_nanos() - 300_000));
                 granted += drain(&allow);
             }
+
             assert!((5..=11).contains(&granted), "{algorithm}: {granted}");
         }
     }

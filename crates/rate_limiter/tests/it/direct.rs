@@ -36,7 +36,9 @@ proptest! {
 fn threads_share_one_quota_exactly() {
     for algorithm in Algorithm::ALL {
         let limit = Limit::new(algorithm, "10000/day".parse().unwrap()).unwrap();
-        let (limiter, granted) = (Direct::new(limit), AtomicU64::new(0));
+        let limiter = Direct::new(limit);
+        let granted = AtomicU64::new(0);
+
         thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
@@ -46,6 +48,7 @@ fn threads_share_one_quota_exactly() {
                 });
             }
         });
+
         assert_eq!(granted.into_inner(), 10_000, "{algorithm}");
     }
 }

@@ -24,7 +24,11 @@ struct Switch {
 impl Switch {
     fn check(&self) -> Result<()> {
         let down = || Error::new(ErrorKind::Unavailable, "switch", "acquire", "switched off");
-        if self.is_down.load(Ordering::SeqCst) { Err(down()) } else { Ok(()) }
+        if self.is_down.load(Ordering::SeqCst) {
+            Err(down())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -55,8 +59,16 @@ impl Store for Switch {
 async fn allowed(store: &impl Store, limit: &Limit, times: u32) -> u32 {
     let mut allowed = 0;
     for _ in 0..times {
-        allowed += u32::from(store.ask(b"k", limit, Ask::Take(1)).await.unwrap().decision.is_allowed());
+        allowed += u32::from(
+            store
+                .ask(b"k", limit, Ask::Take(1))
+                .await
+                .unwrap()
+                .decision
+                .is_allowed(),
+        );
     }
+
     allowed
 }
 
@@ -64,20 +76,39 @@ async fn allowed(store: &impl Store, limit: &Limit, times: u32) -> u32 {
 async fn what_the_store_denies_costs_nothing_of_the_local_share() {
     let clock = ManualClock::new();
     let limit = Limit::token_bucket("1/day burst 10".parse().unwrap()).unwrap();
-    let store = Arc::new(Memory::builder().clock(clock.clone()).build::<Vec<u8>, Limit>().unwrap());
-    let switch = Switch { store, is_down: Arc::default() };
+
+    let store = Arc::new(
+        Memory::builder()
+            .clock(clock.clone())
+            .build::<Vec<u8>, Limit>()
+            .unwrap(),
+    );
+
+    let switch = Switch {
+        store,
+        is_down: Arc::default(),
+    };
     let on_error = OnStoreError::Local { fraction: 1.0 };
-    let fallback = Fallback::builder(on_error).clock(clock.clone()).build(switch.clone()).unwrap();
+    let fallback = Fallback::builder(on_error)
+        .clock(clock.clone())
+        .build(switch.clone())
+        .unwrap();
 
     switch.is_down.store(true, Ordering::SeqCst);
     assert_eq!(allowed(&fallback, &limit, 1).await, 1, "decided here");
     switch.is_down.store(false, Ordering::SeqCst);
     clock.advance(Duration::from_secs(10));
+
     // Other processes have used up the whole quota.
     assert_eq!(allowed(&switch, &limit, 20).await, 10);
     assert_eq!(allowed(&fallback, &limit, 20).await, 0);
     switch.is_down.store(true, Ordering::SeqCst);
-    assert_eq!(allowed(&fallback, &limit, 20).await, 9, "one of ten was taken here");
+
+    assert_eq!(
+        allowed(&fallback, &limit, 20).await,
+        9,
+        "one of ten was taken here"
+    );
 }
 
 #[tokio::test]
@@ -86,20 +117,47 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
     for (during, after) in [(0, 100), (1, 90), (7, 30), (10, 0)] {
         let clock = ManualClock::new();
         let limit: Limit = "100/day".parse().unwrap();
-        let store = Arc::new(Memory::builder().clock(clock.clone()).build::<Vec<u8>, Limit>().unwrap());
-        let switch = Switch { store, is_down: Arc::new(true.into()) };
-        let on_error = OnStoreError::Local { fraction: 0.1 };
-        let fallback = Fallback::builder(on_error).clock(clock.clone()).build(switch.clone()).unwrap();
 
-        Store::ask(&fallback, b"other", &limit, Ask::Take(1)).await.unwrap();
+        let store = Arc::new(
+            Memory::builder()
+                .clock(clock.clone())
+                .build::<Vec<u8>, Limit>()
+                .unwrap(),
+        );
+
+        let switch = Switch {
+            store,
+            is_down: Arc::new(true.into()),
+        };
+        let on_error = OnStoreError::Local { fraction: 0.1 };
+        let fallback = Fallback::builder(on_error)
+            .clock(clock.clone())
+            .build(switch.clone())
+            .unwrap();
+
+        Store::ask(&fallback, b"other", &limit, Ask::Take(1))
+            .await
+            .unwrap();
         assert_eq!(allowed(&fallback, &limit, during).await, during);
         switch.is_down.store(false, Ordering::SeqCst);
         clock.advance(Duration::from_secs(2));
 
         assert_eq!(allowed(&fallback, &limit, after / 2).await, after / 2);
-        assert_eq!(Store::ask(&fallback, b"k", &limit, Ask::TakeUpTo(200)).await.unwrap().taken, after / 2);
+
+        assert_eq!(
+            Store::ask(&fallback, b"k", &limit, Ask::TakeUpTo(200))
+                .await
+                .unwrap()
+                .taken,
+            after / 2
+        );
+
         assert_eq!(allowed(&fallback, &limit, 5).await, 0);
-        let left = Store::ask(&switch, b"k", &limit, Ask::TakeUpTo(200)).await.unwrap().taken;
+        let left = Store::ask(&switch, b"k", &limit, Ask::TakeUpTo(200))
+            .await
+            .unwrap()
+            .taken;
+
         assert_eq!(left, 100 - after, "what is refused stays in the store");
 
         clock.advance(Duration::from_secs(86_400));
@@ -136,19 +194,30 @@ impl Store for Mute {
 #[tokio::test(start_paused = true)]
 async fn only_the_decision_that_finds_a_store_mute_waits_and_for_less_than_50_ms() {
     let limit = Limit::token_bucket("1/day burst 10".parse().unwrap()).unwrap();
-    let cases =
-        [(OnStoreError::Allow, 20), (OnStoreError::Deny, 0), (OnStoreError::Local { fraction: 0.5 }, 5)];
+    let cases = [
+        (OnStoreError::Allow, 20),
+        (OnStoreError::Deny, 0),
+        (OnStoreError::Local { fraction: 0.5 }, 5),
+    ];
 
     for (on_error, expected) in cases {
         let clock = ManualClock::new();
-        let fallback = Fallback::builder(on_error).clock(clock.clone()).build(Mute).unwrap();
+        let fallback = Fallback::builder(on_error)
+            .clock(clock.clone())
+            .build(Mute)
+            .unwrap();
 
         let start = tokio::time::Instant::now();
         let first = allowed(&fallback, &limit, 1).await;
         let waited = start.elapsed();
         assert!((40..50).contains(&waited.as_millis()), "{on_error:?}: {waited:?}");
 
-        assert_eq!(first + allowed(&fallback, &limit, 19).await, expected, "{on_error:?}");
+        assert_eq!(
+            first + allowed(&fallback, &limit, 19).await,
+            expected,
+            "{on_error:?}"
+        );
+
         assert_eq!(start.elapsed(), waited, "{on_error:?}: later decisions waited");
     }
 }

@@ -13,16 +13,26 @@ fn quotas_that_cannot_be() {
     assert_eq!(of(1, Duration::MAX), QuotaError::Period);
     assert_eq!(of(1_000_000_001, Duration::from_secs(1)), QuotaError::TooFast);
     assert_eq!(of(u64::MAX, Duration::from_secs(1)), QuotaError::TooFast);
-    assert_eq!(Quota::per_second(1).unwrap().with_burst(0).unwrap_err(), QuotaError::ZeroBurst);
+    assert_eq!(
+        Quota::per_second(1).unwrap().with_burst(0).unwrap_err(),
+        QuotaError::ZeroBurst
+    );
 }
 
 #[test]
 fn capacities_that_cannot_be_counted() {
-    for (rate, burst) in
-        [("1/s", u64::MAX), ("999999937/s", 1 << 45), ("1/365day", 1 << 52), ("1/365day", 1_000_000)]
-    {
+    for (rate, burst) in [
+        ("1/s", u64::MAX),
+        ("999999937/s", 1 << 45),
+        ("1/365day", 1 << 52),
+        ("1/365day", 1_000_000),
+    ] {
         let quota = rate.parse::<Quota>().unwrap().with_burst(burst).unwrap();
-        assert_eq!(Limit::token_bucket(quota).unwrap_err(), QuotaError::Uncountable, "{quota}");
+        assert_eq!(
+            Limit::token_bucket(quota).unwrap_err(),
+            QuotaError::Uncountable,
+            "{quota}"
+        );
     }
 }
 
@@ -30,8 +40,13 @@ fn capacities_that_cannot_be_counted() {
 fn windows_have_no_burst_and_limits_a_quota() {
     for algorithm in Algorithm::ALL {
         let built = Limit::new(algorithm, "10/s burst 5".parse().unwrap());
-        assert_eq!(built.err(), algorithm.is_windowed().then_some(QuotaError::BurstInWindow), "{algorithm}");
+        assert_eq!(
+            built.err(),
+            algorithm.is_windowed().then_some(QuotaError::BurstInWindow),
+            "{algorithm}"
+        );
     }
+
     assert_eq!(Limit::all_of([]).unwrap_err(), QuotaError::Empty);
 }
 
@@ -55,6 +70,7 @@ fn texts_that_are_no_quota() {
         let error = text.parse::<Quota>().unwrap_err().to_string();
         assert!(error.contains("write it like 100/s"), "{text:?}: {error}");
     }
+
     for (text, why) in [
         ("0/s", "zero tokens"),
         ("10/0s", "period"),
@@ -73,7 +89,16 @@ fn texts_that_are_no_quota() {
 
 #[test]
 fn quotas_read_back_as_they_are_written() {
-    for text in ["100/s", "5/30s", "1/day", "100/s burst 20", "7/13ms", "1/us", "3/7us burst 1", "2/h"] {
+    for text in [
+        "100/s",
+        "5/30s",
+        "1/day",
+        "100/s burst 20",
+        "7/13ms",
+        "1/us",
+        "3/7us burst 1",
+        "2/h",
+    ] {
         assert_eq!(text.parse::<Quota>().unwrap().to_string(), text);
     }
 }
@@ -82,13 +107,36 @@ fn quotas_read_back_as_they_are_written() {
 fn calls_that_make_no_sense() {
     let limiter =
         RateLimiter::<Memory<String>>::in_memory(Limit::token_bucket("1/s".parse().unwrap()).unwrap());
-    assert_eq!(limiter.try_acquire("k", 0).unwrap_err().kind(), ErrorKind::Invalid);
-    assert_eq!(Memory::builder().max_keys(0).build::<String, Limit>().unwrap_err().kind(), ErrorKind::Config);
     assert_eq!(
-        Memory::builder().max_keys(usize::MAX).build::<String, Limit>().unwrap_err().kind(),
+        limiter.try_acquire("k", 0).unwrap_err().kind(),
+        ErrorKind::Invalid
+    );
+
+    assert_eq!(
+        Memory::builder()
+            .max_keys(0)
+            .build::<String, Limit>()
+            .unwrap_err()
+            .kind(),
         ErrorKind::Config
     );
-    assert!("leaky".parse::<Algorithm>().unwrap_err().to_string().contains("token-bucket"));
+
+    assert_eq!(
+        Memory::builder()
+            .max_keys(usize::MAX)
+            .build::<String, Limit>()
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Config
+    );
+
+    assert!(
+        "leaky"
+            .parse::<Algorithm>()
+            .unwrap_err()
+            .to_string()
+            .contains("token-bucket")
+    );
 }
 
 #[test]
@@ -111,6 +159,7 @@ fn quotas_are_read_as_people_write_them() {
     ] {
         assert_eq!(read(text).as_deref(), Some(quota), "{text}");
     }
+
     for text in [
         "0,5/s",
         "1,5/s",
@@ -130,6 +179,7 @@ fn quotas_are_read_as_people_write_them() {
     ] {
         assert_eq!(read(text), None, "{text}");
     }
+
     for name in ["token_bucket", "Token-Bucket", "TOKEN BUCKET"] {
         assert_eq!(name.parse(), Ok(Algorithm::TokenBucket));
     }

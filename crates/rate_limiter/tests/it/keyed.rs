@@ -17,7 +17,10 @@ fn every_quota_of_the_text_applies() {
 
 #[test]
 fn a_text_that_is_no_limit_is_named() {
-    for (text, message) in [("100", "\"100\" is not a quota"), ("1/s and ", "\"\" is not a quota")] {
+    for (text, message) in [
+        ("100", "\"100\" is not a quota"),
+        ("1/s and ", "\"\" is not a quota"),
+    ] {
         let error = KeyedLimiter::<u64>::keyed(text).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config);
         assert!(error.to_string().contains(message), "{error}");
@@ -33,5 +36,6 @@ async fn limiters_of_one_name_share_the_quota() {
         let task = async move { RateLimiter::open(&backend, name, "1/h").await?.allow("ann").await };
         allowed.push(tokio::spawn(task).await.unwrap().unwrap());
     }
+
     assert_eq!(allowed, [true, false, true]);
 }

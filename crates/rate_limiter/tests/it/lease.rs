@@ -20,26 +20,53 @@ fn processes(
     configure: impl Fn(LeaseBuilder) -> LeaseBuilder,
 ) -> (Source, [Leased<Source, ManualClock>; 2], ManualClock) {
     let clock = ManualClock::new();
-    let source: Source = Arc::new(Memory::builder().clock(clock.clone()).build::<Vec<u8>, Limit>().unwrap());
-    let leased = || configure(Leased::builder()).clock(clock.clone()).build(Arc::clone(&source)).unwrap();
+    let source: Source = Arc::new(
+        Memory::builder()
+            .clock(clock.clone())
+            .build::<Vec<u8>, Limit>()
+            .unwrap(),
+    );
+
+    let leased = || {
+        configure(Leased::builder())
+            .clock(clock.clone())
+            .build(Arc::clone(&source))
+            .unwrap()
+    };
+
     let processes = [leased(), leased()];
     (source, processes, clock)
 }
 
 async fn left(source: &Source, limit: &Limit) -> u32 {
     let clock_stands_still = source.ask(b"k", limit, Ask::TakeUpTo(u32::MAX)).await.unwrap();
-    Store::refund(source, b"k", limit, clock_stands_still.taken.max(1), clock_stands_still.at).await.unwrap();
+    Store::refund(
+        source,
+        b"k",
+        limit,
+        clock_stands_still.taken.max(1),
+        clock_stands_still.at,
+    )
+    .await
+    .unwrap();
+
     clock_stands_still.taken
 }
 
 async fn allows(process: &Leased<Source, ManualClock>, limit: &Limit, cost: u32) -> bool {
-    process.ask(b"k", limit, Ask::Take(cost)).await.unwrap().decision.is_allowed()
+    process
+        .ask(b"k", limit, Ask::Take(cost))
+        .await
+        .unwrap()
+        .decision
+        .is_allowed()
 }
 
 #[tokio::test]
 async fn processes_admit_the_quota_together_and_no_more() {
     let limit = limit("10000/s burst 1000");
     let (source, processes, clock) = processes(|builder| builder);
+
     let mut admitted = 0_u64;
     for _ in 0..2_000 {
         for process in &processes {
@@ -49,17 +76,27 @@ async fn processes_admit_the_quota_together_and_no_more() {
         }
         clock.advance(Duration::from_micros(500));
     }
+
     // A second has passed, and twice the quota was requested.
     assert!(admitted <= 11_000, "{admitted}");
     let most_missing = 2 * 100 + 20;
-    assert!(admitted + u64::from(left(&source, &limit).await) >= 11_000 - most_missing, "{admitted}");
+    assert!(
+        admitted + u64::from(left(&source, &limit).await) >= 11_000 - most_missing,
+        "{admitted}"
+    );
+
     for process in &processes {
         // The first process closes the source that both share.
         let _ = process.close().await;
     }
+
     let stats = processes.iter().map(Leased::stats).fold((0, 0), |sum, stats| {
-        (sum.0 + stats.leased + stats.direct - stats.given_back - stats.lost, sum.1 + stats.trips)
+        (
+            sum.0 + stats.leased + stats.direct - stats.given_back - stats.lost,
+            sum.1 + stats.trips,
+        )
     });
+
     assert_eq!(stats.0, admitted, "each permit is used once or given back");
     assert!(stats.1 < admitted / 5, "{} trips for {admitted} permits", stats.1);
 }
@@ -68,11 +105,13 @@ async fn processes_admit_the_quota_together_and_no_more() {
 async fn a_lot_that_is_not_used_is_given_back_when_its_lease_ends() {
     let limit = limit("1000/s burst 1000");
     let (source, [process, _], clock) = processes(|builder| builder.lasts(Duration::from_millis(100)));
+
     let mut used = 0;
     while process.stats().leased < 50 {
         assert!(allows(&process, &limit, 1).await);
         used += 1;
     }
+
     let held = process.stats().leased - used;
     assert!(held > 0);
     clock.advance(Duration::from_millis(100));
@@ -88,15 +127,24 @@ async fn what_is_used_up_is_denied_here_until_a_lot_has_flowed_in() {
     for _ in 0..5 {
         assert!(allows(&process, &limit, 1).await);
     }
+
     assert!(!allows(&process, &limit, 1).await);
     let trips = process.stats().trips;
+
     let Some(Decision::Denied { retry_after }) = process.try_acquire(b"k", &limit, 1).unwrap() else {
         panic!("it is known to be used up")
     };
+
     for _ in 0..1_000 {
         assert!(!allows(&process, &limit, 1).await);
     }
-    assert_eq!(process.stats().trips, trips, "no trip is made for what is not there");
+
+    assert_eq!(
+        process.stats().trips,
+        trips,
+        "no trip is made for what is not there"
+    );
+
     clock.advance(retry_after);
     assert!(allows(&process, &limit, 1).await);
 }
@@ -107,7 +155,12 @@ async fn a_cost_above_a_lot_is_taken_from_the_source() {
     let (source, [process, _], _clock) = processes(|builder| builder);
     assert!(allows(&process, &limit, 900).await);
     assert_eq!(left(&source, &limit).await, 100);
-    let never = process.ask(b"k", &limit, Ask::Take(2_000)).await.unwrap().decision;
+
+    let never = process
+        .ask(b"k", &limit, Ask::Take(2_000))
+        .await
+        .unwrap()
+        .decision;
     assert_eq!(never, Decision::NeverFits { burst: 1_000 });
 }
 
@@ -115,10 +168,12 @@ async fn a_cost_above_a_lot_is_taken_from_the_source() {
 async fn what_is_refunded_is_given_out_again() {
     let limit = limit("1000/s burst 10");
     let (_, [process, _], _clock) = processes(|builder| builder);
+
     let mut taken = Vec::new();
     for _ in 0..10 {
         taken.push(process.ask(b"k", &limit, Ask::Take(1)).await.unwrap());
     }
+
     assert!(!allows(&process, &limit, 1).await);
     process.refund(b"k", &limit, 1, taken[9].at).await.unwrap();
     assert!(allows(&process, &limit, 1).await);
@@ -130,6 +185,7 @@ async fn dropped_requests_lose_no_permits() {
     let limit = limit("100000/day burst 100000");
     let (_, [process, _], _clock) = processes(|builder| builder.most(1_000));
     let process = Arc::new(process);
+
     let mut admitted = 0;
     for turn in 0..10_000_u32 {
         let mut ask = Box::pin(process.ask(b"k", &limit, Ask::Take(1)));
@@ -138,13 +194,18 @@ async fn dropped_requests_lose_no_permits() {
         if let std::task::Poll::Ready(answer) = polled {
             admitted += u64::from(answer.unwrap().decision.is_allowed());
         }
+
         if turn % 16 == 0 {
             tokio::task::yield_now().await;
         }
     }
+
     process.close().await.unwrap();
     let stats = process.stats();
-    assert_eq!(stats.leased + stats.direct - stats.given_back - stats.lost, admitted);
+    assert_eq!(
+        stats.leased + stats.direct - stats.given_back - stats.lost,
+        admitted
+    );
 }
 
 /// A source that delays its answers.
@@ -183,14 +244,21 @@ impl Store for Slow {
 #[tokio::test]
 async fn what_arrives_while_it_closes_is_given_back() {
     let limit = limit("1000/s burst 1000");
-    let source = Slow { memory: Memory::default(), answers: Semaphore::new(0), asked: Semaphore::new(0) };
+    let source = Slow {
+        memory: Memory::default(),
+        answers: Semaphore::new(0),
+        asked: Semaphore::new(0),
+    };
+
     let process = Leased::builder().build(source).unwrap();
     let (asked, closed, ()) = tokio::join!(biased; process.ask(b"k", &limit, Ask::Take(1)), process.close(), async {
         process.source().asked.acquire().await.unwrap().forget();
         process.source().answers.add_permits(1);
     });
+
     closed.unwrap();
     assert_eq!(asked.unwrap_err().kind(), ErrorKind::Closed);
+
     let stats = process.stats();
     assert_eq!((stats.leased, stats.given_back, stats.lost), (1, 1, 0));
 }
@@ -200,13 +268,28 @@ async fn bad_input_is_refused_and_a_closed_lease_says_so() {
     let (_, [process, _], _clock) = processes(|builder| builder);
     let limit = limit("1/s");
     let kind = |result: Result<_>| result.map(|_: Answer| ()).unwrap_err().kind();
-    assert_eq!(kind(process.ask(b"k", &limit, Ask::Take(0)).await), ErrorKind::Invalid);
-    process.close().await.unwrap();
-    assert_eq!(kind(process.ask(b"k", &limit, Ask::Take(1)).await), ErrorKind::Closed);
-    let source = || Memory::<Vec<u8>>::default();
-    assert_eq!(Leased::builder().most(0).build(source()).unwrap_err().kind(), ErrorKind::Config);
     assert_eq!(
-        Leased::builder().lasts(Duration::ZERO).build(source()).unwrap_err().kind(),
+        kind(process.ask(b"k", &limit, Ask::Take(0)).await),
+        ErrorKind::Invalid
+    );
+    process.close().await.unwrap();
+    assert_eq!(
+        kind(process.ask(b"k", &limit, Ask::Take(1)).await),
+        ErrorKind::Closed
+    );
+
+    let source = || Memory::<Vec<u8>>::default();
+    assert_eq!(
+        Leased::builder().most(0).build(source()).unwrap_err().kind(),
+        ErrorKind::Config
+    );
+
+    assert_eq!(
+        Leased::builder()
+            .lasts(Duration::ZERO)
+            .build(source())
+            .unwrap_err()
+            .kind(),
         ErrorKind::Config
     );
 }
@@ -217,18 +300,22 @@ async fn permits_that_were_given_back_are_not_given_out_again() {
     let lasts = Duration::from_millis(1);
     let (source, processes, clock) = processes(|builder| builder.lasts(lasts));
     let mut admitted = 0;
+
     // Each lease expires while most of its permits are left.
     for turn in 0..1_000 {
         admitted += u32::from(allows(&processes[turn % 2], &limit, 1).await);
         clock.advance(lasts);
     }
+
     let given_back: u64 = processes.iter().map(|process| process.stats().given_back).sum();
     assert!(given_back > 1_000, "{given_back}");
+
     for process in &processes {
         while allows(process, &limit, 1).await {
             admitted += 1;
         }
     }
+
     admitted += left(&source, &limit).await;
     assert!(admitted <= 2_000, "{admitted} in a second");
 }
@@ -242,6 +329,7 @@ async fn a_late_refund_reaches_the_other_processes() {
     assert!(taken.decision.is_allowed() && !allows(&other, &limit, 1).await);
     clock.advance(lasts);
     process.refund(b"k", &limit, 1, taken.at).await.unwrap();
+
     // After a denial, the source is not asked again before permits can have flowed in.
     let answer = other.source().ask(b"k", &limit, Ask::Take(1)).await.unwrap();
     assert!(answer.decision.is_allowed());

@@ -1,5 +1,5 @@
-//! Tests beyond the conformance suite: the arithmetic against a model, the bounds of the in-memory store, clocks that go back, and invalid
-//! settings.
+//! Tests beyond the conformance suite: the arithmetic against a model, the bounds of the in-memory store,
+//! clocks that go back, and invalid settings.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 

@@ -1,5 +1,5 @@
-//! Compares every algorithm with a slow model that follows its definition in 128-bit arithmetic, and checks properties of all valid
-//! quotas.
+//! Compares every algorithm with a slow model that follows its definition in 128-bit arithmetic, and checks
+//! properties of all valid quotas.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -27,20 +27,30 @@ struct BucketModel {
 
 impl Model for BucketModel {
     fn of(quota: &Quota, start: u64) -> Self {
-        let (tokens, period) = (u128::from(quota.tokens()), quota.period().as_micros());
+        let tokens = u128::from(quota.tokens());
+        let period = quota.period().as_micros();
         let burst = u128::from(quota.burst());
-        Self { level: burst * period, at: start, tokens, period, burst }
+
+        Self {
+            level: burst * period,
+            at: start,
+            tokens,
+            period,
+            burst,
+        }
     }
 
     fn take(&mut self, now: u64, cost: u32) -> bool {
         self.level += u128::from(now - self.at) * self.tokens;
         self.level = self.level.min(self.burst * self.period);
         self.at = now;
+
         let cost = u128::from(cost) * self.period;
         let allowed = cost <= self.level;
         if allowed {
             self.level -= cost;
         }
+
         allowed
     }
 }
@@ -54,12 +64,20 @@ struct History {
 
 impl History {
     fn of(quota: &Quota) -> Self {
-        Self { admitted: Vec::new(), tokens: quota.tokens(), period: quota.period().as_micros() as u64 }
+        Self {
+            admitted: Vec::new(),
+            tokens: quota.tokens(),
+            period: quota.period().as_micros() as u64,
+        }
     }
 
     /// Tokens admitted from `from` to before `to`.
     fn between(&self, from: u64, to: u64) -> u64 {
-        self.admitted.iter().filter(|(at, _)| (from..to).contains(at)).map(|(_, cost)| cost).sum()
+        self.admitted
+            .iter()
+            .filter(|(at, _)| (from..to).contains(at))
+            .map(|(_, cost)| cost)
+            .sum()
     }
 
     fn admit(&mut self, now: u64, cost: u32, allowed: bool) -> bool {
@@ -98,7 +116,9 @@ impl Model for CounterModel {
         let before = u128::from(self.0.between(start.saturating_sub(period), start));
         let left = u128::from(start + period - now);
         let weighted = (taken + u128::from(cost)) * u128::from(period) + before * left;
-        self.0.admit(now, cost, weighted <= u128::from(tokens) * u128::from(period))
+
+        self.0
+            .admit(now, cost, weighted <= u128::from(tokens) * u128::from(period))
     }
 }
 
@@ -119,8 +139,9 @@ impl Model for LogModel {
 /// Quotas with the finest tick, which are counted exactly.
 fn quotas(max_micros: u64) -> impl Strategy<Value = Quota> {
     let period = prop_oneof![Just(1), Just(1_000), Just(1_000_000), 1_u64..max_micros];
-    (1_u64..=2_000, period)
-        .prop_filter_map("rate", |(tokens, micros)| Quota::new(tokens, Duration::from_micros(micros)).ok())
+    (1_u64..=2_000, period).prop_filter_map("rate", |(tokens, micros)| {
+        Quota::new(tokens, Duration::from_micros(micros)).ok()
+    })
 }
 
 /// Pauses from zero to long idle times, often close to the period, and costs from one to more than the burst.
@@ -138,28 +159,49 @@ fn agrees<R: Rule, M: Model>(
 ) -> Result<(), TestCaseError> {
     let period = quota.period().as_micros() as f64;
     let mut model = M::of(quota, start);
-    let (mut state, mut now) = (R::State::default(), start);
+    let mut state = R::State::default();
+
+    let mut now = start;
     for (pause, cost) in requests {
         now += (pause * period) as u64;
         let before = state.clone();
         let peeked = rule.peek(&state, now, *cost);
         let decision = rule.take(&mut state, now, *cost);
         prop_assert_eq!(peeked.is_allowed(), decision.is_allowed());
-        prop_assert_eq!(decision.is_allowed(), model.take(now, *cost), "cost {} at {}", cost, now);
+
+        prop_assert_eq!(
+            decision.is_allowed(),
+            model.take(now, *cost),
+            "cost {} at {}",
+            cost,
+            now
+        );
+
         match decision {
             Decision::Allowed { remaining, .. } => prop_assert_eq!(rule.available(&state, now), remaining),
             Decision::NeverFits { burst } => prop_assert!(u64::from(*cost) > burst),
             Decision::Denied { retry_after } => {
                 let wait = retry_after.as_micros() as u64;
                 prop_assert!(wait > 0);
-                prop_assert!(!rule.peek(&before, now + wait - 1, *cost).is_allowed(), "earlier than told");
-                prop_assert!(rule.peek(&state, now + wait, *cost).is_allowed(), "later than told");
+                prop_assert!(
+                    !rule.peek(&before, now + wait - 1, *cost).is_allowed(),
+                    "earlier than told"
+                );
+                prop_assert!(
+                    rule.peek(&state, now + wait, *cost).is_allowed(),
+                    "later than told"
+                );
             }
         }
+
         // A key that may be evicted decides like a new one.
         let fresh = state.fresh_at().max(now);
-        prop_assert_eq!(rule.available(&state, fresh), rule.available(&R::State::default(), fresh));
+        prop_assert_eq!(
+            rule.available(&state, fresh),
+            rule.available(&R::State::default(), fresh)
+        );
     }
+
     Ok(())
 }
 
@@ -249,16 +291,25 @@ fn refunds<R: Rule + Debug>(
     start: u64,
 ) -> Result<(), TestCaseError> {
     let period = quota.period().as_micros() as f64;
-    let (mut state, mut now) = (R::State::default(), start);
+    let mut state = R::State::default();
+
+    let mut now = start;
     for (place, (pause, cost)) in requests.iter().enumerate() {
         // The state without this request.
-        let (untouched, available) = (state.clone(), rule.available(&state, now));
+        let untouched = state.clone();
+        let available = rule.available(&state, now);
+
         if rule.take(&mut state, now, *cost).is_allowed() {
             let taken_at = now;
             if place % 2 == 0 {
                 now += (pause * period) as u64;
                 rule.refund(&mut state, now, taken_at, *cost);
-                prop_assert!(rule.available(&state, now) <= rule.available(&untouched, now), "{:?}", rule);
+
+                prop_assert!(
+                    rule.available(&state, now) <= rule.available(&untouched, now),
+                    "{:?}",
+                    rule
+                );
             } else {
                 rule.refund(&mut state, now, taken_at, *cost);
                 prop_assert_eq!(rule.available(&state, now), available, "{:?}", rule);
@@ -266,30 +317,43 @@ fn refunds<R: Rule + Debug>(
             }
         }
     }
+
     Ok(())
 }
 
 /// Compares decisions on a packed state with those on the state itself.
 fn packs<R: Rule>(rule: &R, start: u64, pauses: &[(f64, u32)], period: f64) -> Result<(), TestCaseError> {
-    let (mut state, mut now) = (R::State::default(), start);
+    let mut state = R::State::default();
+    let mut now = start;
     for (pause, cost) in pauses {
         now += (pause * period) as u64;
+
         if let Some(word) = state.pack() {
             prop_assert_eq!(R::State::unpack(word), state.clone());
             prop_assert_eq!(R::State::packed_fresh_at(word), state.fresh_at());
+
             for cost in [1, *cost] {
                 let mut next = state.clone();
                 let decision = rule.take(&mut next, now, cost);
+
                 if let Some((word, packed)) = rule.take_packed(word, now, cost) {
-                    prop_assert_eq!((packed, R::State::unpack(word)), (decision, next.clone()), "{:?}", rule);
+                    prop_assert_eq!(
+                        (packed, R::State::unpack(word)),
+                        (decision, next.clone()),
+                        "{:?}",
+                        rule
+                    );
                 }
+
                 if let (1, Some((word, allowed))) = (cost, rule.allow_packed(word, now)) {
                     prop_assert_eq!((allowed, R::State::unpack(word)), (decision.is_allowed(), next));
                 }
             }
         }
+
         rule.take(&mut state, now, *cost);
     }
+
     Ok(())
 }
 
@@ -311,24 +375,34 @@ proptest! {
 
 #[test]
 fn greedy_demand_gets_its_due() {
-    for (quota, seconds) in
-        [("3/s", 1_000_u64), ("999999937/s burst 1000000", 1), ("7/13s", 100_000), ("1/day", 864_000)]
-    {
+    for (quota, seconds) in [
+        ("3/s", 1_000_u64),
+        ("999999937/s burst 1000000", 1),
+        ("7/13s", 100_000),
+        ("1/day", 864_000),
+    ] {
         let quota: Quota = quota.parse().unwrap();
         let bucket = TokenBucket::new(&quota).unwrap();
-        let (mut state, mut now, mut admitted) = (Default::default(), 0_u64, 0_u64);
+        let mut state = Default::default();
+        let mut now = 0_u64;
+        let mut admitted = 0_u64;
         let end = seconds * 1_000_000;
         let chunk = u32::try_from((quota.tokens() / 10_000).max(1)).unwrap();
+
         while now <= end {
             match bucket.take(&mut state, now, chunk).retry_after() {
                 None => admitted += u64::from(chunk),
                 Some(wait) => now += u64::try_from(wait.as_micros()).unwrap(),
             }
         }
+
         let exact = quota.most_within(Duration::from_secs(seconds));
         let due = exact - exact / 1_000_000 - u128::from(chunk);
         assert!(u128::from(admitted) >= due, "{quota}: {admitted} of {exact}");
-        assert!(u128::from(admitted) <= exact + exact / 1_000_000, "{quota}: {admitted} of {exact}");
+        assert!(
+            u128::from(admitted) <= exact + exact / 1_000_000,
+            "{quota}: {admitted} of {exact}"
+        );
     }
 }
 
@@ -344,12 +418,17 @@ fn any_rate_from_one_a_month_to_a_billion_a_second_builds() {
     let day = 86_400_000_000;
     for micros in [1, 7, 1_000, 999_983, 1_000_000, 60_000_000, day, 30 * day] {
         for tokens in [1, 3, 1_000, 999_983, 999_999_937] {
-            let Ok(quota) = Quota::new(tokens, Duration::from_micros(micros)) else { continue };
+            let Ok(quota) = Quota::new(tokens, Duration::from_micros(micros)) else {
+                continue;
+            };
+
             FixedWindow::new(&quota).unwrap();
             SlidingWindowLog::new(&quota).unwrap();
+
             if tokens <= 1_000_000 {
                 SlidingWindowCounter::new(&quota).unwrap_or_else(|error| panic!("{quota}: {error}"));
             }
+
             for burst in [1, 1_000, 999_983, 1_000_000] {
                 let quota = quota.with_burst(burst).unwrap();
                 TokenBucket::new(&quota).unwrap_or_else(|error| panic!("{quota}: {error}"));

@@ -8,7 +8,12 @@ use rate_limiter::{Algorithm, DynStore, Limit, Memory, RateLimiter};
 type Limiter = RateLimiter<Arc<dyn DynStore>>;
 
 fn store() -> Arc<dyn DynStore> {
-    Arc::new(Memory::builder().clock(ManualClock::new()).build::<Vec<u8>, Limit>().unwrap())
+    Arc::new(
+        Memory::builder()
+            .clock(ManualClock::new())
+            .build::<Vec<u8>, Limit>()
+            .unwrap(),
+    )
 }
 
 fn limit(algorithm: Algorithm, quota: &str) -> Limit {
@@ -25,15 +30,21 @@ async fn allowed(limiter: &Limiter, times: u32) -> u32 {
 
 #[tokio::test]
 async fn two_limits_on_one_store_do_not_mix() {
-    for algorithm in [Algorithm::TokenBucket, Algorithm::FixedWindow, Algorithm::SlidingWindowLog] {
+    for algorithm in [
+        Algorithm::TokenBucket,
+        Algorithm::FixedWindow,
+        Algorithm::SlidingWindowLog,
+    ] {
         let store = store();
         let logins = RateLimiter::new(Arc::clone(&store), limit(algorithm, "5/h"));
         let calls = RateLimiter::new(store, limit(Algorithm::TokenBucket, "1000/min"));
+
         let mut sums = (0, 0);
         for _ in 0..100 {
             sums.0 += allowed(&calls, 1).await;
             sums.1 += allowed(&logins, 1).await;
         }
+
         assert_eq!(sums, (100, 5), "{algorithm}");
     }
 }
@@ -42,8 +53,12 @@ async fn two_limits_on_one_store_do_not_mix() {
 async fn a_name_is_shared_and_keeps_its_state_when_the_quota_changes() {
     let store = store();
     let new = |quota: &str, name: &str| {
-        RateLimiter::new(Arc::clone(&store), limit(Algorithm::TokenBucket, quota).named(name))
+        RateLimiter::new(
+            Arc::clone(&store),
+            limit(Algorithm::TokenBucket, quota).named(name),
+        )
     };
+
     let mut logins = new("10/h", "logins");
     assert_eq!(allowed(&logins, 20).await, 10);
     assert_eq!(allowed(&new("10/h", "logins"), 1).await, 0, "another process");
@@ -53,22 +68,29 @@ async fn a_name_is_shared_and_keeps_its_state_when_the_quota_changes() {
     assert_eq!(allowed(&logins, 1).await, 0, "a change while it runs");
 }
 
-/// A store may be used without a limiter, and so without names. Both limits then share one state at the source, which grants slightly more
-/// when the quota changes. Leased permits must not be shared, because all of them would be granted.
+/// A store may be used without a limiter, and so without names. Both limits then share one state at the
+/// source, which grants slightly more when the quota changes. Leased permits must not be shared, because all
+/// of them would be granted.
 #[cfg(feature = "lease")]
 #[tokio::test]
 async fn permits_leased_for_an_unnamed_limit_are_not_granted_under_another() {
     use rate_limiter::{Ask, lease::Leased};
 
     let clock = ManualClock::new();
-    let source = Memory::builder().clock(clock.clone()).build::<Vec<u8>, Limit>().unwrap();
+    let source = Memory::builder()
+        .clock(clock.clone())
+        .build::<Vec<u8>, Limit>()
+        .unwrap();
     let leased = Leased::builder().clock(clock).build(source).unwrap();
-    let (calls, logins) = (limit(Algorithm::TokenBucket, "100000/s"), limit(Algorithm::TokenBucket, "5/h"));
+    let calls = limit(Algorithm::TokenBucket, "100000/s");
+    let logins = limit(Algorithm::TokenBucket, "5/h");
+
     let mut sum = 0;
     for _ in 0..500 {
         leased.ask(b"alice", &calls, Ask::Take(2)).await.unwrap();
         sum += leased.ask(b"alice", &logins, Ask::Take(1)).await.unwrap().taken;
     }
+
     assert!(sum < 20, "{sum}");
 }
 
@@ -78,14 +100,19 @@ async fn permits_leased_for_a_limit_are_not_granted_under_another() {
     use rate_limiter::lease::Leased;
 
     let clock = ManualClock::new();
-    let source = Memory::builder().clock(clock.clone()).build::<Vec<u8>, Limit>().unwrap();
+    let source = Memory::builder()
+        .clock(clock.clone())
+        .build::<Vec<u8>, Limit>()
+        .unwrap();
     let leased: Arc<dyn DynStore> = Arc::new(Leased::builder().clock(clock).build(source).unwrap());
     let calls = RateLimiter::new(Arc::clone(&leased), limit(Algorithm::TokenBucket, "100000/s"));
     let logins = RateLimiter::new(leased, limit(Algorithm::TokenBucket, "5/h"));
+
     let mut sum = 0;
     for _ in 0..500 {
         assert_eq!(allowed(&calls, 2).await, 2);
         sum += allowed(&logins, 1).await;
     }
+
     assert_eq!(sum, 5);
 }

@@ -1,5 +1,5 @@
-//! A thread reads the clock, is suspended, and then meets changes of other threads. It must not be denied because of that, nor treat the
-//! difference as a clock that was set back.
+//! A thread reads the clock, is suspended, and then meets changes of other threads. It must not be denied
+//! because of that, nor treat the difference as a clock that was set back.
 
 use std::{
     sync::{
@@ -35,7 +35,8 @@ impl Late {
     }
 
     fn hold_up(&self, behind: Duration) {
-        self.behind.store(u64::try_from(behind.as_nanos()).unwrap(), Ordering::Relaxed);
+        self.behind
+            .store(u64::try_from(behind.as_nanos()).unwrap(), Ordering::Relaxed);
     }
 
     /// Returns how often `ask` reads the clock, and its result.
@@ -50,62 +51,94 @@ type Keyed = Memory<u64, Limit, Arc<Late>>;
 type Way = Box<dyn Fn(u32) -> bool>;
 
 fn keyed(clock: &Arc<Late>) -> Keyed {
-    Memory::builder().clock(Arc::clone(clock)).max_keys(1_000).build().unwrap()
+    Memory::builder()
+        .clock(Arc::clone(clock))
+        .max_keys(1_000)
+        .build()
+        .unwrap()
 }
 
 fn limit(algorithm: Algorithm, quota: &str) -> Limit {
     Limit::new(algorithm, quota.parse().unwrap()).unwrap()
 }
 
-/// The limits whose state is kept in one word without a lock, each with its burst and the time for its refill. All others read the clock
-/// under a lock; see the crate `models`.
+/// The limits whose state is kept in one word without a lock, each with its burst and the time for its
+/// refill. All others read the clock under a lock; see the crate `models`.
 fn limits() -> Vec<(Limit, u32, Duration)> {
-    let packed = Algorithm::ALL.into_iter().filter(|algorithm| *algorithm != Algorithm::SlidingWindowLog);
-    let mut limits =
-        packed.map(|algorithm| (limit(algorithm, "4/s"), 4, Duration::from_secs(1))).collect::<Vec<_>>();
+    let packed = Algorithm::ALL
+        .into_iter()
+        .filter(|algorithm| *algorithm != Algorithm::SlidingWindowLog);
+    let mut limits = packed
+        .map(|algorithm| (limit(algorithm, "4/s"), 4, Duration::from_secs(1)))
+        .collect::<Vec<_>>();
+
     // Several tokens per microsecond.
-    limits.push((limit(Algorithm::TokenBucket, "3000/ms"), 3_000, Duration::from_millis(1)));
+    limits.push((
+        limit(Algorithm::TokenBucket, "3000/ms"),
+        3_000,
+        Duration::from_millis(1),
+    ));
+
     limits
 }
 
 /// Every way to request tokens.
 fn ways(limit: &Limit, clock: &Arc<Late>) -> Vec<(&'static str, Way)> {
     let all_taken = |ask: fn(u32) -> Ask| -> Way {
-        let (store, limit, clock) = (keyed(clock), limit.clone(), Arc::clone(clock));
+        let store = keyed(clock);
+        let limit = limit.clone();
+        let clock = Arc::clone(clock);
+
         Box::new(move |cost| {
             let answer = store.try_ask(&1, &limit, ask(cost)).unwrap();
             assert_eq!(answer.at, clock.clock.now().as_micros(), "the time that was used");
             answer.taken == cost
         })
     };
-    let (acquired, allowed) = (keyed(clock), keyed(clock));
-    let (acquired_limit, allowed_limit) = (limit.clone(), limit.clone());
+
+    let acquired = keyed(clock);
+    let allowed = keyed(clock);
+    let acquired_limit = limit.clone();
+    let allowed_limit = limit.clone();
     let direct = || Direct::with_clock(limit.clone(), Arc::clone(clock));
-    let (acquired_direct, allowed_direct) = (direct(), direct());
+    let acquired_direct = direct();
+    let allowed_direct = direct();
+
     // Without keys, these limits use a lock.
     let is_locked =
         |algorithm: Algorithm| algorithm == Algorithm::LeakyBucketQueue || algorithm.is_windowed();
+
     let is_locked = limit.parts().any(|part| is_locked(part.algorithm()));
     let mut ways: Vec<(&'static str, Way)> = vec![
         ("ask", all_taken(Ask::Take)),
         ("ask up to", all_taken(Ask::TakeUpTo)),
         (
             "acquire",
-            Box::new(move |cost| acquired.try_acquire(&1, &acquired_limit, cost).unwrap().is_allowed()),
+            Box::new(move |cost| {
+                acquired
+                    .try_acquire(&1, &acquired_limit, cost)
+                    .unwrap()
+                    .is_allowed()
+            }),
         ),
         (
             "allow",
             Box::new(move |cost| match cost {
                 1 => allowed.try_allow(&1, &allowed_limit).unwrap(),
-                cost => allowed.try_acquire(&1, &allowed_limit, cost).unwrap().is_allowed(),
+                cost => allowed
+                    .try_acquire(&1, &allowed_limit, cost)
+                    .unwrap()
+                    .is_allowed(),
             }),
         ),
     ];
+
     if !is_locked {
         ways.push((
             "direct acquire",
             Box::new(move |cost| acquired_direct.try_acquire(cost).unwrap().is_allowed()),
         ));
+
         ways.push((
             "direct allow",
             Box::new(move |cost| match cost {
@@ -114,6 +147,7 @@ fn ways(limit: &Limit, clock: &Arc<Late>) -> Vec<(&'static str, Way)> {
             }),
         ));
     }
+
     ways
 }
 
@@ -145,14 +179,19 @@ fn a_peek_and_a_refund_read_the_clock_again_too() {
             let clock = Late::new();
             let store = keyed(&clock);
             assert!(store.try_acquire(&1, &limit, burst - 1).unwrap().is_allowed());
+
             let now = clock.clock.now().as_micros();
             clock.hold_up(behind);
             let answer = store.try_ask(&1, &limit, Ask::Peek(1)).unwrap();
-            assert!(answer.decision.is_allowed() && answer.at == now, "{limit:?}, {behind:?} behind");
+            assert!(
+                answer.decision.is_allowed() && answer.at == now,
+                "{limit:?}, {behind:?} behind"
+            );
             assert!(store.try_allow(&1, &limit).unwrap());
             clock.hold_up(behind);
             store.try_refund(&1, &limit, 1, now).unwrap();
             clock.hold_up(Duration::ZERO);
+
             let granted = (0..3).filter(|_| store.try_allow(&1, &limit).unwrap()).count();
             assert_eq!(granted, 1, "{limit:?}, {behind:?} behind");
         }
@@ -162,15 +201,23 @@ fn a_peek_and_a_refund_read_the_clock_again_too() {
 #[test]
 fn what_new_keys_share_is_not_ahead_of_them() {
     for algorithm in Algorithm::ALL {
-        let (limit, clock) = (limit(algorithm, "4/ms"), Late::new());
-        let builder = Memory::builder().clock(Arc::clone(&clock)).max_keys(1).on_full(OnFull::SharedBucket);
+        let limit = limit(algorithm, "4/ms");
+        let clock = Late::new();
+        let builder = Memory::builder()
+            .clock(Arc::clone(&clock))
+            .max_keys(1)
+            .on_full(OnFull::SharedBucket);
         let store: Keyed = builder.build().unwrap();
+
         assert!(store.try_acquire(&1, &limit, 4).unwrap().is_allowed());
         assert!(store.try_allow(&2, &limit).unwrap());
         clock.hold_up(Duration::from_micros(1_500));
         assert!(store.try_allow(&3, &limit).unwrap(), "{algorithm}");
         clock.hold_up(Duration::ZERO);
-        assert!(store.try_acquire(&4, &limit, 2).unwrap().is_allowed(), "{algorithm}");
+        assert!(
+            store.try_acquire(&4, &limit, 2).unwrap().is_allowed(),
+            "{algorithm}"
+        );
         assert!(!store.try_allow(&5, &limit).unwrap(), "{algorithm}");
     }
 }
@@ -184,11 +231,15 @@ fn the_clock_is_read_once_unless_the_state_is_ahead() {
             for (cost, allowed) in [(burst - 1, true), (1, true), (1, false), (1, false)] {
                 assert_eq!(clock.readings(|| take(cost)), (1, allowed), "{case}");
             }
+
             clock.hold_up(3 * span);
             assert_eq!(clock.readings(|| take(1)), (2, false), "{case}");
+
             // The clock was really set back.
             let now = clock.clock.now();
-            clock.clock.set(Time::from_nanos(now.as_nanos() - u64::try_from(span.as_nanos()).unwrap() / 2));
+            clock.clock.set(Time::from_nanos(
+                now.as_nanos() - u64::try_from(span.as_nanos()).unwrap() / 2,
+            ));
             assert!((1..=2).contains(&clock.readings(|| take(1)).0), "{case}");
             clock.clock.set(now);
         }

@@ -9,14 +9,20 @@ fn limiter(algorithm: Algorithm) -> RateLimiter<Memory<String, Limit, ManualCloc
 }
 
 fn left(limiter: &RateLimiter<Memory<String, Limit, ManualClock>>) -> u32 {
-    limiter.store().try_ask("k", limiter.limit(), Ask::TakeUpTo(u32::MAX)).unwrap().taken
+    limiter
+        .store()
+        .try_ask("k", limiter.limit(), Ask::TakeUpTo(u32::MAX))
+        .unwrap()
+        .taken
 }
 
 #[test]
 fn ten_thousand_random_cancels_leave_the_balance_exact() {
     for algorithm in Algorithm::ALL {
         let limiter = limiter(algorithm);
-        let (mut random, mut used) = (1_u64, 0);
+        let mut random = 1_u64;
+        let mut used = 0;
+
         let mut held = Vec::new();
         for _ in 0..10_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -26,6 +32,7 @@ fn ten_thousand_random_cancels_leave_the_balance_exact() {
                 Err(Refusal::Denied(_)) => {}
                 Err(other) => panic!("{other}"),
             }
+
             if held.len() > 5 {
                 let reservation = held.swap_remove((random >> 50) as usize % held.len());
                 // One reservation in 1,000 uses a token.
@@ -35,6 +42,7 @@ fn ten_thousand_random_cancels_leave_the_balance_exact() {
                 }
             }
         }
+
         drop(held);
         assert_eq!(left(&limiter), 1_000 - used, "{algorithm}");
     }
@@ -54,9 +62,14 @@ fn what_is_committed_stays_taken() {
 #[test]
 fn a_refusal_says_why() {
     let limiter = limiter(Algorithm::TokenBucket);
-    assert!(matches!(limiter.try_reserve("k", 1_001), Err(Refusal::NeverFits(1_000))));
+    assert!(matches!(
+        limiter.try_reserve("k", 1_001),
+        Err(Refusal::NeverFits(1_000))
+    ));
+
     let _held = limiter.try_reserve("k", 1_000).unwrap();
     assert!(matches!(limiter.try_reserve("k", 1), Err(Refusal::Denied(_))));
+
     let failed = limiter.try_reserve("k", 0).unwrap_err();
     assert!(matches!(failed, Refusal::Failed(error) if error.kind() == ErrorKind::Invalid));
 }
@@ -78,8 +91,12 @@ fn several_keys_are_reserved_or_none() {
     let refused = limiter.try_reserve_each([("b", 1_000), ("a", 300), ("k", 500)]);
     assert!(matches!(refused, Err(Refusal::Denied(_))));
     held.into_iter().for_each(rate_limiter::Reservation::commit);
+
     for (key, expected) in [("a", 400), ("b", 1_000), ("k", 400)] {
-        let answer = limiter.store().try_ask(key, limiter.limit(), Ask::TakeUpTo(u32::MAX)).unwrap();
+        let answer = limiter
+            .store()
+            .try_ask(key, limiter.limit(), Ask::TakeUpTo(u32::MAX))
+            .unwrap();
         assert_eq!(answer.taken, expected, "{key}");
     }
 }

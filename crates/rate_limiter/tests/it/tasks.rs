@@ -23,6 +23,7 @@ async fn a_limiter_over_any_store_moves_into_a_task() {
         limiter.close().await?;
         Ok::<_, rate_limiter::Error>(first)
     });
+
     assert!(task.await.unwrap().unwrap());
 }
 
@@ -56,7 +57,13 @@ impl Store for Any {
 async fn so_does_one_over_a_type_with_a_name() {
     let store = Any(Arc::new(Memory::builder().build::<Vec<u8>, Limit>().unwrap()));
     let limiter = RateLimiter::new(store, Limit::token_bucket("1/day".parse().unwrap()).unwrap());
-    assert!(tokio::spawn(async move { limiter.allow("a").await }).await.unwrap().unwrap());
+
+    assert!(
+        tokio::spawn(async move { limiter.allow("a").await })
+            .await
+            .unwrap()
+            .unwrap()
+    );
 }
 
 #[cfg(feature = "tower")]
@@ -66,8 +73,18 @@ async fn a_handler_asks_it() {
     use tower_service::Service;
 
     async fn hello(State(limiter): State<Arc<RateLimiter<Arc<dyn DynStore>>>>) -> &'static str {
-        if limiter.allow("198.51.100.7").await.unwrap() { "hello" } else { "no" }
+        if limiter.allow("198.51.100.7").await.unwrap() {
+            "hello"
+        } else {
+            "no"
+        }
     }
-    let mut server: Router = Router::new().route("/", get(hello)).with_state(Arc::new(limiter()));
-    assert_eq!(server.call(Request::new(Body::empty())).await.unwrap().status(), 200);
+
+    let mut server: Router = Router::new()
+        .route("/", get(hello))
+        .with_state(Arc::new(limiter()));
+    assert_eq!(
+        server.call(Request::new(Body::empty())).await.unwrap().status(),
+        200
+    );
 }

@@ -9,8 +9,14 @@ use rate_limiter::{Limit, Memory, RateLimiter};
 fn counts(snapshotter: &Snapshotter) -> BTreeMap<String, DebugValue> {
     (snapshotter.snapshot().into_vec().into_iter())
         .map(|(key, _, _, value)| {
-            let labels = key.key().labels().map(|label| format!("{}={}", label.key(), label.value()));
-            (format!("{} {}", key.key().name(), labels.collect::<Vec<_>>().join(" ")), value)
+            let labels = key
+                .key()
+                .labels()
+                .map(|label| format!("{}={}", label.key(), label.value()));
+            (
+                format!("{} {}", key.key().name(), labels.collect::<Vec<_>>().join(" ")),
+                value,
+            )
         })
         .collect()
 }
@@ -24,6 +30,7 @@ fn decisions_are_counted_by_outcome() {
         Limit::token_bucket("1/h burst 2".parse().unwrap()).unwrap(),
     );
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+
     metrics::with_local_recorder(&recorder, || {
         runtime.block_on(async {
             for _ in 0..5 {
@@ -33,11 +40,15 @@ fn decisions_are_counted_by_outcome() {
             limiter.acquire("k", 0).await.unwrap_err();
         });
     });
+
     let of = |outcome| format!("patterns.rate_limiter.decisions backend=memory op=acquire outcome={outcome}");
     let expected = [("allowed", 2), ("denied", 3), ("invalid", 1), ("never_fits", 1)];
+
     assert_eq!(
         counts(&snapshotter),
-        expected.map(|(outcome, count)| (of(outcome), DebugValue::Counter(count))).into()
+        expected
+            .map(|(outcome, count)| (of(outcome), DebugValue::Counter(count)))
+            .into()
     );
 }
 
@@ -46,23 +57,29 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let limit = || Limit::token_bucket("1/h burst 2".parse().unwrap()).unwrap();
+
     let mut limiter = RateLimiter::<Memory<String>>::in_memory(limit().named("logins"));
     metrics::with_local_recorder(&recorder, || {
         for _ in 0..3 {
             limiter.try_allow("k").unwrap();
         }
+
         limiter.try_acquire("k", 3).unwrap();
         // A new quota keeps the name.
         limiter.set_limit(limit());
         limiter.try_allow("k").unwrap();
     });
+
     let of = |outcome| {
         format!("patterns.rate_limiter.decisions backend=memory op=acquire outcome={outcome} name=logins")
     };
+
     let expected = [("allowed", 2), ("denied", 2), ("never_fits", 1)];
     assert_eq!(
         counts(&snapshotter),
-        expected.map(|(outcome, count)| (of(outcome), DebugValue::Counter(count))).into()
+        expected
+            .map(|(outcome, count)| (of(outcome), DebugValue::Counter(count)))
+            .into()
     );
 }
 
@@ -78,26 +95,44 @@ fn a_layer_logs_and_counts_what_passes_without_its_store() {
 
     let limiter = RateLimiter::new(Memory::<Vec<u8>>::default(), "1/h".parse().unwrap());
     now(limiter.close()).unwrap();
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user).build().unwrap();
+    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user)
+        .build()
+        .unwrap();
     let mut service = layer.layer(Mock::default());
 
     let recorder = DebuggingRecorder::new();
     let scratch = testkit::Scratch::new().unwrap();
     let log = scratch.path().join("log");
     let file = Mutex::new(std::fs::File::create(&log).unwrap());
-    tracing::subscriber::with_default(Arc::new(tracing_subscriber::fmt().with_writer(file).finish()), || {
-        metrics::with_local_recorder(&recorder, || {
-            for _ in 0..3 {
-                assert_eq!(call(&mut service, request("ann")).status(), 201);
-            }
-        });
-    });
+
+    tracing::subscriber::with_default(
+        Arc::new(tracing_subscriber::fmt().with_writer(file).finish()),
+        || {
+            metrics::with_local_recorder(&recorder, || {
+                for _ in 0..3 {
+                    assert_eq!(call(&mut service, request("ann")).status(), 201);
+                }
+            });
+        },
+    );
 
     let passed = "patterns.rate_limiter.decided_here backend=memory op=acquire policy=allow";
-    assert_eq!(counts(&recorder.snapshotter()).get(passed), Some(&DebugValue::Counter(3)));
+    assert_eq!(
+        counts(&recorder.snapshotter()).get(passed),
+        Some(&DebugValue::Counter(3))
+    );
+
     let log = std::fs::read_to_string(log).unwrap();
-    assert_eq!(log.matches("requests go ahead without a limit").count(), 1, "{log}");
-    assert!(log.contains("WARN") && log.contains("the store was closed"), "{log}");
+    assert_eq!(
+        log.matches("requests go ahead without a limit").count(),
+        1,
+        "{log}"
+    );
+
+    assert!(
+        log.contains("WARN") && log.contains("the store was closed"),
+        "{log}"
+    );
 }
 
 #[cfg(feature = "fallback")]
@@ -125,8 +160,14 @@ mod without_the_store {
 
         async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer, Error> {
             if self.is_down.load(Ordering::Relaxed) {
-                return Err(Error::new(ErrorKind::Unavailable, "fragile", "acquire", "it is down"));
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    "fragile",
+                    "acquire",
+                    "it is down",
+                ));
             }
+
             self.memory.ask(key, limit, ask).await
         }
 
@@ -154,9 +195,16 @@ mod without_the_store {
             let snapshotter = recorder.snapshotter();
             let store = Fallback::builder(policy).clock(clock::ManualClock::new());
             let store = store.build(Fragile::default()).unwrap();
-            let limiter =
-                RateLimiter::new(store, Limit::token_bucket("1/h burst 6".parse().unwrap()).unwrap());
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+            let limiter = RateLimiter::new(
+                store,
+                Limit::token_bucket("1/h burst 6".parse().unwrap()).unwrap(),
+            );
+
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .build()
+                .unwrap();
+
             let ask = |times| {
                 metrics::with_local_recorder(&recorder, || {
                     runtime.block_on(async {
@@ -165,17 +213,38 @@ mod without_the_store {
                         }
                     });
                 });
+
                 counts(&snapshotter)
             };
+
             let here = format!("patterns.rate_limiter.decided_here backend=fragile op=acquire policy={name}");
             let errors = "patterns.rate_limiter.store_errors backend=fragile";
-            assert_eq!(ask(2).keys().filter(|key| !key.contains(".decisions ")).count(), 0, "{name}");
+
+            assert_eq!(
+                ask(2).keys().filter(|key| !key.contains(".decisions ")).count(),
+                0,
+                "{name}"
+            );
+
             limiter.store().store().is_down.store(true, Ordering::Relaxed);
             let counts = ask(20);
-            // The first request detects the failure. The clock does not advance, so there is no further attempt.
-            assert_eq!(counts.get(errors), Some(&DebugValue::Counter(1)), "{name}: {counts:?}");
-            assert_eq!(counts.get(&here), Some(&DebugValue::Counter(20)), "{name}: {counts:?}");
+
+            // The first request detects the failure. The clock does not advance, so there is no further
+            // attempt.
+            assert_eq!(
+                counts.get(errors),
+                Some(&DebugValue::Counter(1)),
+                "{name}: {counts:?}"
+            );
+
+            assert_eq!(
+                counts.get(&here),
+                Some(&DebugValue::Counter(20)),
+                "{name}: {counts:?}"
+            );
+
             assert_eq!(limiter.store().stats().decided_here, 20);
+
             let of = |outcome| {
                 let decisions = "patterns.rate_limiter.decisions backend=fragile op=acquire outcome=";
                 match counts.get(&format!("{decisions}{outcome}")) {
@@ -183,7 +252,12 @@ mod without_the_store {
                     _ => 0,
                 }
             };
-            assert_eq!((of("allowed"), of("denied")), (allowed, 20 - allowed), "{name}: {counts:?}");
+
+            assert_eq!(
+                (of("allowed"), of("denied")),
+                (allowed, 20 - allowed),
+                "{name}: {counts:?}"
+            );
         }
     }
 }

@@ -41,13 +41,25 @@ impl Service<Request<()>> for Mock {
     type Future = Ready<Result<Response<String>, String>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
-        if self.is_busy.load(Ordering::SeqCst) { Poll::Pending } else { Poll::Ready(Ok(())) }
+        if self.is_busy.load(Ordering::SeqCst) {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(()))
+        }
     }
 
     fn call(&mut self, _: Request<()>) -> Self::Future {
         self.calls.fetch_add(1, Ordering::SeqCst);
-        let response = Response::builder().status(201).header("x-own", "kept").body("served".to_owned());
-        ready(if self.fails { Err("broken".to_owned()) } else { Ok(response.unwrap()) })
+        let response = Response::builder()
+            .status(201)
+            .header("x-own", "kept")
+            .body("served".to_owned());
+
+        ready(if self.fails {
+            Err("broken".to_owned())
+        } else {
+            Ok(response.unwrap())
+        })
     }
 }
 
@@ -59,7 +71,10 @@ type InMemory<K> = RateLimiter<Memory<K, Limit, ManualClock>>;
 
 fn limiter<K: std::hash::Hash + Eq>(limit: Limit) -> (InMemory<K>, ManualClock) {
     let clock = ManualClock::new();
-    (RateLimiter::new(Memory::builder().clock(clock.clone()).build().unwrap(), limit), clock)
+    (
+        RateLimiter::new(Memory::builder().clock(clock.clone()).build().unwrap(), limit),
+        clock,
+    )
 }
 
 pub(crate) fn request(user: &str) -> Request<()> {
@@ -92,16 +107,28 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 /// The items of a field, read by a parser of structured fields: the name, and the integer parameters.
 fn items(headers: &HeaderMap, name: &str) -> Vec<(String, Vec<(String, i64)>)> {
-    let lines: Vec<_> = headers.get_all(name).iter().map(|value| value.to_str().unwrap()).collect();
+    let lines: Vec<_> = headers
+        .get_all(name)
+        .iter()
+        .map(|value| value.to_str().unwrap())
+        .collect();
+
     let list: List = Parser::new(&lines.join(",")).parse().unwrap();
     let item = |entry: &ListEntry| {
-        let ListEntry::Item(item) = entry else { panic!("{name} has an inner list") };
-        let BareItem::String(policy) = &item.bare_item else { panic!("{name} has {:?}", item.bare_item) };
+        let ListEntry::Item(item) = entry else {
+            panic!("{name} has an inner list")
+        };
+
+        let BareItem::String(policy) = &item.bare_item else {
+            panic!("{name} has {:?}", item.bare_item)
+        };
+
         let parameters = item.params.iter().filter_map(|(key, value)| match value {
             BareItem::Integer(integer) => Some((key.as_str().to_owned(), i64::from(*integer))),
             _ => None,
         });
         (policy.as_str().to_owned(), parameters.collect())
     };
+
     list.iter().map(item).collect()
 }

@@ -14,6 +14,7 @@ pub(crate) fn trials() -> Trials {
         "a_service_starts_before_its_database",
         "bad_names_and_keys_are_refused",
     ];
+
     Suite::new(cases, |case| case)
         .on(Backend::Scylla, cql())
         .on(Backend::ScyllaCluster, cql())
@@ -67,15 +68,19 @@ mod cases {
         let admin = connect(url).await?;
         let session = admin.session()?;
         let keyspace = unique("limits");
+
         // One replica per node.
         let replicas = url.split(',').count();
         let create = format!(
             "CREATE KEYSPACE {keyspace} WITH replication = \
              {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}"
         );
+
         session.query_unpaged(create, ()).await?;
         let outcome = in_keyspace(case, &format!("{url}/{keyspace}")).await;
-        session.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
+        session
+            .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+            .await?;
         outcome
     }
 
@@ -96,22 +101,30 @@ mod cases {
     }
 
     async fn takes(store: &impl Store, key: &str, limit: &Limit, cost: u32) -> Result<bool, Failed> {
-        Ok(store.ask(key.as_bytes(), limit, Ask::Take(cost)).await?.decision.is_allowed())
+        Ok(store
+            .ask(key.as_bytes(), limit, Ask::Take(cost))
+            .await?
+            .decision
+            .is_allowed())
     }
 
     async fn every_algorithm(url: &str, store: &CqlStore) -> Outcome {
         let limits =
             Algorithm::ALL.map(|algorithm| (algorithm, Limit::new(algorithm, "5/day".parse().unwrap())));
         for (algorithm, limit) in limits {
-            let (key, limit) = (algorithm.to_string(), limit?);
+            let key = algorithm.to_string();
+            let limit = limit?;
             assert!(takes(store, &key, &limit, 2).await?, "{algorithm}");
+
             // Another process reads what this one has written.
             let other = CqlStore::create(connect(url).await?, "limits").await?;
             assert!(takes(&other, &key, &limit, 3).await?, "{algorithm}");
             assert!(!takes(store, &key, &limit, 1).await?, "{algorithm}");
+
             let peeked = store.ask(b"new", &limit, Ask::Peek(5)).await?;
             assert!(peeked.decision.is_allowed() && peeked.taken == 0);
         }
+
         Ok(())
     }
 
@@ -119,30 +132,36 @@ mod cases {
     async fn at_once(url: &str) -> Outcome {
         let limit = Limit::token_bucket("1/day burst 20".parse()?)?;
         let cql = connect(url).await?;
+
         let tasks: Vec<_> = (0..6)
             .map(|_| {
                 let store = CqlStore::builder(cql.clone()).create_later("limits");
                 let limit = limit.clone();
+
                 tokio::spawn(async move {
                     let mut granted = 0;
                     for _ in 0..6 {
                         match store.ask(b"k", &limit, Ask::Take(1)).await {
                             Ok(answer) => granted += answer.taken,
-                            // Other transactions came first too often, or it is unknown whether the write was applied.
+                            // Other transactions came first too often, or it is unknown whether the write was
+                            // applied.
                             Err(error) => assert!(matches!(
                                 error.kind(),
                                 ErrorKind::Conflict | ErrorKind::Timeout | ErrorKind::Unavailable
                             )),
                         }
                     }
+
                     granted
                 })
             })
             .collect();
+
         let mut granted = 0;
         for task in tasks {
             granted += task.await?;
         }
+
         assert!(granted <= 20 && granted > 0, "{granted}");
         Ok(())
     }
@@ -161,8 +180,11 @@ mod cases {
         let limit = limit("1/day burst 3")?;
         let taken = store.ask(b"k", &limit, Ask::Take(3)).await?;
         store.refund(b"k", &limit, 3, taken.at).await?;
+
         let session = connect(url).await?.session()?;
-        session.query_unpaged("DELETE state, at FROM limits WHERE key = 0x6b IF EXISTS", ()).await?;
+        session
+            .query_unpaged("DELETE state, at FROM limits WHERE key = 0x6b IF EXISTS", ())
+            .await?;
         assert!(takes(store, "k", &limit, 3).await? && !takes(store, "k", &limit, 1).await?);
         Ok(())
     }
@@ -171,10 +193,12 @@ mod cases {
         let limit = Limit::token_bucket("100000/s burst 1000".parse()?)?;
         let leased = Leased::builder().build(store)?;
         let start = tokio::time::Instant::now();
+
         let mut granted = 0_u64;
         for _ in 0..20_000 {
             granted += u64::from(takes(&leased, "k", &limit, 1).await?);
         }
+
         // A clock difference of a day would be visible as well.
         let most = limit.most_within(start.elapsed() + Duration::from_millis(2));
         assert!(u128::from(granted) <= most && granted > 0, "{granted} of {most}");
@@ -194,27 +218,33 @@ mod cases {
     }
 
     fn from_bytes(bytes: &[u8]) -> usize {
-        bytes.iter().fold(0, |number, byte| number << 8 | usize::from(*byte))
+        bytes
+            .iter()
+            .fold(0, |number, byte| number << 8 | usize::from(*byte))
     }
 
-    /// Forwards data between client and server, but refuses statements that create a table, as for a role without permission.
+    /// Forwards data between client and server, but refuses statements that create a table, as for a role
+    /// without permission.
     async fn pass_on(client: TcpStream, server: String) -> io::Result<()> {
         let (mut from_client, to_client) = client.into_split();
         let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
         let to_client = Arc::new(Mutex::new(to_client));
         let answers = Arc::clone(&to_client);
+
         tokio::spawn(async move {
             while let Ok(frame) = frame(&mut from_server).await {
                 answers.lock().await.write_all(&frame).await?;
             }
             answers.lock().await.shutdown().await
         });
+
         loop {
             let frame = frame(&mut from_client).await?;
             if !frame.windows(12).any(|part| part == b"CREATE TABLE") {
                 to_server.write_all(&frame).await?;
                 continue;
             }
+
             // An error with the code for a missing permission, with the stream id of the request.
             let text = b"no CREATE permission";
             let head = [0x84, 0, frame[2], frame[3], 0, 0, 0, 0, 6 + text.len() as u8];
@@ -225,8 +255,13 @@ mod cases {
 
     /// A URL that leads to the server through [`pass_on`]. Connections are closed until `is_open` is set.
     async fn guard(url: &str, is_open: Arc<AtomicBool>) -> Result<String, Failed> {
-        let (nodes, keyspace) = url.trim_start_matches("scylla://").split_once('/').ok_or("no keyspace")?;
-        let (mut port, mut own) = (0, Vec::new());
+        let (nodes, keyspace) = url
+            .trim_start_matches("scylla://")
+            .split_once('/')
+            .ok_or("no keyspace")?;
+        let mut port = 0;
+
+        let mut own = Vec::new();
         for node in nodes.split(',').map(str::to_owned) {
             // The driver expects all nodes to use the same port.
             let host = node.split_once(':').map_or(&*node, |(host, _)| host);
@@ -234,6 +269,7 @@ mod cases {
             let address = listener.local_addr()?;
             port = address.port();
             own.push(address.to_string());
+
             let is_open = Arc::clone(&is_open);
             tokio::spawn(async move {
                 while let Ok((client, _)) = listener.accept().await {
@@ -243,14 +279,19 @@ mod cases {
                 }
             });
         }
+
         Ok(format!("scylla://{}/{keyspace}", own.join(",")))
     }
 
     async fn narrow(url: &str) -> Outcome {
         let own = guard(url, Arc::new(AtomicBool::new(true))).await?;
-        let (store, limit) = (CqlStore::create(connect(&own).await?, "limits").await?, limit("1/day")?);
+        let store = CqlStore::create(connect(&own).await?, "limits").await?;
+        let limit = limit("1/day")?;
         assert!(takes(&store, "k", &limit, 1).await? && !takes(&store, "k", &limit, 1).await?);
-        let error = CqlStore::create(connect(&own).await?, "others").await.unwrap_err();
+
+        let error = CqlStore::create(connect(&own).await?, "others")
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         Ok(())
     }
@@ -259,11 +300,14 @@ mod cases {
         let is_open = Arc::new(AtomicBool::new(false));
         let config = backends::Config::parse(&guard(url, Arc::clone(&is_open)).await?)?;
         let cql = backends::Cql::connect_later(&config.request_timeout(Duration::from_secs(30)))?;
-        let (store, limit) = (CqlStore::builder(cql).create_later("limits"), limit("1/day")?);
+        let store = CqlStore::builder(cql).create_later("limits");
+        let limit = limit("1/day")?;
+
         let refused = store.ask(b"k", &limit, Ask::Take(1)).await.unwrap_err();
         for error in [refused, store.health().await.unwrap_err()] {
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
         }
+
         is_open.store(true, Ordering::SeqCst);
         let is_there = || tokio::runtime::Handle::current().block_on(store.health()).is_ok();
         tokio::task::block_in_place(|| eventually(Duration::from_secs(60), "it is found", is_there));
@@ -272,14 +316,22 @@ mod cases {
     }
 
     async fn local(url: &str) -> Outcome {
-        let (everywhere, limit) =
-            (CqlStore::create(connect(url).await?, "token").await?, limit("1/day burst 2")?);
-        let store = CqlStore::builder(connect(url).await?).local().create("token").await?;
-        for (store, is_allowed) in
-            [(&store, true), (&everywhere, true), (&store, false), (&everywhere, false)]
-        {
+        let everywhere = CqlStore::create(connect(url).await?, "token").await?;
+        let limit = limit("1/day burst 2")?;
+        let store = CqlStore::builder(connect(url).await?)
+            .local()
+            .create("token")
+            .await?;
+
+        for (store, is_allowed) in [
+            (&store, true),
+            (&everywhere, true),
+            (&store, false),
+            (&everywhere, false),
+        ] {
             assert_eq!(takes(store, "k", &limit, 1).await?, is_allowed);
         }
+
         Ok(())
     }
 
@@ -293,6 +345,7 @@ mod cases {
             let refused = CqlStore::create(connect(url).await?, name).await;
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::Invalid);
         }
+
         for (key, cost) in [("", 1), ("k", 0)] {
             let refused = store.ask(key.as_bytes(), &limit, Ask::Take(cost)).await;
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::Invalid);

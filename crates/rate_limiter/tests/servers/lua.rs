@@ -1,5 +1,5 @@
-//! Compares the released scripts on a real server with the rules in Rust: each step must give the same decision and state. Also tests what
-//! needs a server: expiry, errors, and replication.
+//! Compares the released scripts on a real server with the rules in Rust: each step must give the same
+//! decision and state. Also tests what needs a server: expiry, errors, and replication.
 //!
 //! `LUA_STEPS` is the number of random steps for each algorithm; the default is 20,000.
 
@@ -33,6 +33,7 @@ pub(crate) fn trials() -> Trials {
         "what_is_not_ours_is_left_alone",
         "the_time_is_the_servers",
     ];
+
     Suite::new(cases, |case| case)
         .on(Backend::Redis, own_server(Backend::Redis))
         .on(Backend::Valkey, own_server(Backend::Valkey))
@@ -43,7 +44,10 @@ pub(crate) fn trials() -> Trials {
 #[cfg(feature = "redis")]
 fn setup() -> Setup<&'static str> {
     Setup::compiled(|case: &&str, program| {
-        let server = RedisServer::builder(program).arg("--appendonly").arg("no").start()?;
+        let server = RedisServer::builder(program)
+            .arg("--appendonly")
+            .arg("no")
+            .start()?;
         let mut connection = server::Server::connect(server.addr())?;
         single::run(case, &mut connection)
             .unwrap_or_else(|| differential::run(case, &mut connection))

@@ -16,6 +16,7 @@ fn main() -> ExitCode {
     if let Some(code) = redis::faults::processes::child() {
         return code;
     }
+
     let mut trials = Trials::default();
     trials.add("redis", redis::trials());
     trials.add("lua", lua::trials());

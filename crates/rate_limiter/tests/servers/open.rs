@@ -14,13 +14,21 @@ pub(crate) fn trials() -> Trials {
         (Server::Redis, cfg!(feature = "redis")),
         (Server::Postgres, cfg!(feature = "postgres")),
     ];
-    on_storages("a_limit_applies_where_the_text_says", &storages, async |text: &str| limits(text).await)
-        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
-        .into()
+
+    on_storages(
+        "a_limit_applies_where_the_text_says",
+        &storages,
+        async |text: &str| limits(text).await,
+    )
+    .and(on_storages("names_separate", &storages, async |text: &str| {
+        names(text).await
+    }))
+    .into()
 }
 
 async fn limits(text: &str) -> Result<(), Failed> {
-    let (backend, name) = (Backend::open(text).await?, unique("open"));
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
     let allowed = async |name: String| {
         let backend = backend.clone();
         let allowed = tokio::spawn(async move {
@@ -30,15 +38,20 @@ async fn limits(text: &str) -> Result<(), Failed> {
         });
         allowed.await?.map_err(|error| Failed::from(error.to_string()))
     };
+
     assert!(allowed(name.clone()).await?);
     assert!(!allowed(name.clone()).await?, "the same name has the same quotas");
-    assert!(allowed(format!("{name}.other")).await?, "another name has quotas of its own");
+    assert!(
+        allowed(format!("{name}.other")).await?,
+        "another name has quotas of its own"
+    );
     Ok(())
 }
 
 async fn names(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
     let limit = Limit::token_bucket("10/day".parse()?)?;
+
     let visit = async |name: &str| {
         let limiter = RateLimiter::new(rate_limiter::open(&backend, name).await?, limit.clone());
         match limiter.acquire("ann", 1).await? {
@@ -46,6 +59,7 @@ async fn names(text: &str) -> Result<(), Failed> {
             _ => Ok(10),
         }
     };
+
     names_separate(&backend, &unique("names"), visit).await;
     Ok(())
 }

@@ -6,7 +6,9 @@ use testkit::{Backend, Failed, Setup, SplitMix64, Suite, Trials, unique};
 
 pub(crate) fn trials() -> Trials {
     let setup = Setup::asynchronous(async |_: &&str, url: &str| long_keys_keep_their_rows(url).await);
-    Suite::new(vec!["long_keys_of_0_1_0_keep_their_rows"], |case| case).on(Backend::Postgres, setup).into()
+    Suite::new(vec!["long_keys_of_0_1_0_keep_their_rows"], |case| case)
+        .on(Backend::Postgres, setup)
+        .into()
 }
 
 async fn long_keys_keep_their_rows(url: &str) -> Result<(), Failed> {
@@ -17,18 +19,31 @@ async fn long_keys_keep_their_rows(url: &str) -> Result<(), Failed> {
 
     // One key just fits, and one fits because it compresses well.
     let mut random = SplitMix64(1);
-    let keys = [(0..2_600).map(|_| random.bits() as u8).collect(), vec![b'a'; 20_000]];
+    let keys = [
+        (0..2_600).map(|_| random.bits() as u8).collect(),
+        vec![b'a'; 20_000],
+    ];
 
     // The functions of 0.1.0, under a store that takes them for current.
-    postgres.migrate("rate_limiter", &[include_str!("../../src/postgres/limits1.sql"), ""]).await?;
+    postgres
+        .migrate(
+            "rate_limiter",
+            &[include_str!("../../src/postgres/limits1.sql"), ""],
+        )
+        .await?;
+
     let former = RateLimiter::new(PostgresStore::open(postgres.clone(), "api").await?, limit.clone());
     for key in &keys {
         assert!(former.allow(&key[..]).await?);
     }
 
     let connection = postgres.connection().await?;
-    connection.batch_execute(&format!("UPDATE {schema}.format1 SET steps = 1")).await?;
-    connection.batch_execute(&PostgresStore::migration(&schema)).await?;
+    connection
+        .batch_execute(&format!("UPDATE {schema}.format1 SET steps = 1"))
+        .await?;
+    connection
+        .batch_execute(&PostgresStore::migration(&schema))
+        .await?;
 
     let current = RateLimiter::new(PostgresStore::open(postgres.clone(), "api").await?, limit);
     for key in &keys {
@@ -38,5 +53,8 @@ async fn long_keys_keep_their_rows(url: &str) -> Result<(), Failed> {
         let sql = "SELECT FROM patterns.limits1 WHERE key = $1";
         assert_eq!(postgres.query("find", sql, &[(key, Type::BYTEA)]).await?.len(), 1);
     }
-    Ok(connection.batch_execute(&format!("DROP SCHEMA {schema} CASCADE")).await?)
+
+    Ok(connection
+        .batch_execute(&format!("DROP SCHEMA {schema} CASCADE"))
+        .await?)
 }

@@ -14,15 +14,40 @@ pub(super) fn cases() -> Vec<Case> {
 
 async fn what_is_due_is_listed(f: Fixture) {
     for (id, until) in [("late", 99), ("now", 100), ("later", 101)] {
-        assert!(f.log.begin(&id.into(), &lease("one", until), b"first", 1).await.unwrap());
+        assert!(
+            f.log
+                .begin(&id.into(), &lease("one", until), b"first", 1)
+                .await
+                .unwrap()
+        );
     }
+
     for (id, phase) in [("ended", Phase::Ended), ("parked", Phase::Parked)] {
         let saga = f.begin(id).await;
-        f.log.append(&saga, Append { phase, ..record(1, b"second") }).await.unwrap();
+        f.log
+            .append(
+                &saga,
+                Append {
+                    phase,
+                    ..record(1, b"second")
+                },
+            )
+            .await
+            .unwrap();
     }
+
     assert_eq!(ids(&f.other, Which::Due(100), 10).await, ["late", "now"]);
-    assert_eq!(ids(&f.other, Which::Due(1 << 53), 10).await, ["late", "later", "now"]);
-    let renewal = Append { record: None, until: Some(500), ..record(1, b"") };
+    assert_eq!(
+        ids(&f.other, Which::Due(1 << 53), 10).await,
+        ["late", "later", "now"]
+    );
+
+    let renewal = Append {
+        record: None,
+        until: Some(500),
+        ..record(1, b"")
+    };
+
     f.log.append(&"late".into(), renewal).await.unwrap();
     assert_eq!(ids(&f.other, Which::Due(100), 10).await, ["now"]);
     assert_eq!(ids(&f.apart, Which::All, 10).await, [""; 0]);
@@ -32,7 +57,18 @@ async fn parked_sagas_are_listed_apart(f: Fixture) {
     for id in ["a", "b", "c"] {
         f.begin(id).await;
     }
-    f.log.append(&"b".into(), Append { phase: Phase::Parked, ..record(1, b"parked") }).await.unwrap();
+
+    f.log
+        .append(
+            &"b".into(),
+            Append {
+                phase: Phase::Parked,
+                ..record(1, b"parked")
+            },
+        )
+        .await
+        .unwrap();
+
     assert_eq!(ids(&f.other, Which::Parked, 10).await, ["b"]);
     f.log.append(&"b".into(), record(2, b"retried")).await.unwrap();
     assert_eq!(ids(&f.other, Which::Parked, 10).await, [""; 0]);
@@ -44,21 +80,26 @@ async fn pages_have_each_saga_once(f: Fixture) {
     for n in (0..150).rev() {
         f.begin(&name(n)).await;
     }
+
     let all: Vec<String> = (0..150).map(name).collect();
     for page in [1, 7, 50, 150, 1_000] {
         assert_eq!(ids(&f.other, Which::All, page).await, all, "pages of {page}");
     }
+
     // Recovery claims the sagas of a page before it asks for the next one.
-    let (mut claimed, mut after) = (Vec::new(), None);
+    let mut claimed = Vec::new();
+    let mut after = None;
     loop {
         let heads = f.log.list(Which::Due(100), after.as_ref(), 7).await.unwrap();
         let Some(last) = heads.last() else { break };
         after = Some(last.saga.clone());
+
         for head in heads {
             assert!(f.log.claim(&head, &lease("two", 900)).await.unwrap().is_some());
             claimed.push(head.saga.to_string());
         }
     }
+
     assert_eq!(claimed, all);
 }
 
@@ -71,12 +112,24 @@ async fn old_sagas_are_forgotten_once_they_ended(f: Fixture) {
         ("running", 5, Phase::Running),
     ] {
         let saga = f.begin(id).await;
-        f.log.append(&saga, Append { phase, at, ..record(1, b"second") }).await.unwrap();
+        f.log
+            .append(
+                &saga,
+                Append {
+                    phase,
+                    at,
+                    ..record(1, b"second")
+                },
+            )
+            .await
+            .unwrap();
     }
+
     assert_eq!(f.other.forget(20, 1).await.unwrap(), 1);
     assert_eq!(f.other.forget(20, 10).await.unwrap(), 1);
     assert_eq!(f.other.forget(20, 10).await.unwrap(), 0);
     assert_eq!(ids(&f.log, Which::All, 10).await, ["new", "parked", "running"]);
+
     // The id is free again, and the new saga has none of the old records.
     let saga = f.begin("old").await;
     assert_eq!(f.records(&saga).await, [b"first"]);

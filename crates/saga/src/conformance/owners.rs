@@ -19,17 +19,45 @@ pub(super) fn cases() -> Vec<Case> {
 
 async fn a_former_owner_changes_nothing(f: Fixture) {
     let saga = f.begin("a").await;
-    let claimed = f.other.claim(&f.head(&saga).await, &lease("two", 300)).await.unwrap().unwrap();
+    let claimed = f
+        .other
+        .claim(&f.head(&saga).await, &lease("two", 300))
+        .await
+        .unwrap()
+        .unwrap();
+
     assert_eq!((claimed.head.epoch, &claimed.head.lease), (2, &lease("two", 300)));
-    let ends = Append { phase: Phase::Ended, until: Some(900), ..record(1, b"stale") };
+
+    let ends = Append {
+        phase: Phase::Ended,
+        until: Some(900),
+        ..record(1, b"stale")
+    };
+
     for append in [record(1, b"stale"), ends, Append { record: None, ..ends }] {
         let error = f.log.append(&saga, append).await.unwrap_err();
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Conflict, Retry::Never), "{error}");
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Conflict, Retry::Never),
+            "{error}"
+        );
     }
-    f.other.append(&saga, Append { epoch: 2, ..record(1, b"fresh") }).await.unwrap();
+
+    f.other
+        .append(
+            &saga,
+            Append {
+                epoch: 2,
+                ..record(1, b"fresh")
+            },
+        )
+        .await
+        .unwrap();
+
     // This one looks like a repetition.
     f.log.append(&saga, record(1, b"stale")).await.unwrap_err();
     assert_eq!(f.records(&saga).await, [b"first", b"fresh"]);
+
     let head = f.head(&saga).await;
     assert_eq!((head.phase, head.lease), (Phase::Running, lease("two", 300)));
 }
@@ -45,7 +73,19 @@ async fn a_saga_is_claimed_as_it_was_seen(f: Fixture) {
 async fn a_renewed_lease_holds(f: Fixture) {
     let saga = f.begin("a").await;
     let seen = f.head(&saga).await;
-    f.log.append(&saga, Append { record: None, until: Some(200), ..record(1, b"") }).await.unwrap();
+
+    f.log
+        .append(
+            &saga,
+            Append {
+                record: None,
+                until: Some(200),
+                ..record(1, b"")
+            },
+        )
+        .await
+        .unwrap();
+
     assert_eq!(f.other.claim(&seen, &lease("two", 300)).await.unwrap(), None);
     let head = f.head(&saga).await;
     assert_eq!((head.length, head.lease), (1, lease("one", 200)));
@@ -55,15 +95,24 @@ async fn a_renewed_lease_holds(f: Fixture) {
 async fn of_many_that_claim_one_wins(f: Fixture) {
     let saga = f.begin("a").await;
     let seen = f.head(&saga).await;
+
     let claim = |n: usize| {
-        let (log, seen) = (if n.is_multiple_of(2) { f.log.clone() } else { f.other.clone() }, seen.clone());
+        let log = if n.is_multiple_of(2) {
+            f.log.clone()
+        } else {
+            f.other.clone()
+        };
+
+        let seen = seen.clone();
         tokio::spawn(async move { log.claim(&seen, &lease(&n.to_string(), 300)).await.unwrap() })
     };
+
     let claims: Vec<_> = (0..16).map(claim).collect();
     let mut winners = Vec::new();
     for claim in claims {
         winners.extend(claim.await.unwrap());
     }
+
     assert_eq!(winners.len(), 1);
     assert_eq!(f.head(&saga).await, winners[0].head);
 }
@@ -73,9 +122,22 @@ async fn a_new_owner_gets_every_record(f: Fixture) {
     for place in 1..100 {
         f.log.append(&saga, record(place, &[place as u8])).await.unwrap();
     }
-    let claimed = f.other.claim(&f.head(&saga).await, &lease("two", 300)).await.unwrap().unwrap();
+
+    let claimed = f
+        .other
+        .claim(&f.head(&saga).await, &lease("two", 300))
+        .await
+        .unwrap()
+        .unwrap();
+
     assert_eq!((claimed.head.length, claimed.records.len()), (100, 100));
-    assert!(claimed.records[1..].iter().zip(1..).all(|(record, place)| *record == [place]));
+
+    assert!(
+        claimed.records[1..]
+            .iter()
+            .zip(1..)
+            .all(|(record, place)| *record == [place])
+    );
 }
 
 async fn a_cancel_reaches_the_owner_and_the_next_one(f: Fixture) {
@@ -84,20 +146,54 @@ async fn a_cancel_reaches_the_owner_and_the_next_one(f: Fixture) {
     assert!(f.other.cancel(&saga).await.unwrap());
     assert!(f.other.cancel(&saga).await.unwrap());
     assert!(f.log.append(&saga, record(2, b"third")).await.unwrap());
-    assert!(f.log.append(&saga, Append { record: None, ..record(3, b"") }).await.unwrap());
-    let claimed = f.other.claim(&f.head(&saga).await, &lease("two", 300)).await.unwrap().unwrap();
+
+    assert!(
+        f.log
+            .append(
+                &saga,
+                Append {
+                    record: None,
+                    ..record(3, b"")
+                }
+            )
+            .await
+            .unwrap()
+    );
+
+    let claimed = f
+        .other
+        .claim(&f.head(&saga).await, &lease("two", 300))
+        .await
+        .unwrap()
+        .unwrap();
     assert!(claimed.head.is_cancelled);
 }
 
 async fn a_cancel_keeps_a_record_from_ending_the_saga(f: Fixture) {
     let saga = f.begin("a").await;
     assert!(f.other.cancel(&saga).await.unwrap());
-    let end = Append { phase: Phase::Ended, ..record(1, b"last") };
+
+    let end = Append {
+        phase: Phase::Ended,
+        ..record(1, b"last")
+    };
+
     for _ in 0..2 {
         assert!(f.log.append(&saga, end).await.unwrap());
         assert_eq!(f.head(&saga).await.phase, Phase::Running);
     }
-    f.log.append(&saga, Append { record: None, ..Append { place: 2, ..end } }).await.unwrap();
+
+    f.log
+        .append(
+            &saga,
+            Append {
+                record: None,
+                ..Append { place: 2, ..end }
+            },
+        )
+        .await
+        .unwrap();
+
     assert_eq!(f.head(&saga).await.phase, Phase::Ended);
     assert_eq!(f.records(&saga).await.len(), 2);
 }
@@ -105,7 +201,17 @@ async fn a_cancel_keeps_a_record_from_ending_the_saga(f: Fixture) {
 async fn what_does_not_run_cannot_be_cancelled(f: Fixture) {
     for (id, phase) in [("a", Phase::Parked), ("b", Phase::Ended)] {
         let saga = f.begin(id).await;
-        f.log.append(&saga, Append { phase, ..record(1, b"second") }).await.unwrap();
+        f.log
+            .append(
+                &saga,
+                Append {
+                    phase,
+                    ..record(1, b"second")
+                },
+            )
+            .await
+            .unwrap();
+
         assert!(!f.other.cancel(&saga).await.unwrap());
         assert!(!f.head(&saga).await.is_cancelled);
     }
@@ -113,9 +219,36 @@ async fn what_does_not_run_cannot_be_cancelled(f: Fixture) {
 
 async fn a_parked_saga_goes_on(f: Fixture) {
     let saga = f.begin("a").await;
-    f.log.append(&saga, Append { phase: Phase::Parked, ..record(1, b"parked") }).await.unwrap();
-    let claimed = f.other.claim(&f.head(&saga).await, &lease("two", 300)).await.unwrap().unwrap();
+    f.log
+        .append(
+            &saga,
+            Append {
+                phase: Phase::Parked,
+                ..record(1, b"parked")
+            },
+        )
+        .await
+        .unwrap();
+
+    let claimed = f
+        .other
+        .claim(&f.head(&saga).await, &lease("two", 300))
+        .await
+        .unwrap()
+        .unwrap();
+
     assert_eq!(claimed.head.phase, Phase::Parked);
-    f.other.append(&saga, Append { epoch: 2, ..record(2, b"retried") }).await.unwrap();
+
+    f.other
+        .append(
+            &saga,
+            Append {
+                epoch: 2,
+                ..record(2, b"retried")
+            },
+        )
+        .await
+        .unwrap();
+
     assert_eq!(f.head(&saga).await.phase, Phase::Running);
 }

@@ -21,20 +21,37 @@ pub(super) fn cases() -> Vec<Case> {
 async fn a_saga_begins_once(f: Fixture) {
     let saga = f.begin("a").await;
     // A repeated call, whose answer was lost.
-    assert!(f.other.begin(&saga, &lease("one", 100), b"first", 1).await.unwrap());
-    assert!(!f.other.begin(&saga, &lease("two", 100), b"another", 1).await.unwrap());
+    assert!(
+        f.other
+            .begin(&saga, &lease("one", 100), b"first", 1)
+            .await
+            .unwrap()
+    );
+
+    assert!(
+        !f.other
+            .begin(&saga, &lease("two", 100), b"another", 1)
+            .await
+            .unwrap()
+    );
+
     let stored = f.log.load(&saga).await.unwrap().unwrap();
     assert_eq!(stored.records, [b"first"]);
-    assert_eq!((stored.head.epoch, stored.head.length, &*stored.head.lease.owner), (1, 1, "one"));
+    assert_eq!(
+        (stored.head.epoch, stored.head.length, &*stored.head.lease.owner),
+        (1, 1, "one")
+    );
 }
 
 async fn records_keep_their_order_and_their_bytes(f: Fixture) {
     let saga = f.begin("a").await;
     let long = vec![0xff; 300_000];
+
     let records: [&[u8]; 5] = [b"\0", b"{\"a\": 'b'}", &long, b"", b"last"];
     for (place, bytes) in (1..).zip(records) {
         assert!(!f.log.append(&saga, record(place, bytes)).await.unwrap());
     }
+
     let stored = f.other.load(&saga).await.unwrap().unwrap();
     assert_eq!(stored.records[0], b"first");
     assert!(stored.records[1..].iter().eq(records));
@@ -46,7 +63,12 @@ async fn a_repeated_record_is_kept_once(f: Fixture) {
     for _ in 0..3 {
         f.log.append(&saga, record(1, b"second")).await.unwrap();
     }
-    let end = Append { phase: Phase::Ended, ..record(2, b"third") };
+
+    let end = Append {
+        phase: Phase::Ended,
+        ..record(2, b"third")
+    };
+
     for _ in 0..3 {
         f.log.append(&saga, end).await.unwrap();
     }
@@ -57,18 +79,43 @@ async fn a_record_that_leaves_a_gap_is_refused(f: Fixture) {
     let saga = f.begin("a").await;
     for place in [2, 3, 100] {
         let error = f.log.append(&saga, record(place, b"late")).await.unwrap_err();
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Conflict, Retry::Never), "{error}");
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Conflict, Retry::Never),
+            "{error}"
+        );
     }
+
     assert_eq!(f.records(&saga).await, [b"first"]);
 }
 
 async fn nothing_follows_the_end(f: Fixture) {
     let saga = f.begin("a").await;
-    f.log.append(&saga, Append { phase: Phase::Ended, ..record(1, b"end") }).await.unwrap();
+    f.log
+        .append(
+            &saga,
+            Append {
+                phase: Phase::Ended,
+                ..record(1, b"end")
+            },
+        )
+        .await
+        .unwrap();
+
     let error = f.log.append(&saga, record(2, b"more")).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Conflict);
-    let renewal = Append { record: None, until: Some(500), ..record(2, b"") };
-    assert_eq!(f.log.append(&saga, renewal).await.unwrap_err().kind(), ErrorKind::Conflict);
+
+    let renewal = Append {
+        record: None,
+        until: Some(500),
+        ..record(2, b"")
+    };
+
+    assert_eq!(
+        f.log.append(&saga, renewal).await.unwrap_err().kind(),
+        ErrorKind::Conflict
+    );
+
     let head = f.head(&saga).await;
     assert_eq!((head.phase, head.length), (Phase::Ended, 2));
     assert_eq!(f.other.claim(&head, &lease("two", 200)).await.unwrap(), None);
@@ -77,17 +124,35 @@ async fn nothing_follows_the_end(f: Fixture) {
 async fn a_log_of_another_name_has_sagas_of_its_own(f: Fixture) {
     let saga = f.begin("a").await;
     assert_eq!(f.apart.load(&saga).await.unwrap(), None);
-    assert!(f.apart.begin(&saga, &lease("two", 5), b"another", 1).await.unwrap());
+
+    assert!(
+        f.apart
+            .begin(&saga, &lease("two", 5), b"another", 1)
+            .await
+            .unwrap()
+    );
+
     f.apart.append(&saga, record(1, b"second")).await.unwrap();
     assert_eq!(f.records(&saga).await, [b"first"]);
 }
 
 async fn ids_are_any_text(f: Fixture) {
     let long = "x".repeat(200);
-    for id in ["1", "01", " ", "a/b", "Müller & Söhne", "'; DROP TABLE saga_heads; --", "{a}", "*", &long] {
+    for id in [
+        "1",
+        "01",
+        " ",
+        "a/b",
+        "Müller & Söhne",
+        "'; DROP TABLE saga_heads; --",
+        "{a}",
+        "*",
+        &long,
+    ] {
         let saga = f.begin(id).await;
         f.log.append(&saga, record(1, id.as_bytes())).await.unwrap();
     }
+
     assert_eq!(f.records(&"01".into()).await[1], b"01");
     assert_eq!(f.records(&"1".into()).await[1], b"1");
     assert_eq!(f.records(&long.as_str().into()).await[1], long.as_bytes());
@@ -99,17 +164,28 @@ async fn many_sagas_grow_at_once(f: Fixture) {
         tokio::spawn(async move {
             let saga = f.begin(&n.to_string()).await;
             for place in 1..6 {
-                f.log.append(&saga, record(place, &(n * place).to_le_bytes())).await.unwrap();
+                f.log
+                    .append(&saga, record(place, &(n * place).to_le_bytes()))
+                    .await
+                    .unwrap();
             }
         })
     };
+
     let tasks: Vec<_> = (0..64).map(grow).collect();
     for task in tasks {
         task.await.unwrap();
     }
+
     for n in 0..64_u64 {
         let records = f.records(&SagaId::from(n)).await;
-        assert!(records[1..].iter().zip(1..).all(|(record, place)| **record == (n * place).to_le_bytes()));
+        assert!(
+            records[1..]
+                .iter()
+                .zip(1..)
+                .all(|(record, place)| **record == (n * place).to_le_bytes())
+        );
+
         assert_eq!(records.len(), 6);
     }
 }
@@ -118,7 +194,10 @@ async fn what_is_not_there_is_not_made_up(f: Fixture) {
     let saga = SagaId::from("a");
     assert_eq!(f.log.load(&saga).await.unwrap(), None);
     assert!(!f.log.cancel(&saga).await.unwrap());
-    assert_eq!(f.log.append(&saga, record(0, b"x")).await.unwrap_err().kind(), ErrorKind::Conflict);
+    assert_eq!(
+        f.log.append(&saga, record(0, b"x")).await.unwrap_err().kind(),
+        ErrorKind::Conflict
+    );
     assert_eq!(f.log.load(&saga).await.unwrap(), None);
 }
 
@@ -127,6 +206,7 @@ async fn a_closed_log_says_so(f: Fixture) {
     f.log.health().await.unwrap();
     f.log.close().await.unwrap();
     f.log.close().await.unwrap();
+
     let errors = [
         f.log.health().await.unwrap_err(),
         f.log.load(&saga).await.unwrap_err(),
@@ -134,5 +214,9 @@ async fn a_closed_log_says_so(f: Fixture) {
         f.log.begin(&saga, &lease("one", 1), b"x", 1).await.unwrap_err(),
         f.log.cancel(&saga).await.unwrap_err(),
     ];
-    assert!(errors.iter().all(|error| error.kind() == ErrorKind::Closed), "{errors:?}");
+
+    assert!(
+        errors.iter().all(|error| error.kind() == ErrorKind::Closed),
+        "{errors:?}"
+    );
 }

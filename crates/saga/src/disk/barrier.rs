@@ -21,8 +21,9 @@ const STEPS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
     "];
 
-/// Guards the effects of a participant that stores its rows in this folder: each is applied once and undone once, in whatever
-/// order and however often the calls arrive. The effect and its mark are written in one transaction.
+/// Guards the effects of a participant that stores its rows in this folder: each is applied once and undone
+/// once, in whatever order and however often the calls arrive. The effect and its mark are written in one
+/// transaction.
 #[derive(Clone, Debug)]
 pub struct DiskBarrier {
     disk: Disk,
@@ -39,11 +40,14 @@ impl DiskBarrier {
     /// `Unsupported` if a newer release has written the folder; the errors of [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         disk.migrate("saga_barrier", STEPS).await?;
-        Ok(Self { disk, name: name.into() })
+        Ok(Self {
+            disk,
+            name: name.into(),
+        })
     }
 
-    /// Applies the effect of a step. If it was applied before, returns the same answer instead. If `effect` fails, its writes
-    /// are rolled back.
+    /// Applies the effect of a step. If it was applied before, returns the same answer instead. If `effect`
+    /// fails, its writes are rolled back.
     ///
     /// Not cancel safe: the effect may be applied after the future is dropped.
     ///
@@ -63,6 +67,7 @@ impl DiskBarrier {
                 (Admission::Late, _) => return Ok(Err(Fail::refused(LATE))),
                 _ => {}
             }
+
             alone(connection, |connection| {
                 let answer = effect(connection)?.and_then(|answer| Ok(serde_json::to_string(&answer)?));
                 if let Ok(answer) = &answer {
@@ -71,10 +76,12 @@ impl DiskBarrier {
                 Ok(answer)
             })
         });
+
         Ok(serde_json::from_str(&acted.await??)?)
     }
 
-    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the answer of the step.
+    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the answer of the
+    /// step.
     ///
     /// Not cancel safe: the effect may be undone after the future is dropped.
     ///
@@ -96,6 +103,7 @@ impl DiskBarrier {
                         Ok(answer) => effect(connection, answer)?,
                         Err(error) => Err(error.into()),
                     };
+
                     if undone.is_ok() {
                         name.write(connection, None)?;
                     }
@@ -104,17 +112,20 @@ impl DiskBarrier {
                 _ => name.write(connection, None).map(Ok),
             }
         });
+
         undone.await?
     }
 
-    /// Forgets the steps that were marked before this time, in microseconds since the Unix epoch, and returns their number.
-    /// Choose a time before which no call can still be in flight.
+    /// Forgets the steps that were marked before this time, in microseconds since the Unix epoch, and returns
+    /// their number. Choose a time before which no call can still be in flight.
     ///
     /// # Errors
     ///
     /// The errors of [`Disk`].
     pub async fn forget(&self, before: u64) -> Result<usize> {
-        let (name, before) = (Arc::clone(&self.name), i64::try_from(before).unwrap_or(i64::MAX));
+        let name = Arc::clone(&self.name);
+        let before = i64::try_from(before).unwrap_or(i64::MAX);
+
         self.disk
             .write("forget", move |connection| {
                 let sql = "DELETE FROM saga_barriers WHERE barrier = ?1 AND at < ?2";
@@ -133,14 +144,21 @@ struct StepKey {
 
 impl StepKey {
     fn new(barrier: &Arc<str>, key: Key<'_>) -> Self {
-        Self { barrier: Arc::clone(barrier), saga: key.saga.to_owned(), step: key.step.to_owned() }
+        Self {
+            barrier: Arc::clone(barrier),
+            saga: key.saga.to_owned(),
+            step: key.step.to_owned(),
+        }
     }
 
     fn read(&self, connection: &Connection) -> rusqlite::Result<Option<StepState>> {
         let sql = "SELECT answer FROM saga_barriers WHERE barrier = ?1 AND saga = ?2 AND step = ?3";
         let values = params![&*self.barrier, self.saga, self.step];
         let kept = |answer: Option<String>| answer.map_or(StepState::Undone, StepState::Acted);
-        connection.prepare_cached(sql)?.query_row(values, |row| row.get(0).map(kept)).optional()
+        connection
+            .prepare_cached(sql)?
+            .query_row(values, |row| row.get(0).map(kept))
+            .optional()
     }
 
     fn write(&self, connection: &Connection, answer: Option<&str>) -> rusqlite::Result<()> {
@@ -174,10 +192,12 @@ fn alone<R>(
 ) -> rusqlite::Result<Result<R, Fail>> {
     let execute = |sql| connection.prepare_cached(sql)?.execute([]).map(|_| ());
     execute("SAVEPOINT effect")?;
+
     let result = effect(connection)?;
     if result.is_err() {
         execute("ROLLBACK TO effect")?;
     }
+
     execute("RELEASE effect")?;
     Ok(result)
 }

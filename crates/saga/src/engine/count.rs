@@ -28,7 +28,10 @@ pub(super) struct RunningGuard<'a> {
 impl Count {
     /// Returns `None` once the engine is closed.
     pub(super) fn enter(&self) -> Option<RunningGuard<'_>> {
-        let entered = RunningGuard { count: self, number: self.begun.fetch_add(1, Ordering::SeqCst) };
+        let entered = RunningGuard {
+            count: self,
+            number: self.begun.fetch_add(1, Ordering::SeqCst),
+        };
         (!self.is_closed()).then_some(entered)
     }
 
@@ -65,6 +68,7 @@ impl Count {
                 change.await;
             }
         };
+
         timeout(time, until).await.is_ok()
     }
 }

@@ -1,4 +1,5 @@
-//! Runs a saga from the state in its log to its end: asks `rule.rs` what comes next, calls the steps, and appends the results.
+//! Runs a saga from the state in its log to its end: asks `rule.rs` what comes next, calls the steps, and
+//! appends the results.
 
 use std::{future::poll_fn, mem, pin::pin, sync::Arc, task::Poll};
 
@@ -81,17 +82,24 @@ impl<T: Value, S> UnfinishedSaga<T, S> {
     pub(super) fn read<L: SagaLog>(engine: &Inner<T, S, L>, stored: &Stored) -> Result<Self> {
         let backend = engine.log.capability().backend;
         let replay = Replay::of(stored, backend, |_, _, _| {})?;
-        let (mut place, mut steps) = (Arc::clone(&engine.context), None);
+        let mut place = Arc::clone(&engine.context);
+
+        let mut steps = None;
         if replay.plan != engine.context.plan {
             let find = |name: &str| engine.saga.steps.all.iter().position(|step| step.name == name);
             steps = replay.plan.steps().iter().map(|step| find(&step.name)).collect();
+
             if steps.is_none() {
                 let why = format!("this release lacks a step of saga {}", stored.head.saga);
                 return Err(Error::new(ErrorKind::Unsupported, backend, "recover", why));
             }
-            place =
-                Arc::new(SagaContext { plan: replay.plan, services: Arc::clone(&engine.context.services) });
+
+            place = Arc::new(SagaContext {
+                plan: replay.plan,
+                services: Arc::clone(&engine.context.services),
+            });
         }
+
         Ok(Self {
             state: replay.state,
             place,
@@ -114,28 +122,51 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     let backend = engine.log.capability().backend;
     let refuse = |kind, why: String| Error::new(kind, backend, "execute", why);
     saga.check(backend)?;
+
     let Some(entered) = engine.count.enter() else {
         return Err(refuse(ErrorKind::Closed, "the engine was closed".to_owned()));
     };
+
     if engine.count.running() > engine.most {
-        return Err(refuse(ErrorKind::Overloaded, format!("{} sagas are running", engine.most)));
+        return Err(refuse(
+            ErrorKind::Overloaded,
+            format!("{} sagas are running", engine.most),
+        ));
     }
+
     if let Some((a, b)) = find_overlap(&engine, &mut value) {
         let why = format!("{a} and {b} run at the same time and change the same part of the value");
         return Err(refuse(ErrorKind::Invalid, why));
     }
-    let (mut before, mut record) = (Vec::with_capacity(128), Vec::with_capacity(256));
+
+    let mut before = Vec::with_capacity(128);
+    let mut record = Vec::with_capacity(256);
     write(&value, &mut before).map_err(|why| refuse(ErrorKind::Invalid, why))?;
+
     let at = engine.now();
-    let deadline = engine.saga.deadline.map(|deadline| at.saturating_add(micros(deadline)));
-    let begun =
-        Event::Begun { run: entered.number, deadline, plan: &engine.context.plan.bytes, value: &before };
+    let deadline = engine
+        .saga
+        .deadline
+        .map(|deadline| at.saturating_add(micros(deadline)));
+
+    let begun = Event::Begun {
+        run: entered.number,
+        deadline,
+        plan: &engine.context.plan.bytes,
+        value: &before,
+    };
+
     begun.write(at, &mut record);
-    let lease = Lease { owner: Arc::clone(&engine.owner), until: at + engine.lease };
+    let lease = Lease {
+        owner: Arc::clone(&engine.owner),
+        until: at + engine.lease,
+    };
+
     // Safe to repeat: for the same first record, `begin` returns `true` again.
     if !with_retries(|| engine.log.begin(&saga, &lease, &record, at)).await? {
         return existing_outcome(&engine, &saga).await;
     }
+
     let owned = OwnedSaga::new(saga, 1, 1, lease.until);
     let run = SagaRun {
         engine: &engine,
@@ -154,6 +185,7 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         after: Vec::with_capacity(128),
         record,
     };
+
     run.finish().await
 }
 
@@ -168,7 +200,13 @@ async fn existing_outcome<T: Value, S, L: SagaLog>(
     {
         return Ok(ended);
     }
-    Err(Error::new(ErrorKind::Conflict, backend, "execute", format!("saga {saga} is running")))
+
+    Err(Error::new(
+        ErrorKind::Conflict,
+        backend,
+        "execute",
+        format!("saga {saga} is running"),
+    ))
 }
 
 pub(super) fn ended<T>(
@@ -178,7 +216,11 @@ pub(super) fn ended<T>(
     name: impl Fn(usize) -> String,
 ) -> Ended<T> {
     match (stuck, cause) {
-        (Some((step, why)), _) => Ended::Parked { value, step: name(*step), why: why.clone() },
+        (Some((step, why)), _) => Ended::Parked {
+            value,
+            step: name(*step),
+            why: why.clone(),
+        },
         (None, Some(cause)) => Ended::Undone { value, cause },
         (None, None) => Ended::Completed(value),
     }
@@ -191,7 +233,17 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         owned: &'e OwnedSaga,
         left: UnfinishedSaga<T, S>,
     ) -> Self {
-        let UnfinishedSaga { state, place, steps, value, json, deadline, cause, stuck } = left;
+        let UnfinishedSaga {
+            state,
+            place,
+            steps,
+            value,
+            json,
+            deadline,
+            cause,
+            stuck,
+        } = left;
+
         Self {
             engine,
             owned,
@@ -212,18 +264,25 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
     }
 
     pub(super) async fn finish(self) -> Result<Ended<T>> {
-        let (engine, owned) = (self.engine, self.owned);
+        let engine = self.engine;
+        let owned = self.owned;
+
         let ended = self.drive().await;
         if let Err(error) = &ended {
             telemetry::left(&owned.saga, error);
         }
+
         owned.leave(engine);
         engine.waiters.notify(&owned.saga);
         ended
     }
 
     async fn drive(mut self) -> Result<Ended<T>> {
-        let mut busy = ParallelSteps { steps: 0, work: Vec::new() };
+        let mut busy = ParallelSteps {
+            steps: 0,
+            work: Vec::new(),
+        };
+
         loop {
             self.turn_back_if_due(busy.steps).await?;
             let next = self.state.next(self.plan(), busy.steps);
@@ -239,9 +298,13 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
                 }
                 Next::Parked | Next::Completed | Next::Undone => {}
             }
+
             if self.phase != next.phase() {
-                self.owned.append(self.engine, None, next.phase(), self.engine.now()).await?;
+                self.owned
+                    .append(self.engine, None, next.phase(), self.engine.now())
+                    .await?;
             }
+
             let call = self.call;
             return Ok(ended(self.value, self.cause, self.stuck.as_ref(), |step| {
                 call.place.plan.name(step).to_owned()
@@ -249,17 +312,30 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         }
     }
 
-    /// Turns the saga back if a cancel was requested or the deadline has passed, and if that is still possible.
+    /// Turns the saga back if a cancel was requested or the deadline has passed, and if that is still
+    /// possible.
     async fn turn_back_if_due(&mut self, busy: StepSet) -> Result<()> {
         if self.state.is_back {
             return Ok(());
         }
-        let is_overdue = self.deadline.is_some_and(|deadline| self.engine.now() >= deadline);
+
+        let is_overdue = self
+            .deadline
+            .is_some_and(|deadline| self.engine.now() >= deadline);
+
         if !(is_overdue || self.owned.is_cancelled()) || !self.state.can_turn(self.plan(), self.called) {
             return Ok(());
         }
+
         let is_overdue = is_overdue && !self.owned.is_cancelled();
-        self.log(&Event::Turned { is_overdue, called: self.called }, busy).await
+        self.log(
+            &Event::Turned {
+                is_overdue,
+                called: self.called,
+            },
+            busy,
+        )
+        .await
     }
 
     /// Calls the steps in `todo`: a single one on the value itself, parallel ones on copies.
@@ -273,27 +349,59 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
                 step if step & self.plan().forward != 0 => Kind::Forward,
                 _ => Kind::Step,
             };
+
             self.called |= one(step);
-            let (engine, owned, deadline) = (self.engine, self.owned, self.deadline);
+            let engine = self.engine;
+            let owned = self.owned;
+            let deadline = self.deadline;
             let was_called = self.inherited & one(step) != 0;
-            let work = StepCall { engine, owned, step: defined, kind, deadline };
+
+            let work = StepCall {
+                engine,
+                owned,
+                step: defined,
+                kind,
+                deadline,
+            };
+
             if is_alone && defined.keep.is_none() {
                 self.call.begin(step, kind == Kind::Undo, was_called);
                 let work = work.run(&mut self.call, &mut self.value, &self.before);
                 let verdict = run_with_lease(owned.renew(engine), work).await?;
                 let attempt = self.call.attempt();
-                return self.settle(FinishedStep { step, kind, attempt, verdict, copy: None }, 0).await;
+
+                return self
+                    .settle(
+                        FinishedStep {
+                            step,
+                            kind,
+                            attempt,
+                            verdict,
+                            copy: None,
+                        },
+                        0,
+                    )
+                    .await;
             }
+
             let mut call = Call::new(&owned.saga, &self.call.place);
             call.begin(step, kind == Kind::Undo, was_called);
             let mut copy = read(&self.before, engine.log.capability().backend)?;
             let before = self.before.clone();
             busy.steps |= one(step);
+
             busy.work.push(Box::pin(async move {
                 let verdict = work.run(&mut call, &mut copy, &before).await;
-                FinishedStep { step, kind, attempt: call.attempt(), verdict, copy: Some(copy) }
+                FinishedStep {
+                    step,
+                    kind,
+                    attempt: call.attempt(),
+                    verdict,
+                    copy: Some(copy),
+                }
             }));
         }
+
         Ok(())
     }
 
@@ -308,21 +416,34 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
     /// Appends the result of a step, with the value if it has changed.
     async fn settle(&mut self, finished: FinishedStep<T>, busy: StepSet) -> Result<()> {
-        let FinishedStep { step, kind, attempt, mut verdict, copy } = finished;
+        let FinishedStep {
+            step,
+            kind,
+            attempt,
+            mut verdict,
+            copy,
+        } = finished;
+
         if matches!(verdict, StepOutcome::Done) {
             match (copy, &self.definition(step).keep) {
                 (Some(mut copy), Some(keep)) => keep.merge(&mut self.value, &mut copy),
                 (Some(copy), None) => self.value = copy,
                 (None, _) => {}
             }
+
             if let Err(why) = write(&self.value, &mut self.after) {
                 self.value = read(&self.before, self.engine.log.capability().backend)?;
-                verdict =
-                    if kind == Kind::Step { StepOutcome::Unknown(why) } else { StepOutcome::Stuck(why) };
+                verdict = if kind == Kind::Step {
+                    StepOutcome::Unknown(why)
+                } else {
+                    StepOutcome::Stuck(why)
+                };
             }
         }
+
         let after = mem::take(&mut self.after);
         let value = (after != self.before).then_some(&*after);
+
         let event = match &verdict {
             StepOutcome::Done if kind == Kind::Undo => Event::Undone { step, value },
             StepOutcome::Done => Event::Done { step, value },
@@ -330,16 +451,21 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             StepOutcome::Unknown(why) => Event::Unknown { step, why },
             StepOutcome::Stuck(why) => Event::Stuck { step, why },
         };
+
         self.log(&event, busy).await?;
+
         if let StepOutcome::Done = verdict {
             self.after = mem::replace(&mut self.before, after);
         } else {
             self.after = after;
         }
+
         if let StepOutcome::Unknown(why) | StepOutcome::Stuck(why) = &verdict {
-            let (name, parks) = (self.plan().name(step), matches!(verdict, StepOutcome::Stuck(_)));
+            let name = self.plan().name(step);
+            let parks = matches!(verdict, StepOutcome::Stuck(_));
             telemetry::given_up(&self.owned.saga, name, kind == Kind::Undo, attempt, parks, why);
         }
+
         if let StepOutcome::Stuck(why) = verdict {
             self.stuck.get_or_insert((step, why));
         }
@@ -350,19 +476,30 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
     async fn log(&mut self, event: &Event<'_>, busy: StepSet) -> Result<()> {
         let plan = &self.call.place.plan;
         let mut state = self.state;
-        if event.change().is_none_or(|change| state.apply(plan, change).is_err()) {
+        if event
+            .change()
+            .is_none_or(|change| state.apply(plan, change).is_err())
+        {
             let backend = self.engine.log.capability().backend;
             let why = format!("{event:?} does not fit saga {}", self.owned.saga);
             return Err(Error::new(ErrorKind::Corrupt, backend, "append", why));
         }
+
         let phase = state.next(plan, busy).phase();
         let at = self.engine.now();
         event.write(at, &mut self.record);
-        let phase = self.owned.append(self.engine, Some(&self.record), phase, at).await?;
+
+        let phase = self
+            .owned
+            .append(self.engine, Some(&self.record), phase, at)
+            .await?;
+
         if let Some(cause) = Cause::of(event, plan) {
             self.cause.get_or_insert(cause);
         }
-        (self.state, self.phase) = (state, phase);
+
+        self.state = state;
+        self.phase = phase;
         Ok(())
     }
 }
@@ -377,9 +514,11 @@ impl<T> ParallelSteps<'_, T> {
                     return Poll::Ready(finished);
                 }
             }
+
             Poll::Pending
         })
         .await;
+
         self.steps &= !one(finished.step);
         finished
     }
@@ -387,7 +526,8 @@ impl<T> ParallelSteps<'_, T> {
 
 /// Runs `work`, and polls `lease`, which renews the lease, only while the work is pending.
 async fn run_with_lease<R>(lease: impl Future<Output = Error>, work: impl Future<Output = R>) -> Result<R> {
-    let (mut lease, mut work) = (pin!(lease), pin!(work));
+    let mut lease = pin!(lease);
+    let mut work = pin!(work);
     poll_fn(|cx| match work.as_mut().poll(cx) {
         Poll::Ready(result) => Poll::Ready(Ok(result)),
         Poll::Pending => lease.as_mut().poll(cx).map(Err),
@@ -399,10 +539,14 @@ async fn run_with_lease<R>(lease: impl Future<Output = Error>, work: impl Future
 fn find_overlap<'e, T, S, L>(engine: &'e Inner<T, S, L>, value: &mut T) -> Option<(&'e str, &'e str)> {
     let steps = &engine.saga.steps.all;
     let mut place = |step: usize| steps[step].keep.as_ref().map(|keep| keep.place(value));
-    let (a, b) = engine.parallel.iter().find(|(a, b)| match (place(*a), place(*b)) {
-        (Some(a), Some(b)) => a.start < b.end && b.start < a.end,
-        _ => false,
-    })?;
+    let (a, b) = engine
+        .parallel
+        .iter()
+        .find(|(a, b)| match (place(*a), place(*b)) {
+            (Some(a), Some(b)) => a.start < b.end && b.start < a.end,
+            _ => false,
+        })?;
+
     Some((&steps[*a].name, &steps[*b].name))
 }
 
@@ -410,9 +554,14 @@ fn write<T: Value>(value: &T, out: &mut Vec<u8>) -> Result<(), String> {
     out.clear();
     serde_json::to_writer(&mut *out, value)
         .map_err(|error| format!("the value cannot be stored: {error}"))?;
+
     if out.len() > LARGEST {
-        return Err(format!("the value has {} bytes as JSON: the maximum is {LARGEST}", out.len()));
+        return Err(format!(
+            "the value has {} bytes as JSON: the maximum is {LARGEST}",
+            out.len()
+        ));
     }
+
     Ok(())
 }
 

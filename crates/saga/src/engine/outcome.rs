@@ -41,8 +41,9 @@ struct Waiter<'a> {
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
-    /// The same as [`execute`](Self::execute), but if a saga of this id is in progress, waits for its end, in whichever process it runs,
-    /// instead of returning `Conflict`. So a client may repeat a request at any time, and gets the outcome of the first one.
+    /// The same as [`execute`](Self::execute), but if a saga of this id is in progress, waits for its end, in
+    /// whichever process it runs, instead of returning `Conflict`. So a client may repeat a request at any
+    /// time, and gets the outcome of the first one.
     ///
     /// Put a time-out around the call. A saga whose process has ended continues when another one
     /// [recovers](Self::watch) it.
@@ -70,27 +71,34 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Waits until a saga has ended or is parked, in whichever process it runs. Returns the same outcome as
     /// [`execute`](Self::execute), or `None` if there is no saga of this id. Never begins a saga.
     ///
-    /// Use it for a client that asks for the result of an earlier request. [`execute_or_join`](Self::execute_or_join) is for one that
-    /// repeats the request.
+    /// Use it for a client that asks for the result of an earlier request.
+    /// [`execute_or_join`](Self::execute_or_join) is for one that repeats the request.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Timeout` if the saga is still in progress after `within`; the errors of the log; `Unsupported` if a newer release wrote
-    /// the saga.
+    /// `Timeout` if the saga is still in progress after `within`; the errors of the log; `Unsupported` if a
+    /// newer release wrote the saga.
     pub fn outcome(
         &self,
         id: impl Into<SagaId> + Send,
         within: Duration,
     ) -> impl Future<Output = Result<Option<Ended<T>>>> + Send {
         async move {
-            let (engine, saga) = (&*self.0, id.into());
+            let engine = &*self.0;
+            let saga = id.into();
             if let Ok(outcome) = timeout(within, wait(engine, &saga)).await {
                 return outcome;
             }
+
             let text = format!("saga {saga} is still running after {within:?}");
-            let error = Error::new(ErrorKind::Timeout, engine.log.capability().backend, "outcome", text);
+            let error = Error::new(
+                ErrorKind::Timeout,
+                engine.log.capability().backend,
+                "outcome",
+                text,
+            );
             Err(error.with_retry(Retry::Safe))
         }
     }
@@ -103,7 +111,11 @@ async fn wait<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>, saga: &SagaId) -
         let mut end = pin!(joining.end.notified());
         // Registered before the read, so that an end in between is not missed.
         end.as_mut().enable();
-        let Some(stored) = with_retries(|| engine.log.load(saga)).await? else { return Ok(None) };
+
+        let Some(stored) = with_retries(|| engine.log.load(saga)).await? else {
+            return Ok(None);
+        };
+
         if let Some(ended) = known(&stored, engine.log.capability().backend)? {
             return Ok(Some(ended));
         }
@@ -116,7 +128,15 @@ pub(super) fn known<T: Value>(stored: &Stored, backend: &'static str) -> Result<
     if stored.head.phase == Phase::Running {
         return Ok(None);
     }
-    let Replay { plan, value, cause, stuck, .. } = Replay::of(stored, backend, |_, _, _| {})?;
+
+    let Replay {
+        plan,
+        value,
+        cause,
+        stuck,
+        ..
+    } = Replay::of(stored, backend, |_, _, _| {})?;
+
     let name = |step| plan.name(step).to_owned();
     Ok(Some(ended(read(&value, backend)?, cause, stuck.first(), name)))
 }
@@ -125,7 +145,12 @@ impl Waiters {
     fn join<'a>(&'a self, saga: &'a SagaId) -> Waiter<'a> {
         self.count.fetch_add(1, Ordering::SeqCst);
         let end = Arc::clone(self.ends.lock().entry(saga.clone()).or_default());
-        Waiter { joined: self, saga, end }
+
+        Waiter {
+            joined: self,
+            saga,
+            end,
+        }
     }
 
     /// Notifies the callers that wait for this saga.
@@ -145,6 +170,7 @@ impl Drop for Waiter<'_> {
         if Arc::strong_count(&self.end) == 2 {
             ends.remove(self.saga);
         }
+
         drop(ends);
         self.joined.count.fetch_sub(1, Ordering::SeqCst);
     }

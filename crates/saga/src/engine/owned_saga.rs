@@ -65,8 +65,8 @@ impl OwnedSaga {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 
-    /// Appends a record with the time `at`, and renews the lease if less than half of it is left. Retries for about 10 s while
-    /// the log fails. Returns the phase of the saga after the append.
+    /// Appends a record with the time `at`, and renews the lease if less than half of it is left. Retries for
+    /// about 10 s while the log fails. Returns the phase of the saga after the append.
     pub(super) async fn append<T, S, L: SagaLog>(
         &self,
         engine: &Inner<T, S, L>,
@@ -80,16 +80,29 @@ impl OwnedSaga {
             attempt += 1;
             let is_old = self.until.load(Ordering::Relaxed) < at + engine.lease / 2;
             let until = (is_old || record.is_none()).then_some(at + engine.lease);
-            let append = Append { epoch: self.epoch, place: length, record, phase, until, at };
+
+            let append = Append {
+                epoch: self.epoch,
+                place: length,
+                record,
+                phase,
+                until,
+                at,
+            };
+
             match engine.log.append(&self.saga, append).await {
                 Ok(is_cancelled) => {
-                    self.length.store(length + u64::from(record.is_some()), Ordering::Relaxed);
+                    self.length
+                        .store(length + u64::from(record.is_some()), Ordering::Relaxed);
+
                     if let Some(until) = until {
                         self.until.store(until, Ordering::Relaxed);
                     }
+
                     if is_cancelled {
                         self.is_cancelled.store(true, Ordering::Relaxed);
                     }
+
                     let is_held = is_cancelled && record.is_some() && phase == Phase::Ended;
                     return Ok(if is_held { Phase::Running } else { phase });
                 }
@@ -101,6 +114,7 @@ impl OwnedSaga {
                     sleep(pause(attempt)).await;
                 }
             }
+
             at = engine.now();
         }
     }
@@ -126,12 +140,14 @@ impl OwnedSaga {
         if !self.is_recovered {
             return attempt.await;
         }
+
         // The semaphore is never closed.
         let permit = engine.attempt_permits.acquire().await.ok();
         let mut attempt = pin!(attempt);
         if let Ok(result) = timeout(PROMPT, &mut attempt).await {
             return result;
         }
+
         drop(permit);
         self.make_room(engine);
         attempt.await
@@ -148,7 +164,10 @@ impl OwnedSaga {
     pub(super) fn pausing<T, S, L>(&self, engine: &Inner<T, S, L>) -> &Arc<Notify> {
         self.pausing.get_or_init(|| {
             let pausing = Arc::default();
-            engine.pausing.lock().insert(self.saga.clone(), Arc::clone(&pausing));
+            engine
+                .pausing
+                .lock()
+                .insert(self.saga.clone(), Arc::clone(&pausing));
             pausing
         })
     }
@@ -158,7 +177,10 @@ impl OwnedSaga {
         if let Some(own) = self.pausing.get() {
             let mut pausing = engine.pausing.lock();
             // A later owner in the same process has an entry of its own.
-            if pausing.get(&self.saga).is_some_and(|pausing| Arc::ptr_eq(pausing, own)) {
+            if pausing
+                .get(&self.saga)
+                .is_some_and(|pausing| Arc::ptr_eq(pausing, own))
+            {
                 pausing.remove(&self.saga);
             }
         }

@@ -20,8 +20,8 @@ use crate::{BoxFuture, Ended, Head, Lease, SagaId, SagaLog, Which, telemetry};
 
 /// The number of sagas per listing. It is high because a listing may have to read all sagas.
 pub(super) const PAGE: usize = 10_000;
-/// The number of sagas that are recovered at a time, not counting those that wait for a step. Their writes share a
-/// synchronisation of the disk, which takes hardly longer than for a single one.
+/// The number of sagas that are recovered at a time, not counting those that wait for a step. Their writes
+/// share a synchronisation of the disk, which takes hardly longer than for a single one.
 const MAX_RECOVERIES: usize = 4_096;
 /// The number of sagas that are forgotten at a time: other writes wait meanwhile.
 const FORGOTTEN: usize = 1_000;
@@ -40,12 +40,14 @@ pub struct Recovered {
     pub taken: u64,
     /// Left alone, because this release cannot read them or lacks one of their steps. They stay due.
     pub foreign: u64,
-    /// Not finished, because the log failed. They stay due; this engine claims those that it had claimed again once their lease has ended.
+    /// Not finished, because the log failed. They stay due; this engine claims those that it had claimed
+    /// again once their lease has ended.
     pub failed: u64,
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
-    /// Claims the sagas whose lease has ended, and runs each to its end. The sagas do not wait for each other.
+    /// Claims the sagas whose lease has ended, and runs each to its end. The sagas do not wait for each
+    /// other.
     ///
     /// If the returned future is dropped, the claimed sagas continue in the background.
     ///
@@ -56,8 +58,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         async move { self.sweep(false, true).await }
     }
 
-    /// Claims the unfinished sagas of all other engines, even if their lease has not ended, and runs each to its end. Call it
-    /// when a process starts that is the only one to use the log.
+    /// Claims the unfinished sagas of all other engines, even if their lease has not ended, and runs each to
+    /// its end. Call it when a process starts that is the only one to use the log.
     ///
     /// If another process uses the log after all, the records stay consistent, but steps may be called twice.
     ///
@@ -68,29 +70,34 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         async move { self.sweep(true, true).await }
     }
 
-    /// Recovers sagas and forgets old ones at every interval, until the engine is closed. Spawn it once in each process.
+    /// Recovers sagas and forgets old ones at every interval, until the engine is closed. Spawn it once in
+    /// each process.
     ///
     /// Cancel safe.
     pub fn watch(&self, every: Duration) -> impl Future<Output = ()> + Send {
         async move {
             let mut search = SkewedLeases::default();
             loop {
-                // A saga that fails now is due again at the next interval. The loop does not wait for the sagas, which may take
-                // long.
+                // A saga that fails now is due again at the next interval. The loop does not wait for the
+                // sagas, which may take long.
                 if let Err(error) = self.sweep(false, false).await {
                     telemetry::not_searched(&self.0.name, &error);
                 }
+
                 let room = Arc::new(Semaphore::new(MAX_RECOVERIES));
                 let mut tasks = Tasks(JoinSet::new());
                 let early = search.due(&self.0).await;
+
                 let early = early.inspect_err(|error| telemetry::not_searched(&self.0.name, error));
                 for head in early.unwrap_or_default() {
                     let place = Arc::clone(&room).acquire_owned().await.ok();
                     tasks.spawn(one(Arc::clone(&self.0), head, place));
                 }
+
                 drop(tasks);
                 let before = self.0.now().saturating_sub(micros(self.0.keep));
                 while let Ok(FORGOTTEN..) = self.0.log.forget(before, FORGOTTEN).await {}
+
                 if self.0.count.closed_within(every).await {
                     return;
                 }
@@ -103,24 +110,29 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         let room = Arc::new(Semaphore::new(MAX_RECOVERIES));
         let mut tasks = Tasks(JoinSet::new());
         let mut total = Recovered::default();
+
         let mut after: Option<SagaId> = None;
         loop {
             let due = Which::Due(if is_everything { FAR } else { engine.now() });
             let heads = with_retries(|| engine.log.list(due, after.as_ref(), PAGE)).await?;
             let Some(last) = heads.last() else { break };
             after = Some(last.saga.clone());
+
             for head in heads {
                 if is_everything && head.lease.owner == engine.owner {
                     continue;
                 }
+
                 // The semaphore is never closed.
                 let place = Arc::clone(&room).acquire_owned().await.ok();
                 tasks.spawn(one(Arc::clone(engine), head, place));
+
                 while let Some(done) = tasks.0.try_join_next() {
                     total += done.unwrap_or_default();
                 }
             }
         }
+
         while waits && let Some(done) = tasks.0.join_next().await {
             total += done.unwrap_or_default();
         }
@@ -154,6 +166,7 @@ async fn one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     let mut result = Recovered::default();
     let ended = resume(&engine, head, room).await;
     telemetry::recovered(engine.log.capability().backend, &engine.name, &ended);
+
     let count = match ended {
         Ok(Some(Ended::Completed(()))) => &mut result.completed,
         Ok(Some(Ended::Undone { .. })) => &mut result.undone,
@@ -165,6 +178,7 @@ async fn one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
             _ => &mut result.failed,
         },
     };
+
     *count = 1;
     result
 }
@@ -176,19 +190,35 @@ async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 ) -> Result<Option<Ended<()>>> {
     let backend = engine.log.capability().backend;
     let Some(_entered) = engine.count.enter() else {
-        return Err(Error::new(ErrorKind::Closed, backend, "recover", "the engine was closed"));
+        return Err(Error::new(
+            ErrorKind::Closed,
+            backend,
+            "recover",
+            "the engine was closed",
+        ));
     };
-    let lease = Lease { owner: Arc::clone(&engine.owner), until: engine.now() + engine.lease };
+
+    let lease = Lease {
+        owner: Arc::clone(&engine.owner),
+        until: engine.now() + engine.lease,
+    };
     let claimed = claim(engine, &head, &lease).await;
+
     let claimed = claimed.inspect_err(|error| telemetry::not_recovered(&head.saga, error));
-    let Some((head, left)) = claimed? else { return Ok(None) };
+    let Some((head, left)) = claimed? else {
+        return Ok(None);
+    };
+
     let owned =
         OwnedSaga::new(head.saga, head.epoch, head.length, lease.until).recovered(head.is_cancelled, room);
-    Ok(Some(match SagaRun::resume(engine, &owned, left).finish().await? {
-        Ended::Completed(_) => Ended::Completed(()),
-        Ended::Undone { cause, .. } => Ended::Undone { value: (), cause },
-        Ended::Parked { step, why, .. } => Ended::Parked { value: (), step, why },
-    }))
+
+    Ok(Some(
+        match SagaRun::resume(engine, &owned, left).finish().await? {
+            Ended::Completed(_) => Ended::Completed(()),
+            Ended::Undone { cause, .. } => Ended::Undone { value: (), cause },
+            Ended::Parked { step, why, .. } => Ended::Parked { value: (), step, why },
+        },
+    ))
 }
 
 /// Claims a saga and reads its state. `None` if another engine has it.
@@ -198,9 +228,15 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     lease: &Lease,
 ) -> Result<Option<(Head, UnfinishedSaga<T, S>)>> {
     // A saga that this release cannot finish is not claimed, so that another release can claim it.
-    let Some(seen) = with_retries(|| engine.log.load(&head.saga)).await? else { return Ok(None) };
+    let Some(seen) = with_retries(|| engine.log.load(&head.saga)).await? else {
+        return Ok(None);
+    };
+
     let mut left = UnfinishedSaga::read(engine, &seen)?;
-    let Some(stored) = engine.log.claim(head, lease).await? else { return Ok(None) };
+    let Some(stored) = engine.log.claim(head, lease).await? else {
+        return Ok(None);
+    };
+
     if stored.head.length != seen.head.length {
         left = UnfinishedSaga::read(engine, &stored)?;
     }

@@ -1,4 +1,5 @@
-//! Calls one step or compensation until it is done or given up. Handles retries, pauses, time-outs and panics.
+//! Calls one step or compensation until it is done or given up. Handles retries, pauses, time-outs and
+//! panics.
 
 use std::{
     any::Any,
@@ -47,6 +48,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             (None, Kind::Undo) => return StepOutcome::Done,
             _ => (&self.step.action, &self.step.backoff),
         };
+
         loop {
             // The time-out starts when the attempt gets its turn.
             let attempt = async { attempt(&**action, value, call, self.time()).await };
@@ -63,15 +65,18 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 },
                 Err(Fail::Unknown(why)) => why,
             };
+
             telemetry::failed(call, &why);
             if let Ok(before) = serde_json::from_slice(before) {
                 *value = before;
             }
+
             match backoff.pause(call.attempt) {
                 Some(pause) if self.pause(pause).await => {}
                 _ if self.kind == Kind::Step => return StepOutcome::Unknown(why),
                 _ => return StepOutcome::Stuck(why),
             }
+
             call.attempt = call.attempt.saturating_add(1);
         }
     }
@@ -92,13 +97,22 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             sleep(pause).await;
             return true;
         }
-        if self.deadline.is_some_and(|deadline| self.engine.now() + micros(pause) >= deadline) {
+
+        if self
+            .deadline
+            .is_some_and(|deadline| self.engine.now() + micros(pause) >= deadline)
+        {
             return false;
         }
+
         let mut cancelled = pin!(self.owned.pausing(self.engine).notified());
         cancelled.as_mut().enable();
+
         // The answer tells of an earlier cancel. If the append fails, the next one reports the error.
-        let _ = self.owned.append(self.engine, None, Phase::Running, self.engine.now()).await;
+        let _ = self
+            .owned
+            .append(self.engine, None, Phase::Running, self.engine.now())
+            .await;
         !self.owned.is_cancelled() && timeout(pause, cancelled).await.is_err()
     }
 }
@@ -114,10 +128,12 @@ async fn attempt<T, S>(
         let value = value;
         action.run(value, call)
     }));
+
     let mut work = match begun {
         Ok(work) => work,
         Err(panic) => return Err(panicked(&*panic)),
     };
+
     let mut over = None;
     poll_fn(move |cx| {
         match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
@@ -125,10 +141,13 @@ async fn attempt<T, S>(
             Ok(ready) => return ready,
             Err(panic) => return Poll::Ready(Err(panicked(&*panic))),
         }
+
         // Most steps in memory are ready at once, and need no timer.
         let Some(time) = time else { return Poll::Pending };
         let over = over.get_or_insert_with(|| Box::pin(sleep(time)));
-        over.as_mut().poll(cx).map(|()| Err(Fail::Unknown(format!("no answer within {time:?}"))))
+        over.as_mut()
+            .poll(cx)
+            .map(|()| Err(Fail::Unknown(format!("no answer within {time:?}"))))
     })
     .await
 }

@@ -63,8 +63,14 @@ impl<'a> Command<'a> {
         let out = &mut record;
         out.extend_from_slice(&ticket.writer.to_le_bytes());
         put(out, ticket.number);
+
         match self {
-            Self::Begin { saga, lease, at, record } => {
+            Self::Begin {
+                saga,
+                lease,
+                at,
+                record,
+            } => {
                 out.push(0);
                 put_bytes(out, saga.as_str().as_bytes());
                 put_lease(out, lease);
@@ -78,6 +84,7 @@ impl<'a> Command<'a> {
                 put(out, append.place);
                 out.push(append.phase.number());
                 put(out, append.at);
+
                 match append.until {
                     None => out.push(0),
                     Some(until) => {
@@ -85,9 +92,15 @@ impl<'a> Command<'a> {
                         put(out, until);
                     }
                 }
+
                 out.extend_from_slice(append.record.unwrap_or_default());
             }
-            Self::Claim { saga, epoch, until, lease } => {
+            Self::Claim {
+                saga,
+                epoch,
+                until,
+                lease,
+            } => {
                 out.push(3);
                 put_bytes(out, saga.as_str().as_bytes());
                 put(out, *epoch);
@@ -101,7 +114,9 @@ impl<'a> Command<'a> {
             Self::Forget { before, sagas } => {
                 out.push(5);
                 put(out, *before);
-                sagas.iter().for_each(|saga| put_bytes(out, saga.as_str().as_bytes()));
+                sagas
+                    .iter()
+                    .for_each(|saga| put_bytes(out, saga.as_str().as_bytes()));
             }
             Self::Mark => out.push(6),
             Self::Part { mark, sagas } => {
@@ -115,6 +130,7 @@ impl<'a> Command<'a> {
                 put(out, *sagas);
             }
         }
+
         record
     }
 
@@ -130,41 +146,86 @@ impl<'a> Command<'a> {
     fn parse(record: &'a [u8]) -> Option<(Ticket, Self)> {
         let (writer, rest) = record.split_first_chunk()?;
         let mut rest = Reader(rest);
-        let ticket = Ticket { writer: u64::from_le_bytes(*writer), number: rest.number()? };
+        let ticket = Ticket {
+            writer: u64::from_le_bytes(*writer),
+            number: rest.number()?,
+        };
+
         let kind = rest.byte()?;
         let command = match kind {
             0 => {
-                let (saga, lease, at) = (read_id(&mut rest)?, read_lease(&mut rest)?, rest.number()?);
-                Self::Begin { saga, lease, at, record: take(&mut rest) }
+                let saga = read_id(&mut rest)?;
+                let lease = read_lease(&mut rest)?;
+                let at = rest.number()?;
+
+                Self::Begin {
+                    saga,
+                    lease,
+                    at,
+                    record: take(&mut rest),
+                }
             }
             1 | 2 => {
-                let (saga, epoch, place) = (read_id(&mut rest)?, rest.number()?, rest.number()?);
-                let (phase, at) = (read_phase(&mut rest)?, rest.number()?);
+                let saga = read_id(&mut rest)?;
+                let epoch = rest.number()?;
+                let place = rest.number()?;
+                let phase = read_phase(&mut rest)?;
+                let at = rest.number()?;
+
                 let until = match rest.byte()? {
                     0 => None,
                     1 => Some(rest.number()?),
                     _ => return None,
                 };
+
                 let record = (kind == 1).then(|| take(&mut rest));
-                Self::Append { saga, append: Append { epoch, place, record, phase, until, at } }
+                Self::Append {
+                    saga,
+                    append: Append {
+                        epoch,
+                        place,
+                        record,
+                        phase,
+                        until,
+                        at,
+                    },
+                }
             }
             3 => {
-                let (saga, epoch, until) = (read_id(&mut rest)?, rest.number()?, rest.number()?);
-                Self::Claim { saga, epoch, until, lease: read_lease(&mut rest)? }
+                let saga = read_id(&mut rest)?;
+                let epoch = rest.number()?;
+                let until = rest.number()?;
+
+                Self::Claim {
+                    saga,
+                    epoch,
+                    until,
+                    lease: read_lease(&mut rest)?,
+                }
             }
-            4 => Self::Cancel { saga: read_id(&mut rest)? },
+            4 => Self::Cancel {
+                saga: read_id(&mut rest)?,
+            },
             5 => {
-                let (before, mut sagas) = (rest.number()?, Vec::new());
+                let before = rest.number()?;
+                let mut sagas = Vec::new();
                 while !rest.0.is_empty() {
                     sagas.push(read_id(&mut rest)?);
                 }
                 Self::Forget { before, sagas }
             }
             6 => Self::Mark,
-            7 => Self::Part { mark: rest.number()?, sagas: take(&mut rest) },
-            8 => Self::Whole { mark: rest.number()?, sagas: rest.number()? },
+            7 => Self::Part {
+                mark: rest.number()?,
+                sagas: take(&mut rest),
+            },
+            8 => Self::Whole {
+                mark: rest.number()?,
+                sagas: rest.number()?,
+            },
             _ => return None,
         };
+
         rest.0.is_empty().then_some((ticket, command))
     }
 }
@@ -180,7 +241,10 @@ pub(super) fn put_lease(out: &mut Vec<u8>, lease: &Lease) {
 }
 
 pub(super) fn read_lease(rest: &mut Reader<'_>) -> Option<Lease> {
-    Some(Lease { owner: rest.text()?.into(), until: rest.number()? })
+    Some(Lease {
+        owner: rest.text()?.into(),
+        until: rest.number()?,
+    })
 }
 
 pub(super) fn read_id(rest: &mut Reader<'_>) -> Option<SagaId> {
@@ -195,23 +259,72 @@ pub(super) fn read_phase(rest: &mut Reader<'_>) -> Option<Phase> {
 mod tests {
     use super::*;
 
-    const TICKET: Ticket = Ticket { writer: u64::MAX - 1, number: 300 };
+    const TICKET: Ticket = Ticket {
+        writer: u64::MAX - 1,
+        number: 300,
+    };
 
     fn commands() -> Vec<Command<'static>> {
-        let (saga, lease) = (SagaId::from("order 7"), Lease { owner: "me".into(), until: 1 << 53 });
-        let append =
-            Append { epoch: 2, place: 200, record: Some(b"r"), phase: Phase::Ended, until: Some(0), at: 5 };
-        let renewal = Append { record: None, phase: Phase::Parked, until: None, ..append };
+        let saga = SagaId::from("order 7");
+        let lease = Lease {
+            owner: "me".into(),
+            until: 1 << 53,
+        };
+
+        let append = Append {
+            epoch: 2,
+            place: 200,
+            record: Some(b"r"),
+            phase: Phase::Ended,
+            until: Some(0),
+            at: 5,
+        };
+
+        let renewal = Append {
+            record: None,
+            phase: Phase::Parked,
+            until: None,
+            ..append
+        };
+
         vec![
-            Command::Begin { saga: saga.clone(), lease: lease.clone(), at: 1, record: b"" },
-            Command::Append { saga: saga.clone(), append },
-            Command::Append { saga: saga.clone(), append: Append { record: Some(b""), ..renewal } },
-            Command::Append { saga: saga.clone(), append: renewal },
-            Command::Claim { saga: saga.clone(), epoch: 3, until: 4, lease },
+            Command::Begin {
+                saga: saga.clone(),
+                lease: lease.clone(),
+                at: 1,
+                record: b"",
+            },
+            Command::Append {
+                saga: saga.clone(),
+                append,
+            },
+            Command::Append {
+                saga: saga.clone(),
+                append: Append {
+                    record: Some(b""),
+                    ..renewal
+                },
+            },
+            Command::Append {
+                saga: saga.clone(),
+                append: renewal,
+            },
+            Command::Claim {
+                saga: saga.clone(),
+                epoch: 3,
+                until: 4,
+                lease,
+            },
             Command::Cancel { saga: saga.clone() },
-            Command::Forget { before: 9, sagas: vec![saga, "b".into()] },
+            Command::Forget {
+                before: 9,
+                sagas: vec![saga, "b".into()],
+            },
             Command::Mark,
-            Command::Part { mark: 9, sagas: b"all" },
+            Command::Part {
+                mark: 9,
+                sagas: b"all",
+            },
             Command::Whole { mark: 9, sagas: 2 },
         ]
     }
@@ -221,6 +334,7 @@ mod tests {
         for command in commands() {
             let mut record = command.write(TICKET);
             assert_eq!(Command::read(&record), Ok((TICKET, command.clone())));
+
             // A truncated record is damaged, or happens to be another valid one.
             (0..record.len()).for_each(|end| drop(Command::read(&record[..end])));
             record[0] = 2;
@@ -228,13 +342,18 @@ mod tests {
             record[0] = 0;
             assert_eq!(Command::read(&record), Err(Unreadable::Damaged));
         }
+
         assert_eq!(Command::read(b""), Err(Unreadable::Damaged));
     }
 
     /// Existing logs must open in every later release.
     #[test]
     fn the_format_is_the_one_of_the_first_release() {
-        let records: Vec<_> = commands().iter().map(|command| command.write(TICKET)[11..].to_vec()).collect();
+        let records: Vec<_> = commands()
+            .iter()
+            .map(|command| command.write(TICKET)[11..].to_vec())
+            .collect();
+
         let expected: [&[u8]; 10] = [
             b"\x00\x07order 7\x02me\x80\x80\x80\x80\x80\x80\x80\x10\x01",
             b"\x01\x07order 7\x02\xc8\x01\x02\x05\x01\x00r",
@@ -247,7 +366,11 @@ mod tests {
             b"\x07\x09all",
             b"\x08\x09\x02",
         ];
+
         assert_eq!(records, expected);
-        assert_eq!(Command::Mark.write(TICKET)[..11], *b"\x01\xfe\xff\xff\xff\xff\xff\xff\xff\xac\x02");
+        assert_eq!(
+            Command::Mark.write(TICKET)[..11],
+            *b"\x01\xfe\xff\xff\xff\xff\xff\xff\xff\xac\x02"
+        );
     }
 }

@@ -16,11 +16,27 @@ impl TopicLog {
         let Answer::Marked(mark, kept) = self.send(op, Command::Mark).await? else {
             return Err(Error::unlike(BACKEND, op));
         };
+
         for sagas in CopyParts::of(&kept, PART) {
             // Each part is stored before the copy is declared complete.
             self.send(op, Command::Part { mark, sagas: &sagas }).await?;
         }
-        self.send(op, Command::Whole { mark, sagas: kept.len() as u64 }).await?;
-        Topic { kafka: &self.kafka, op: "forget", name: &self.topic }.cut_off(mark).await
+
+        self.send(
+            op,
+            Command::Whole {
+                mark,
+                sagas: kept.len() as u64,
+            },
+        )
+        .await?;
+
+        Topic {
+            kafka: &self.kafka,
+            op: "forget",
+            name: &self.topic,
+        }
+        .cut_off(mark)
+        .await
     }
 }

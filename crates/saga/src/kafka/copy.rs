@@ -1,7 +1,8 @@
 //! Copies of sagas as of a mark, in parts that fit into records.
 //!
-//! A part contains one saga after the other: the id, the phase, the epoch, the lease, whether a cancel was requested, the time
-//! of the last change, and the number of its records in earlier parts. Its records follow, each after a 1, and a 0 ends them.
+//! A part contains one saga after the other: the id, the phase, the epoch, the lease, whether a cancel was
+//! requested, the time of the last change, and the number of its records in earlier parts. Its records
+//! follow, each after a 1, and a 0 ends them.
 
 use std::{collections::BTreeMap, slice, sync::Arc};
 
@@ -25,7 +26,11 @@ pub(super) struct CopyParts<'a> {
 
 impl<'a> CopyParts<'a> {
     pub(super) fn of(sagas: &'a [Arc<StoredSaga>], most: usize) -> Self {
-        Self { most, sagas: sagas.iter(), next: None }
+        Self {
+            most,
+            sagas: sagas.iter(),
+            next: None,
+        }
     }
 }
 
@@ -33,7 +38,9 @@ impl Iterator for CopyParts<'_> {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        let (mut part, most) = (Vec::new(), self.most);
+        let mut part = Vec::new();
+        let most = self.most;
+
         while let Some((kept, from)) = self.next.take().or_else(|| Some((&**self.sagas.next()?, 0))) {
             let mut records = kept.records().skip(from).peekable();
             let fits = |part: &Vec<u8>, record: &&[u8]| part.len() + record.len() < most;
@@ -41,6 +48,7 @@ impl Iterator for CopyParts<'_> {
                 self.next = Some((kept, from));
                 break;
             }
+
             put_head(&mut part, kept.head(), from);
             let mut written = from;
             while let Some(record) = records.next_if(|record| written == from || fits(&part, record)) {
@@ -48,12 +56,14 @@ impl Iterator for CopyParts<'_> {
                 put_bytes(&mut part, record);
                 written += 1;
             }
+
             part.push(0);
             if records.peek().is_some() {
                 self.next = Some((kept, written));
                 break;
             }
         }
+
         (!part.is_empty()).then_some(part)
     }
 }
@@ -68,8 +78,8 @@ fn put_head(out: &mut Vec<u8>, head: &Head, from: usize) {
     put(out, from as u64);
 }
 
-/// Adds the sagas of a part to those of earlier ones. Returns `None` if the part is damaged. Reading a part again changes
-/// nothing.
+/// Adds the sagas of a part to those of earlier ones. Returns `None` if the part is damaged. Reading a part
+/// again changes nothing.
 pub(super) fn read(part: &[u8], sagas: &mut BTreeMap<SagaId, StoredSaga>) -> Option<()> {
     let rest = &mut Reader(part);
     while !rest.0.is_empty() {
@@ -82,19 +92,26 @@ pub(super) fn read(part: &[u8], sagas: &mut BTreeMap<SagaId, StoredSaga>) -> Opt
             is_cancelled: rest.byte()? != 0,
             changed: rest.number()?,
         };
+
         let mut place = rest.number()?;
-        let kept = sagas.entry(head.saga.clone()).or_insert_with(|| StoredSaga::of(head));
+        let kept = sagas
+            .entry(head.saga.clone())
+            .or_insert_with(|| StoredSaga::of(head));
+
         while rest.byte()? != 0 {
-            let (record, length) = (rest.bytes()?, kept.head().length);
+            let record = rest.bytes()?;
+            let length = kept.head().length;
             if place > length {
                 return None;
             }
+
             if place == length {
                 kept.restore(record);
             }
             place += 1;
         }
     }
+
     Some(())
 }
 
@@ -105,7 +122,11 @@ mod tests {
 
     #[test]
     fn sagas_come_back_from_parts_that_fit_into_records() {
-        let lease = Lease { owner: "me".into(), until: 9 };
+        let lease = Lease {
+            owner: "me".into(),
+            until: 9,
+        };
+
         let saga = |id: &str, lengths: &[usize]| {
             let mut kept = StoredSaga::begin(&id.into(), &lease, &vec![7; lengths[0]], 1);
             for (place, length) in (1..).zip(&lengths[1..]) {
@@ -118,26 +139,49 @@ mod tests {
                     until: None,
                     at: place,
                 };
+
                 kept.append(append).unwrap();
             }
+
             Arc::new(kept)
         };
-        let (half, most) = (PART / 2, 900_000);
+
+        let half = PART / 2;
+        let most = 900_000;
+
         let sagas = [
             saga("a", &[0]),
             saga("b", &[half, half, half, 0, 0, most, 1]),
             saga("c", &[most]),
             saga("d", &[1, 2, 3]),
         ];
+
         let parts: Vec<_> = CopyParts::of(&sagas, PART).collect();
-        assert!(parts.iter().all(|part| part.len() < most + 100) && parts.len() < 8, "{}", parts.len());
+        assert!(
+            parts.iter().all(|part| part.len() < most + 100) && parts.len() < 8,
+            "{}",
+            parts.len()
+        );
+
         let mut read_back = BTreeMap::new();
         for part in parts.iter().flat_map(|part| [part, part]) {
             read(part, &mut read_back).unwrap();
         }
-        assert!(read_back.into_values().eq(sagas.iter().map(|kept| StoredSaga::clone(kept))));
+
+        assert!(
+            read_back
+                .into_values()
+                .eq(sagas.iter().map(|kept| StoredSaga::clone(kept)))
+        );
+
         assert_eq!(read(&parts[0][..parts[0].len() - 1], &mut BTreeMap::new()), None);
-        assert_eq!(read(&parts[2], &mut BTreeMap::new()), None, "the beginning is missing");
+
+        assert_eq!(
+            read(&parts[2], &mut BTreeMap::new()),
+            None,
+            "the beginning is missing"
+        );
+
         assert_eq!(CopyParts::of(&[], PART).next(), None);
     }
 }

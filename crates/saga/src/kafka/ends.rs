@@ -49,6 +49,7 @@ impl Ends {
         {
             return end.clone();
         }
+
         let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let end = offset(consumer, topic, Offset::End, false, until).await;
         *last = (number, Some(end.clone()));
@@ -62,12 +63,17 @@ pub(super) async fn find_leader(
     topic: &str,
     until: Instant,
 ) -> KafkaResult<()> {
-    let (consumer, topic) = (Arc::clone(consumer), topic.to_owned());
+    let consumer = Arc::clone(consumer);
+    let topic = topic.to_owned();
     let ask = move || consumer.fetch_metadata(Some(&topic), until.saturating_duration_since(Instant::now()));
-    spawn_blocking(ask).await.map_err(|_| KafkaError::Canceled)?.map(drop)
+    spawn_blocking(ask)
+        .await
+        .map_err(|_| KafkaError::Canceled)?
+        .map(drop)
 }
 
-/// Returns the first available offset, or the one after the last. A broker may not know a topic yet that was just created.
+/// Returns the first available offset, or the one after the last. A broker may not know a topic yet that was
+/// just created.
 pub(super) async fn offset(
     consumer: &Arc<BaseConsumer>,
     topic: &str,
@@ -78,12 +84,15 @@ pub(super) async fn offset(
     loop {
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(topic, PARTITION, which)?;
-        let (consumer, left) = (Arc::clone(consumer), until.saturating_duration_since(Instant::now()));
+        let consumer = Arc::clone(consumer);
+        let left = until.saturating_duration_since(Instant::now());
+
         let ask = move || {
             // Drains the events of the driver: nothing else polls this consumer.
             while consumer.poll(Duration::ZERO).is_some() {}
             answer(&consumer.offsets_for_times(list, left)?)
         };
+
         match spawn_blocking(ask).await.map_err(|_| KafkaError::Canceled)? {
             Err(error) if is_passing(&error, may_be_new) && Instant::now() + PAUSE < until => {
                 sleep(PAUSE).await;
@@ -95,8 +104,11 @@ pub(super) async fn offset(
 
 fn answer(list: &TopicPartitionList) -> KafkaResult<u64> {
     let elements = list.elements();
-    let element = elements.first().ok_or(KafkaError::MetadataFetch(Code::BadMessage))?;
+    let element = elements
+        .first()
+        .ok_or(KafkaError::MetadataFetch(Code::BadMessage))?;
     element.error()?;
+
     match element.offset() {
         Offset::Offset(offset) => Ok(offset as u64),
         _ => Err(KafkaError::MetadataFetch(Code::BadMessage)),

@@ -37,14 +37,29 @@ impl Follower {
                 thread.unpark();
             }
         };
-        let topic = Topic { kafka: &shared.kafka, op: "open", name: &shared.topic };
+
+        let topic = Topic {
+            kafka: &shared.kafka,
+            op: "open",
+            name: &shared.topic,
+        };
+
         let fetched = topic.read_from(Offset::Offset(begin.cast_signed()), &[], wake)?;
         let follow = move || {
             *shared.thread.lock() = Some(thread::current());
-            Self { fetched, shared, progress }.run();
+
+            Self {
+                fetched,
+                shared,
+                progress,
+            }
+            .run();
         };
+
         let spawned = thread::Builder::new().name("saga-kafka".to_owned()).spawn(follow);
-        spawned.map(drop).map_err(|error| closed(BACKEND, "open").with_source(error))
+        spawned
+            .map(drop)
+            .map_err(|error| closed(BACKEND, "open").with_source(error))
     }
 
     fn run(&self) {
@@ -54,12 +69,17 @@ impl Follower {
                 thread::park_timeout(REST);
                 continue;
             }
+
             *self.shared.trouble.lock() = None;
             let mut answers = Answers::new();
-            let followed = taken.iter().try_for_each(|record| self.take(record, &mut answers));
+            let followed = taken
+                .iter()
+                .try_for_each(|record| self.take(record, &mut answers));
+
             for (number, answer) in answers {
                 self.shared.waiting.answer(number, answer);
             }
+
             self.progress.send_replace(self.shared.state.lock().progress());
             if followed.is_none() {
                 return;
@@ -72,30 +92,42 @@ impl Follower {
         let shared = &self.shared;
         if let Some(code) = record.error() {
             if code == Code::BadMessage {
-                shared.fail(ErrorKind::Corrupt, format!("the topic {} is damaged", shared.topic));
+                shared.fail(
+                    ErrorKind::Corrupt,
+                    format!("the topic {} is damaged", shared.topic),
+                );
                 return None;
             }
+
             // The consumer does not join a group, so it does not need the right to one.
             if code != Code::GroupAuthorizationFailed {
                 *shared.trouble.lock() = Some(code);
             }
             return Some(());
         }
-        let taken = shared.state.lock().take(record.offset() as u64, record.payload(), answers);
+
+        let taken = shared
+            .state
+            .lock()
+            .take(record.offset() as u64, record.payload(), answers);
         let Err(fault) = taken else { return Some(()) };
         let place = format!("record {} of the topic {}", record.offset(), shared.topic);
+
         let (kind, text) = match fault {
-            Fault::Unreadable(Unreadable::Newer(version)) => {
-                (ErrorKind::Unsupported, format!("{place} has format {version}, of a later release"))
-            }
-            Fault::Unreadable(Unreadable::Damaged) => {
-                (ErrorKind::Corrupt, format!("{place} is damaged, or not of a log of sagas"))
-            }
+            Fault::Unreadable(Unreadable::Newer(version)) => (
+                ErrorKind::Unsupported,
+                format!("{place} has format {version}, of a later release"),
+            ),
+            Fault::Unreadable(Unreadable::Damaged) => (
+                ErrorKind::Corrupt,
+                format!("{place} is damaged, or not of a log of sagas"),
+            ),
             Fault::Anew => (
                 ErrorKind::Corrupt,
                 format!("{place} appears twice: the topic was created again, or has lost records"),
             ),
         };
+
         shared.fail(kind, text);
         None
     }
@@ -108,9 +140,13 @@ impl Drop for Follower {
 }
 
 impl TopicLog {
-    /// Returns whether the thread has to end now. Calls in progress may delay that until the time in `stopping`.
+    /// Returns whether the thread has to end now. Calls in progress may delay that until the time in
+    /// `stopping`.
     fn is_over(&self) -> bool {
         self.has_failed()
-            || self.stopping.lock().is_some_and(|until| self.waiting.is_empty() || until <= Instant::now())
+            || self
+                .stopping
+                .lock()
+                .is_some_and(|until| self.waiting.is_empty() || until <= Instant::now())
     }
 }

@@ -30,7 +30,12 @@ impl PendingCommands {
         let (sender, answer) = oneshot::channel();
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         self.callers.lock().insert(number, sender);
-        PendingCommand { waiting: self, number, answer }
+
+        PendingCommand {
+            waiting: self,
+            number,
+            answer,
+        }
     }
 
     pub(super) fn answer(&self, number: u64, answer: Answer) {

@@ -8,14 +8,18 @@ pub(super) fn producer(kafka: &Kafka) -> Result<Producer> {
     let mut config = kafka.client_config();
     config
         .set("enable.idempotence", "true")
-        .set("message.timeout.ms", kafka.request_deadline().as_millis().max(1).to_string())
-        // Records that arrive during a request are sent together in the next one. With a second request in flight, the broker
-        // would still handle them in turn, and might lose records of a new topic.
+        .set(
+            "message.timeout.ms",
+            kafka.request_deadline().as_millis().max(1).to_string(),
+        )
+        // Records that arrive during a request are sent together in the next one. With a second request in
+        // flight, the broker would still handle them in turn, and might lose records of a new topic.
         .set("linger.ms", "0")
         .set("max.in.flight.requests.per.connection", "1")
         .set("reconnect.backoff.max.ms", "1000")
         .set("message.max.bytes", MESSAGE.to_string())
         // A deleted topic must not be created again without the settings that keep its records.
         .set("allow.auto.create.topics", "false");
+
     Producer::new(config)
 }

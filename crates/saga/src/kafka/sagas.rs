@@ -43,7 +43,12 @@ impl Sagas {
     /// Commands that do not concern sagas change nothing.
     pub(super) fn apply(&mut self, command: &Command<'_>) -> Answer {
         match command {
-            Command::Begin { saga, lease, at, record } => Answer::Whether(match self.all.get(saga) {
+            Command::Begin {
+                saga,
+                lease,
+                at,
+                record,
+            } => Answer::Whether(match self.all.get(saga) {
                 Some(kept) => kept.began_with(record),
                 None => {
                     self.insert(Arc::new(StoredSaga::begin(saga, lease, record, *at)));
@@ -53,7 +58,12 @@ impl Sagas {
             Command::Append { saga, append } => {
                 Answer::Appended(self.change(saga, |kept| kept.append(*append)).flatten())
             }
-            Command::Claim { saga, epoch, until, lease } => {
+            Command::Claim {
+                saga,
+                epoch,
+                until,
+                lease,
+            } => {
                 let claimed = self.change(saga, |kept| kept.claim(*epoch, *until, lease)) == Some(true);
                 Answer::Claimed(self.all.get(saga).filter(|_| claimed).cloned())
             }
@@ -89,8 +99,14 @@ impl Sagas {
     pub(super) fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Vec<Head> {
         let behind = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let head = |saga: &SagaId| self.all.get(saga).map(|kept| kept.head().clone());
+
         match which {
-            Which::All => self.all.range(behind).take(most).map(|(_, kept)| kept.head().clone()).collect(),
+            Which::All => self
+                .all
+                .range(behind)
+                .take(most)
+                .map(|(_, kept)| kept.head().clone())
+                .collect(),
             Which::Parked => self.parked.range(behind).take(most).filter_map(head).collect(),
             Which::Due(at) => {
                 let due = self.running.range(behind).filter(|(_, until)| **until <= at);
@@ -107,23 +123,31 @@ impl Sagas {
 
     fn change<R>(&mut self, saga: &SagaId, f: impl FnOnce(&mut StoredSaga) -> R) -> Option<R> {
         let kept = self.all.get_mut(saga)?;
-        let (was, before) = (SagaList::of(kept), size(kept));
+        let was = SagaList::of(kept);
+        let before = size(kept);
         let answer = f(Arc::make_mut(kept));
-        let (is, saga) = (SagaList::of(kept), kept.head().saga.clone());
+        let is = SagaList::of(kept);
+        let saga = kept.head().saga.clone();
+
         self.bytes += size(kept) - before;
         if was != is {
             self.leave(&saga, was);
             self.enter(saga, is);
         }
+
         Some(answer)
     }
 
     fn forget(&mut self, saga: &SagaId, before: u64) -> bool {
-        let Some(kept) = self.all.get(saga) else { return false };
+        let Some(kept) = self.all.get(saga) else {
+            return false;
+        };
+
         let place = SagaList::of(kept);
         if !matches!(place, SagaList::Ended(changed) if changed < before) {
             return false;
         }
+
         self.bytes -= size(kept);
         self.leave(saga, place);
         self.all.remove(saga);

@@ -1,7 +1,7 @@
 //! Rebuilds the sagas by applying the records of the topic in order.
 //!
-//! Compaction writes a *mark*, and then a *copy*: a snapshot of all sagas at that mark. A *gap* is a range of records that were deleted
-//! before this process read them.
+//! Compaction writes a *mark*, and then a *copy*: a snapshot of all sagas at that mark. A *gap* is a range of
+//! records that were deleted before this process read them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -80,7 +80,14 @@ pub(super) type Answers = Vec<(u64, Answer)>;
 impl State {
     /// An empty state.
     pub(super) fn new(writer: u64) -> Self {
-        Self { writer, next: 0, sagas: Sagas::default(), joining: None, bytes: 0, marked: None }
+        Self {
+            writer,
+            next: 0,
+            sagas: Sagas::default(),
+            joining: None,
+            bytes: 0,
+            marked: None,
+        }
     }
 
     /// The sagas after all records before [`Progress::applied`].
@@ -91,8 +98,16 @@ impl State {
     pub(super) fn progress(&self) -> Progress {
         let read = self.next;
         match &self.joining {
-            None => Progress { read, applied: read, gap: None },
-            Some(joining) => Progress { read, applied: joining.applied, gap: Some(joining.first) },
+            None => Progress {
+                read,
+                applied: read,
+                gap: None,
+            },
+            Some(joining) => Progress {
+                read,
+                applied: joining.applied,
+                gap: Some(joining.first),
+            },
         }
     }
 
@@ -108,16 +123,26 @@ impl State {
         if offset < read {
             return Err(Fault::Anew);
         }
+
         let (ticket, command) = Command::read(record).map_err(Fault::Unreadable)?;
         if offset > read {
-            let (copies, later) = (BTreeMap::new(), Vec::new());
-            self.joining = Some(CatchUp { first: offset, applied, copies, later });
+            let copies = BTreeMap::new();
+            let later = Vec::new();
+
+            self.joining = Some(CatchUp {
+                first: offset,
+                applied,
+                copies,
+                later,
+            });
         }
+
         self.next = offset + 1;
         let Some(joining) = &mut self.joining else {
             self.apply(offset, ticket, &command, record.len(), answers);
             return Ok(());
         };
+
         match joining.take(offset, &command, record)? {
             Some((mark, copied)) => self.join(mark, copied, answers),
             None => Ok(()),
@@ -127,8 +152,14 @@ impl State {
     /// Continues from a complete copy.
     fn join(&mut self, from: u64, copied: PartialCopy, answers: &mut Answers) -> Result<(), Fault> {
         let later = self.joining.take().map_or_else(Vec::new, |joining| joining.later);
-        (self.sagas, self.bytes, self.marked) = (Sagas::default(), copied.bytes, None);
-        copied.sagas.into_values().for_each(|kept| self.sagas.insert(Arc::new(kept)));
+        self.sagas = Sagas::default();
+        self.bytes = copied.bytes;
+        self.marked = None;
+        copied
+            .sagas
+            .into_values()
+            .for_each(|kept| self.sagas.insert(Arc::new(kept)));
+
         for (offset, record) in later.into_iter().filter(|(offset, _)| *offset > from) {
             let (ticket, command) = Command::read(&record).map_err(Fault::Unreadable)?;
             self.apply(offset, ticket, &command, record.len(), answers);
@@ -146,10 +177,17 @@ impl State {
     ) {
         self.bytes += length as u64 + FRAME;
         let is_ours = ticket.writer == self.writer;
+
         let answer = match *command {
             Command::Mark => {
                 self.marked = Some((offset, self.bytes));
-                let kept = if is_ours { self.sagas.iter().cloned().collect() } else { Vec::new() };
+
+                let kept = if is_ours {
+                    self.sagas.iter().cloned().collect()
+                } else {
+                    Vec::new()
+                };
+
                 Answer::Marked(offset, kept)
             }
             Command::Whole { mark, .. } => {
@@ -160,6 +198,7 @@ impl State {
             }
             _ => self.sagas.apply(command),
         };
+
         if is_ours {
             answers.push((ticket.number, answer));
         }
@@ -186,11 +225,16 @@ impl CatchUp {
             Command::Whole { mark, sagas } => {
                 if let Some(copied) = self.copies.remove(&mark) {
                     let is_whole = copied.sagas.len() as u64 == sagas;
-                    return if is_whole { Ok(Some((mark, copied))) } else { Err(DAMAGED) };
+                    return if is_whole {
+                        Ok(Some((mark, copied)))
+                    } else {
+                        Err(DAMAGED)
+                    };
                 }
             }
             _ => {}
         }
+
         // Records before the first mark are not needed.
         if !self.copies.is_empty() {
             self.later.push((offset, record.into()));

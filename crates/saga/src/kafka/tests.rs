@@ -21,7 +21,16 @@ async fn open(brokers: &str) -> KafkaLog {
 }
 
 async fn begin(log: &KafkaLog, saga: u64) -> Result<bool> {
-    log.begin(&saga.into(), &Lease { owner: "me".into(), until: 1 }, b"1st", 1).await
+    log.begin(
+        &saga.into(),
+        &Lease {
+            owner: "me".into(),
+            until: 1,
+        },
+        b"1st",
+        1,
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -31,6 +40,7 @@ async fn calls_fail_in_time_without_brokers_and_go_on_with_them() {
     let log = open(&brokers.bootstrap_servers()).await;
     assert!(begin(&log, 1).await.unwrap());
     brokers.broker_down(1).unwrap();
+
     let start = Instant::now();
     let first = 1.into();
     let (write, read) = tokio::join!(begin(&log, 2), log.load(&first));
@@ -38,10 +48,12 @@ async fn calls_fail_in_time_without_brokers_and_go_on_with_them() {
     assert_eq!(write.unwrap_err().retry(), Retry::Ambiguous);
     assert_eq!(read.unwrap_err().retry(), Retry::Safe);
     brokers.broker_up(1).unwrap();
+
     let until = Instant::now() + PATIENCE;
     while !begin(&log, 2).await.is_ok_and(|begun| begun) {
         assert!(Instant::now() < until, "no call gets through");
     }
+
     // Reads have a connection of their own, which may return later.
     while log.load(&first).await.is_err() {
         assert!(Instant::now() < until, "no read gets through");
@@ -53,11 +65,12 @@ async fn calls_fail_in_time_without_brokers_and_go_on_with_them() {
 async fn nothing_is_left_of_a_log_that_is_closed_or_dropped() {
     let brokers = MockCluster::new(1).unwrap();
     brokers.create_topic("saga.orders", 1, 1).unwrap();
-    let (closed, dropped) =
-        (open(&brokers.bootstrap_servers()).await, open(&brokers.bootstrap_servers()).await);
+    let closed = open(&brokers.bootstrap_servers()).await;
+    let dropped = open(&brokers.bootstrap_servers()).await;
     begin(&closed, 1).await.unwrap();
     closed.close().await.unwrap();
     assert_eq!(Arc::strong_count(&closed.0.0), 1, "the thread has it, too");
+
     let left: Weak<TopicLog> = Arc::downgrade(&dropped.0.0);
     let clone = dropped.clone();
     drop(dropped);

@@ -42,8 +42,8 @@ pub(super) struct TopicLog {
     /// Identifies this process in the records that it writes.
     writer: u64,
     producer: Producer,
-    /// Asks for the end of the topic. The consumer that reads the topic would first wait for records. `None` once the thread
-    /// has ended.
+    /// Asks for the end of the topic. The consumer that reads the topic would first wait for records. `None`
+    /// once the thread has ended.
     asker: Mutex<Option<Arc<BaseConsumer>>>,
     ends: Ends,
     pub(super) state: Mutex<State>,
@@ -69,8 +69,12 @@ impl TopicLog {
         topic: String,
     ) -> Result<(Arc<Self>, watch::Sender<Progress>)> {
         let (sender, progress) = watch::channel(Progress::default());
-        let asker = kafka.client_config().set("reconnect.backoff.max.ms", "1000").create();
+        let asker = kafka
+            .client_config()
+            .set("reconnect.backoff.max.ms", "1000")
+            .create();
         let writer = RandomState::new().hash_one(0);
+
         let shared = Arc::new(Self {
             name: name.into(),
             topic: topic.into(),
@@ -88,11 +92,16 @@ impl TopicLog {
             is_closed: AtomicBool::new(false),
             kafka,
         });
+
         Ok((shared, sender))
     }
 
     pub(super) fn check_open(&self, op: &'static str) -> Result<()> {
-        if self.is_closed.load(Ordering::Relaxed) { Err(closed(BACKEND, op)) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Relaxed) {
+            Err(closed(BACKEND, op))
+        } else {
+            Ok(())
+        }
     }
 
     /// Fails if the log is closed, or if the thread could not continue.
@@ -115,50 +124,71 @@ impl TopicLog {
         self.check(op)?;
         let until = Instant::now() + self.kafka.request_deadline();
         let mut caller = self.waiting.enter();
-        let record = command.write(Ticket { writer: self.writer, number: caller.number });
+        let record = command.write(Ticket {
+            writer: self.writer,
+            number: caller.number,
+        });
+
         let answered = timeout_at(until, async {
-            let record = FutureRecord::<[u8], [u8]>::to(&self.topic).partition(PARTITION).payload(&record);
+            let record = FutureRecord::<[u8], [u8]>::to(&self.topic)
+                .partition(PARTITION)
+                .payload(&record);
+
             let delivery = self.producer.send(op, record).await?;
             match delivery.await {
                 Ok(Ok(stored)) => confirmed(stored.offset).map_err(|error| kafka_error(op, error))?,
                 Ok(Err((error, _))) => return Err(kafka_error(op, error)),
                 Err(_) => return Err(closed(BACKEND, op).with_retry(Retry::Ambiguous)),
             };
+
             // The record is stored, so other processes know the answer.
             let ended = |_| self.ended(op).with_retry(Retry::Ambiguous);
             (&mut caller.answer).await.map_err(ended)
         });
-        answered.await.unwrap_or_else(|_| Err(self.late(op).with_retry(Retry::Ambiguous)))
+
+        answered
+            .await
+            .unwrap_or_else(|_| Err(self.late(op).with_retry(Retry::Ambiguous)))
     }
 
     /// Waits until all records are applied that were acknowledged before this call.
     pub(super) async fn catch_up(&self, op: &'static str) -> Result<()> {
         self.check(op)?;
         let caught_up = timeout(self.kafka.request_deadline(), self.follow(op)).await;
-        caught_up.unwrap_or_else(|_| Err(self.late(op))).map_err(Error::of_read)
+        caught_up
+            .unwrap_or_else(|_| Err(self.late(op)))
+            .map_err(Error::of_read)
     }
 
-    /// Starts the thread, and waits until it has applied all records that were stored before this call. Times out only if no
-    /// more arrive.
+    /// Starts the thread, and waits until it has applied all records that were stored before this call. Times
+    /// out only if no more arrive.
     pub(super) async fn read_all(self: &Arc<Self>, sender: watch::Sender<Progress>) -> Result<()> {
         let op = "open";
         let until = Instant::now() + self.kafka.request_deadline();
         let asker = self.asker.lock().clone().ok_or_else(|| self.ended(op))?;
         let failed = |error| kafka_error(op, error).of_read();
-        ends::find_leader(&asker, &self.topic, until).await.map_err(failed)?;
-        let begin =
-            ends::offset(&asker, &self.topic, Offset::Beginning, true, until).await.map_err(failed)?;
+        ends::find_leader(&asker, &self.topic, until)
+            .await
+            .map_err(failed)?;
+
+        let begin = ends::offset(&asker, &self.topic, Offset::Beginning, true, until)
+            .await
+            .map_err(failed)?;
+
         if begin > 0 && begin == self.ask_for_end(op).await? {
             let text = format!("all records of the topic {} have been deleted", self.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
         }
+
         Follower::start(Arc::clone(self), begin, sender)?;
         self.follow(op).await.map_err(Error::of_read)
     }
 
     /// Waits until all records are applied that are stored now. Times out only if no more arrive.
     async fn follow(&self, op: &'static str) -> Result<()> {
-        let (mut progress, patience) = (self.progress.clone(), self.kafka.request_deadline());
+        let mut progress = self.progress.clone();
+        let patience = self.kafka.request_deadline();
+
         loop {
             let before = *progress.borrow();
             let end = self.ask_for_end(op).await?;
@@ -169,6 +199,7 @@ impl TopicLog {
                 );
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
+
             let now = loop {
                 let now = *progress.borrow_and_update();
                 if now.read >= end {
@@ -177,14 +208,18 @@ impl TopicLog {
                 let more = timeout(patience, progress.changed()).await;
                 more.map_err(|_| self.late(op))?.map_err(|_| self.ended(op))?;
             };
+
             if now.applied >= end {
                 return Ok(());
             }
-            // Records are deleted only after a complete copy. If the gap was known before the request for the end, the copy
-            // precedes that end.
+
+            // Records are deleted only after a complete copy. If the gap was known before the request for the
+            // end, the copy precedes that end.
             if let Some(first) = now.gap.filter(|_| now.gap == before.gap) {
-                let text =
-                    format!("the records before {first} of the topic {} have been deleted", self.topic);
+                let text = format!(
+                    "the records before {first} of the topic {} have been deleted",
+                    self.topic
+                );
                 self.fail(ErrorKind::Corrupt, text);
                 return Err(self.ended(op));
             }
@@ -205,9 +240,16 @@ impl TopicLog {
         self.stop(until);
         let mut progress = self.progress.clone();
         while progress.changed().await.is_ok() {}
+
         if self.waiting.was_cut() {
-            return Err(Error::new(ErrorKind::Timeout, BACKEND, "close", "a request in flight has no reply"));
+            return Err(Error::new(
+                ErrorKind::Timeout,
+                BACKEND,
+                "close",
+                "a request in flight has no reply",
+            ));
         }
+
         Ok(())
     }
 
@@ -227,7 +269,9 @@ impl TopicLog {
     }
 
     fn failure(&self, op: &'static str) -> Option<Error> {
-        self.failure.get().map(|(kind, text)| Error::new(*kind, BACKEND, op, &**text))
+        self.failure
+            .get()
+            .map(|(kind, text)| Error::new(*kind, BACKEND, op, &**text))
     }
 
     fn ended(&self, op: &'static str) -> Error {

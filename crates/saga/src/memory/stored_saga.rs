@@ -1,5 +1,5 @@
-//! A saga in memory, and the rule that changes it. All processes that share a log on Kafka apply this rule, and must get the
-//! same result in every release. So a change of the rule needs a new version of that format.
+//! A saga in memory, and the rule that changes it. All processes that share a log on Kafka apply this rule,
+//! and must get the same result in every release. So a change of the rule needs a new version of that format.
 
 use crate::{Append, Head, Lease, Phase, SagaId, Stored};
 
@@ -22,8 +22,12 @@ impl StoredSaga {
             is_cancelled: false,
             changed: at,
         };
+
         // Reserves space for further records.
-        let mut kept = Self { head, records: Vec::with_capacity(2 * record.len() + 64) };
+        let mut kept = Self {
+            head,
+            records: Vec::with_capacity(2 * record.len() + 64),
+        };
         kept.add(record);
         kept
     }
@@ -35,23 +39,36 @@ impl StoredSaga {
 
     /// Returns whether a cancel was requested. Returns `None` and changes nothing if the append is rejected.
     pub(crate) fn append(&mut self, append: Append<'_>) -> Option<bool> {
-        let Append { epoch, place, record, phase, until, at } = append;
+        let Append {
+            epoch,
+            place,
+            record,
+            phase,
+            until,
+            at,
+        } = append;
+
         if self.head.epoch != epoch {
             return None;
         }
+
         if record.is_some() && self.head.length.checked_sub(1) == Some(place) {
             // A repeated append, whose answer was lost.
             return Some(self.head.is_cancelled);
         }
+
         if self.head.length != place || self.head.phase == Phase::Ended {
             return None;
         }
+
         if let Some(record) = record {
             self.add(record);
         }
+
         let is_held = self.head.is_cancelled && record.is_some() && phase == Phase::Ended;
         self.head.phase = if is_held { Phase::Running } else { phase };
         self.head.changed = at;
+
         if let Some(until) = until {
             self.head.lease.until = until;
         }
@@ -64,6 +81,7 @@ impl StoredSaga {
         if now.epoch != epoch || now.lease.until != until || now.phase == Phase::Ended {
             return false;
         }
+
         now.epoch += 1;
         now.lease = lease.clone();
         true
@@ -91,12 +109,16 @@ impl StoredSaga {
     }
 
     pub(crate) fn stored(&self) -> Stored {
-        Stored { head: self.head.clone(), records: self.records().map(<[u8]>::to_vec).collect() }
+        Stored {
+            head: self.head.clone(),
+            records: self.records().map(<[u8]>::to_vec).collect(),
+        }
     }
 
     fn add(&mut self, record: &[u8]) {
         // The length fits: records are far smaller than 4 GiB.
-        self.records.extend_from_slice(&(record.len() as u32).to_le_bytes());
+        self.records
+            .extend_from_slice(&(record.len() as u32).to_le_bytes());
         self.records.extend_from_slice(record);
         self.head.length += 1;
     }
@@ -107,7 +129,10 @@ impl StoredSaga {
 impl StoredSaga {
     /// A saga without records, for [`restore`](Self::restore).
     pub(crate) fn of(head: Head) -> Self {
-        Self { head: Head { length: 0, ..head }, records: Vec::new() }
+        Self {
+            head: Head { length: 0, ..head },
+            records: Vec::new(),
+        }
     }
 
     /// Adds the next record, and changes nothing else.

@@ -15,8 +15,9 @@ use crate::{Fail, Key, StepResult, barrier::LATE};
 
 const STEPS: &[&str] = &[include_str!("barrier1.sql")];
 
-/// Guards the effects of a participant that stores its rows in PostgreSQL: each is applied once and undone once, in whatever order and
-/// however often the calls arrive. The effect and its mark commit together, in a transaction of yours.
+/// Guards the effects of a participant that stores its rows in PostgreSQL: each is applied once and undone
+/// once, in whatever order and however often the calls arrive. The effect and its mark commit together, in a
+/// transaction of yours.
 ///
 /// ```no_run
 /// use backends::Postgres;
@@ -50,10 +51,11 @@ const STEPS: &[&str] = &[include_str!("barrier1.sql")];
 /// }
 /// ```
 ///
-/// If the answer to the `COMMIT` is lost, the step is called again. It then waits for the first transaction, and returns its answer.
+/// If the answer to the `COMMIT` is lost, the step is called again. It then waits for the first transaction,
+/// and returns its answer.
 ///
-/// Other drivers call the functions in the database: `saga_act1`, `saga_acted1` and `saga_undo1`. [`migration`](Self::migration) describes
-/// them.
+/// Other drivers call the functions in the database: `saga_act1`, `saga_acted1` and `saga_undo1`.
+/// [`migration`](Self::migration) describes them.
 #[derive(Clone, Debug)]
 pub struct PostgresBarrier {
     postgres: Postgres,
@@ -61,32 +63,39 @@ pub struct PostgresBarrier {
 }
 
 impl PostgresBarrier {
-    /// Opens the barrier `name`, and creates its table if it does not exist. Use a barrier of its own for each participant.
+    /// Opens the barrier `name`, and creates its table if it does not exist. Use a barrier of its own for
+    /// each participant.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores; the errors of the connection.
+    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores; the
+    /// errors of the connection.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a barrier", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         postgres.migrate("saga_barrier", STEPS).await?;
-        Ok(Self { postgres, name: name.into() })
+        Ok(Self {
+            postgres,
+            name: name.into(),
+        })
     }
 
-    /// The SQL that creates the table and its functions in `schema`, by default `patterns`, for your own migrations.
+    /// The SQL that creates the table and its functions in `schema`, by default `patterns`, for your own
+    /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "saga_barrier", STEPS)
     }
 
-    /// Applies the effect of a step in the transaction `tx`. If it was applied before, returns the same answer instead, and does not
-    /// poll `effect`. Roll the transaction back after an error.
+    /// Applies the effect of a step in the transaction `tx`. If it was applied before, returns the same
+    /// answer instead, and does not poll `effect`. Roll the transaction back after an error.
     ///
     /// # Errors
     ///
-    /// The errors of `effect`; a refusal if the step was undone before. Errors of the connection are `Unknown`.
+    /// The errors of `effect`; a refusal if the step was undone before. Errors of the connection are
+    /// `Unknown`.
     ///
     /// # Cancel safety
     ///
@@ -97,14 +106,19 @@ impl PostgresBarrier {
         key: Key<'_>,
         effect: impl Future<Output = Result<R, Fail>>,
     ) -> Result<R, Fail> {
-        let rows = self.call(tx, "act", "SELECT patterns.saga_act1($1, $2, $3)", key, &[]).await?;
+        let rows = self
+            .call(tx, "act", "SELECT patterns.saga_act1($1, $2, $3)", key, &[])
+            .await?;
+
         match column::<Option<&str>>("act", one("act", &rows)?, 0)? {
             Some("") => return Err(Fail::refused(LATE)),
             Some(answer) => return Ok(serde_json::from_str(answer)?),
             None => {}
         }
+
         let answer = effect.await?;
         let json = serde_json::to_string(&answer)?;
+
         // The answer that the table has by default.
         if json != "null" {
             let sql = "SELECT patterns.saga_acted1($1, $2, $3, $4)";
@@ -113,8 +127,8 @@ impl PostgresBarrier {
         Ok(answer)
     }
 
-    /// Undoes the effect of a step in the transaction `tx`, if it was applied and has not been undone. `effect` gets the answer of the
-    /// step. Roll the transaction back after an error.
+    /// Undoes the effect of a step in the transaction `tx`, if it was applied and has not been undone.
+    /// `effect` gets the answer of the step. Roll the transaction back after an error.
     ///
     /// # Errors
     ///
@@ -129,15 +143,18 @@ impl PostgresBarrier {
         key: Key<'_>,
         effect: impl FnOnce(R) -> F,
     ) -> StepResult {
-        let rows = self.call(tx, "undo", "SELECT patterns.saga_undo1($1, $2, $3)", key, &[]).await?;
+        let rows = self
+            .call(tx, "undo", "SELECT patterns.saga_undo1($1, $2, $3)", key, &[])
+            .await?;
+
         match column::<Option<&str>>("undo", one("undo", &rows)?, 0)? {
             Some(answer) => effect(serde_json::from_str(answer)?).await,
             None => Ok(()),
         }
     }
 
-    /// Forgets the steps whose first calls came before this time, in microseconds since the Unix epoch, and returns their number.
-    /// Choose a time before which no call can still be in flight.
+    /// Forgets the steps whose first calls came before this time, in microseconds since the Unix epoch, and
+    /// returns their number. Choose a time before which no call can still be in flight.
     ///
     /// # Errors
     ///
@@ -150,9 +167,12 @@ impl PostgresBarrier {
         let sql =
             "WITH old AS (DELETE FROM patterns.saga_barriers1 WHERE barrier = $1 AND at < $2 RETURNING 1)
              SELECT count(*) FROM old";
-        let values: [Value<'_>; 2] =
-            [(&&*self.name, Type::TEXT), (&i64::try_from(before).unwrap_or(i64::MAX), Type::INT8)];
+        let values: [Value<'_>; 2] = [
+            (&&*self.name, Type::TEXT),
+            (&i64::try_from(before).unwrap_or(i64::MAX), Type::INT8),
+        ];
         let rows = self.postgres.query("forget", sql, &values).await?;
+
         Ok(usize::try_from(column::<i64>("forget", one("forget", &rows)?, 0)?).unwrap_or(0))
     }
 
@@ -164,8 +184,11 @@ impl PostgresBarrier {
         key: Key<'_>,
         more: &[Value<'_>],
     ) -> Result<Vec<Row>> {
-        let key: [Value<'_>; 3] =
-            [(&&*self.name, Type::TEXT), (&key.saga, Type::TEXT), (&key.step, Type::TEXT)];
+        let key: [Value<'_>; 3] = [
+            (&&*self.name, Type::TEXT),
+            (&key.saga, Type::TEXT),
+            (&key.step, Type::TEXT),
+        ];
         self.postgres.query_in(tx, op, sql, &[&key, more].concat()).await
     }
 }

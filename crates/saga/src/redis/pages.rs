@@ -25,34 +25,58 @@ pub(super) async fn list(
     if most == 0 {
         return Ok(heads);
     }
-    let mut walks: Vec<_> =
-        shared.partitions.iter().map(|keys| PartitionCursor { keys, after: after.cloned() }).collect();
-    // The partitions contribute about equally to a page. Three standard deviations more are hardly ever needed.
+
+    let mut walks: Vec<_> = shared
+        .partitions
+        .iter()
+        .map(|keys| PartitionCursor {
+            keys,
+            after: after.cloned(),
+        })
+        .collect();
+
+    // The partitions contribute about equally to a page. Three standard deviations more are hardly ever
+    // needed.
     let mean = most / walks.len();
     let share = (mean + 3 * mean.isqrt() + 8).min(LOOKED_AT);
+
     while !walks.is_empty() {
         let calls: Vec<_> = walks.iter().map(|walk| call(walk, which, share)).collect();
         let replies = run_each(&shared.redis, "list", &shared.scripts.list, &calls).await?;
+
         let mut open = Vec::with_capacity(walks.len());
         for (walk, reply) in walks.into_iter().zip(replies) {
             let page = reply::page(reply).ok_or_else(|| shared.unlike("list"))?;
-            heads.extend(page.heads.into_iter().filter(|head| Some(&head.saga) > walk.after.as_ref()));
+            heads.extend(
+                page.heads
+                    .into_iter()
+                    .filter(|head| Some(&head.saga) > walk.after.as_ref()),
+            );
+
             if let Some(last) = page.last {
                 if Some(&last) <= walk.after.as_ref() {
                     return Err(shared.unlike("list"));
                 }
-                open.push(PartitionCursor { after: Some(last), ..walk });
+
+                open.push(PartitionCursor {
+                    after: Some(last),
+                    ..walk
+                });
             }
         }
+
         heads.sort_unstable_by(|a, b| a.saga.cmp(&b.saga));
         heads.truncate(most);
+
         if heads.len() == most {
             // A partition that is already past the end of this page has nothing to add.
             let end = heads.last().map(|head| &head.saga);
             open.retain(|walk| walk.after.as_ref() < end);
         }
+
         walks = open;
     }
+
     Ok(heads)
 }
 
@@ -64,7 +88,18 @@ fn call<'a>(walk: &PartitionCursor<'a>, which: Which, share: usize) -> (Vec<&'a 
         Which::Parked => (&keys.parked, share, String::new()),
         Which::All => (&keys.all, share, String::new()),
     };
-    let from = walk.after.as_ref().map_or_else(|| "-".to_owned(), |after| format!("({after}"));
-    let arguments = vec![keys.heads.clone(), from, share.to_string(), looked_at.to_string(), at];
+
+    let from = walk
+        .after
+        .as_ref()
+        .map_or_else(|| "-".to_owned(), |after| format!("({after}"));
+
+    let arguments = vec![
+        keys.heads.clone(),
+        from,
+        share.to_string(),
+        looked_at.to_string(),
+        at,
+    ];
     (vec![ids, &keys.leases], arguments)
 }

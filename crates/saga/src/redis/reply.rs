@@ -15,37 +15,61 @@ pub(super) struct Page {
 /// A saga with its records.
 pub(super) fn stored(saga: &SagaId, reply: Value) -> Option<Stored> {
     let Value::Array(parts) = reply else { return None };
-    let [fields, Value::Array(records)] = <[Value; 2]>::try_from(parts).ok()? else { return None };
-    let bytes = |record| if let Value::BulkString(record) = record { Some(record) } else { None };
+    let [fields, Value::Array(records)] = <[Value; 2]>::try_from(parts).ok()? else {
+        return None;
+    };
+
+    let bytes = |record| {
+        if let Value::BulkString(record) = record {
+            Some(record)
+        } else {
+            None
+        }
+    };
+
     let records: Vec<_> = records.into_iter().map(bytes).collect::<Option<_>>()?;
-    Some(Stored { head: head(saga.clone(), &fields)?, records })
+    Some(Stored {
+        head: head(saga.clone(), &fields)?,
+        records,
+    })
 }
 
 pub(super) fn page(reply: Value) -> Option<Page> {
     let Value::Array(parts) = reply else { return None };
     let mut parts = parts.into_iter();
     let last = parts.next()?;
+
     let entry = |entry: Value| {
         let Value::Array(parts) = entry else { return None };
         let [id, fields] = &parts[..] else { return None };
         head(text(id)?.into(), fields)
     };
+
     let heads = parts.map(entry).collect::<Option<_>>()?;
     let last = text(&last)?;
-    Some(Page { last: (!last.is_empty()).then(|| last.into()), heads })
+    Some(Page {
+        last: (!last.is_empty()).then(|| last.into()),
+        heads,
+    })
 }
 
 /// The fields are in the order in which all scripts return them.
 fn head(saga: SagaId, fields: &Value) -> Option<Head> {
     let Value::Array(fields) = fields else { return None };
-    let [phase, epoch, length, owner, until, cancelled, changed] = &fields[..] else { return None };
+    let [phase, epoch, length, owner, until, cancelled, changed] = &fields[..] else {
+        return None;
+    };
+
     let number = |value: &Value| text(value)?.parse::<u64>().ok();
     Some(Head {
         saga,
         phase: Phase::from_number(number(phase)?)?,
         epoch: number(epoch)?,
         length: number(length)?,
-        lease: Lease { owner: text(owner)?.into(), until: number(until)? },
+        lease: Lease {
+            owner: text(owner)?.into(),
+            until: number(until)?,
+        },
         is_cancelled: number(cancelled)? != 0,
         changed: number(changed)?,
     })
@@ -69,9 +93,13 @@ mod tests {
         let saga = SagaId::from("a");
         let stored = |fields, record| stored(&saga, Value::Array(vec![fields, Value::Array(vec![record])]));
         let read = stored(fields("7"), bytes("first")).unwrap();
-        assert_eq!((read.head.phase, read.head.epoch, read.head.changed), (Phase::Parked, 2, 7));
+        assert_eq!(
+            (read.head.phase, read.head.epoch, read.head.changed),
+            (Phase::Parked, 2, 7)
+        );
         assert_eq!((&*read.head.lease.owner, read.head.lease.until), ("me", 1 << 53));
         assert!(read.head.is_cancelled && read.records == [b"first"]);
+
         for (fields, record) in [
             (fields("-1"), bytes("first")),
             (fields("7"), Value::Int(1)),
@@ -80,7 +108,12 @@ mod tests {
         ] {
             assert!(stored(fields, record).is_none());
         }
-        for reply in [Value::Nil, Value::Array(vec![]), Value::Array(vec![bytes(""), Value::Array(vec![])])] {
+
+        for reply in [
+            Value::Nil,
+            Value::Array(vec![]),
+            Value::Array(vec![bytes(""), Value::Array(vec![])]),
+        ] {
             assert!(page(reply).is_none());
         }
     }

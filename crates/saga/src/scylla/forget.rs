@@ -18,25 +18,36 @@ pub(super) async fn forget(shared: &Arc<Inner>, before: u64, most: usize) -> Res
     let link = shared.link("forget").await?;
     let mut forgotten = 0;
     let mut parts = shared.entries(&link, ALL, START, usize::MAX).await?;
+
     // The name of a part begins with the time of its first saga.
     let begins = format!("{before:014x}");
     parts.retain(|part| part.name < begins);
+
     for parts in parts.chunks(PARTS) {
         for (part, entries) in each(parts.to_vec(), |part| read(Arc::clone(shared), part)).await? {
             let there = entries.len();
             let is_due = |listed: &IndexEntry| (1..before).contains(&listed.ended);
-            let due: Vec<_> = entries.into_iter().filter(is_due).take(most - forgotten).collect();
+
+            let due: Vec<_> = entries
+                .into_iter()
+                .filter(is_due)
+                .take(most - forgotten)
+                .collect();
+
             let is_all = due.len() == there;
             let taken = take(shared, &part.name, due).await?;
             forgotten += taken.sagas;
+
             if is_all && part.is_finished() {
                 shared.drop_part(&link, ALL, &part.name).await?;
             }
         }
+
         if forgotten >= most {
             break;
         }
     }
+
     Ok(forgotten)
 }
 
@@ -44,6 +55,7 @@ pub(super) async fn forget(shared: &Arc<Inner>, before: u64, most: usize) -> Res
 pub(super) async fn remove(shared: &Arc<Inner>) -> Result<()> {
     let link = shared.link("remove").await?;
     shared.finish_part().await;
+
     for list in [OPEN, ALL] {
         for part in shared.entries(&link, list, START, usize::MAX).await? {
             let (part, entries) = read(Arc::clone(shared), part).await?;
@@ -54,6 +66,7 @@ pub(super) async fn remove(shared: &Arc<Inner>) -> Result<()> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -73,12 +86,18 @@ struct Removed {
 async fn take(shared: &Arc<Inner>, part: &str, entries: Vec<IndexEntry>) -> Result<Removed> {
     let part: Arc<str> = part.into();
     let taken = each(entries, |listed| {
-        let (shared, entry) = (Arc::clone(shared), Entry { part: Arc::clone(&part), number: listed.number });
+        let shared = Arc::clone(shared);
+        let entry = Entry {
+            part: Arc::clone(&part),
+            number: listed.number,
+        };
+
         async move {
             let link = shared.link("forget").await?;
             let saga = (&*shared.name, &*listed.name);
             let values = ((saga.0, saga.1, &*entry.part, entry.number), saga);
             let was_there = was_applied(link.op, link.session.batch(&link.statements.remove, values).await)?;
+
             // An entry without a saga may belong to a `begin` in progress.
             let is_through = was_there || listed.ended > 0 || listed.is_old;
             if is_through {
@@ -87,7 +106,11 @@ async fn take(shared: &Arc<Inner>, part: &str, entries: Vec<IndexEntry>) -> Resu
             Ok((was_there, is_through))
         }
     });
+
     let taken = taken.await?;
     let sagas = taken.iter().filter(|(was_there, _)| *was_there).count();
-    Ok(Removed { sagas, is_whole: taken.iter().all(|(_, is_through)| *is_through) })
+    Ok(Removed {
+        sagas,
+        is_whole: taken.iter().all(|(_, is_through)| *is_through),
+    })
 }

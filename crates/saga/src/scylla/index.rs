@@ -53,11 +53,16 @@ impl Inner {
     pub(super) async fn enter(&self, link: &CallContext<'_>, saga: &SagaId, at: u64) -> Result<NewEntry> {
         let failures = self.failures.load(Ordering::Relaxed);
         let mut filling = self.filling.lock().await;
-        let usable = filling.part.as_ref().filter(|part| at.abs_diff(part.since) < LASTS);
+        let usable = filling
+            .part
+            .as_ref()
+            .filter(|part| at.abs_diff(part.since) < LASTS);
+
         let entered = usable.map(|part| (Arc::clone(part), part.entries.fetch_add(1, Ordering::Relaxed)));
         let (part, number) = match entered.filter(|(_, number)| *number < MOST) {
             Some(entered) => entered,
-            // Callers that waited during a failed attempt fail as well, instead of trying one after the other.
+            // Callers that waited during a failed attempt fail as well, instead of trying one after the
+            // other.
             None if self.failures.load(Ordering::Relaxed) != failures => {
                 let message = "the index cannot be written to";
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, link.op, message));
@@ -71,8 +76,13 @@ impl Inner {
                 (part, 0)
             }
         };
+
         drop(filling);
-        let entry = Entry { part: Arc::clone(&part.name), number };
+        let entry = Entry {
+            part: Arc::clone(&part.name),
+            number,
+        };
+
         self.write(link, &entry.part, saga.as_str(), number, 0).await?;
         Ok(NewEntry { entry, _part: part })
     }
@@ -83,29 +93,51 @@ impl Inner {
         for list in [ALL, OPEN] {
             self.write(link, list, &name, 0, 0).await?;
         }
-        Ok(Arc::new(Part { name: name.into(), since: at, entries: AtomicI32::new(1) }))
+
+        Ok(Arc::new(Part {
+            name: name.into(),
+            since: at,
+            entries: AtomicI32::new(1),
+        }))
     }
 
-    /// Declares earlier parts finished if no `begin` in them is in progress. If that fails, the next call tries again.
+    /// Declares earlier parts finished if no `begin` in them is in progress. If that fails, the next call
+    /// tries again.
     async fn finish_idle(&self, link: &CallContext<'_>, filling: &mut OpenPart) {
-        while let Some(idle) = filling.before.iter().position(|part| Arc::strong_count(part) == 1) {
+        while let Some(idle) = filling
+            .before
+            .iter()
+            .position(|part| Arc::strong_count(part) == 1)
+        {
             for list in [ALL, OPEN] {
-                if self.write(link, list, &filling.before[idle].name, 0, 1).await.is_err() {
+                if self
+                    .write(link, list, &filling.before[idle].name, 0, 1)
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }
+
             filling.before.swap_remove(idle);
         }
     }
 
-    /// Declares the current part finished if no `begin` in it is in progress. Otherwise, lists read the part for a day.
+    /// Declares the current part finished if no `begin` in it is in progress. Otherwise, lists read the part
+    /// for a day.
     pub(super) async fn finish_part(&self) {
         let mut filling = self.filling.lock().await;
         let last = filling.part.take();
         filling.before.extend(last);
+
         let Some(by) = self.statements.get() else { return };
         let Ok(session) = self.cql.session() else { return };
-        let link = CallContext { session, statements: by, op: "close" };
+
+        let link = CallContext {
+            session,
+            statements: by,
+            op: "close",
+        };
         self.finish_idle(&link, &mut filling).await;
     }
 
@@ -115,7 +147,9 @@ impl Inner {
         if let Ok(Some(found)) = self.find(link, &link.statements.head, saga).await
             && found.head.phase == Phase::Ended
         {
-            let _ = self.mark(link, saga.as_str(), &found.entry, found.head.changed).await;
+            let _ = self
+                .mark(link, saga.as_str(), &found.entry, found.head.changed)
+                .await;
         }
     }
 
@@ -127,7 +161,8 @@ impl Inner {
         ended: u64,
     ) -> Result<()> {
         // Zero stands for a saga that has not ended.
-        self.write(link, &entry.part, name, entry.number, ended.max(1)).await
+        self.write(link, &entry.part, name, entry.number, ended.max(1))
+            .await
     }
 
     async fn write(
@@ -141,48 +176,65 @@ impl Inner {
         let values = (&*self.name, part, name, number, ended.cast_signed());
         let written = link.session.execute_unpaged(&link.statements.enter, values).await;
         // The write is idempotent.
-        written.map(drop).map_err(|error| cql_error(link.op, error).of_read())
+        written
+            .map(drop)
+            .map_err(|error| cql_error(link.op, error).of_read())
     }
 
     /// Removes an entry.
     pub(super) async fn leave(&self, link: &CallContext<'_>, name: &str, entry: &Entry) -> Result<()> {
         let values = (&*self.name, &*entry.part, name, entry.number);
         let removed = link.session.execute_unpaged(&link.statements.leave, values).await;
-        removed.map(drop).map_err(|error| cql_error(link.op, error).of_read())
+        removed
+            .map(drop)
+            .map_err(|error| cql_error(link.op, error).of_read())
     }
 
     /// Removes a part from a list.
     pub(super) async fn drop_part(&self, link: &CallContext<'_>, list: &str, part: &str) -> Result<()> {
-        self.leave(link, part, &Entry { part: list.into(), number: 0 }).await
+        self.leave(
+            link,
+            part,
+            &Entry {
+                part: list.into(),
+                number: 0,
+            },
+        )
+        .await
     }
 }
 
-/// Runs `work` for each item, with a limit on concurrency, and returns the results in the order of the items. If the future is
-/// dropped, so is the work in progress.
+/// Runs `work` for each item, with a limit on concurrency, and returns the results in the order of the items.
+/// If the future is dropped, so is the work in progress.
 pub(super) async fn each<T, R, F>(items: impl IntoIterator<Item = T>, work: impl Fn(T) -> F) -> Result<Vec<R>>
 where
     R: Send + 'static,
     F: Future<Output = Result<R>> + Send + 'static,
 {
-    let (mut tasks, mut results) = (JoinSet::new(), Vec::new());
+    let mut tasks = JoinSet::new();
+    let mut results = Vec::new();
     let mut done = |joined: Result<(usize, Result<R>), tokio::task::JoinError>| {
         // Tasks are only aborted when the set is dropped, so the error is a panic.
         let (place, result) = joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         results.push((place, result?));
         Ok(())
     };
+
     for (place, item) in items.into_iter().enumerate() {
         if tasks.len() == AT_ONCE
             && let Some(joined) = tasks.join_next().await
         {
             done(joined)?;
         }
+
         let work = work(item);
         tasks.spawn(async move { (place, work.await) });
     }
+
     while let Some(joined) = tasks.join_next().await {
         done(joined)?;
     }
+
     results.sort_unstable_by_key(|(place, _)| *place);
     Ok(results.into_iter().map(|(_, result)| result).collect())
 }

@@ -80,7 +80,9 @@ impl Inner {
     ) -> Result<Option<StoredHead>> {
         let rows = link.read(by, (&*self.name, saga.as_str())).await?;
         let columns = rows.maybe_first_row::<Columns<'_>>().map_err(|_| link.unlike())?;
-        columns.map(|columns| found(saga, columns).ok_or_else(|| link.unlike())).transpose()
+        columns
+            .map(|columns| found(saga, columns).ok_or_else(|| link.unlike()))
+            .transpose()
     }
 
     /// A saga with its records.
@@ -91,23 +93,31 @@ impl Inner {
         saga: &SagaId,
     ) -> Result<Option<Stored>> {
         let rows = link.read(by, (&*self.name, saga.as_str())).await?;
-        let (mut head, mut records) = (None, Vec::with_capacity(rows.rows_num()));
+        let mut head = None;
+
+        let mut records = Vec::with_capacity(rows.rows_num());
         for row in rows.rows::<Row<'_>>().map_err(|_| link.unlike())? {
             let (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry, place, record) =
                 row.map_err(|_| link.unlike())?;
+
             if head.is_none() {
-                let columns = (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry);
+                let columns = (
+                    phase, epoch, length, owner, until, cancelled, changed, claim, part, entry,
+                );
                 head = Some(found(saga, columns).ok_or_else(|| link.unlike())?.head);
             }
+
             if place == i64::try_from(records.len()).ok() {
                 records.extend(record.map(<[u8]>::to_vec));
             }
         }
+
         let Some(head) = head else { return Ok(None) };
         if records.len() as u64 != head.length {
             let text = format!("saga {saga} has {} of its {} records", records.len(), head.length);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, link.op, text));
         }
+
         Ok(Some(Stored { head, records }))
     }
 
@@ -117,13 +127,20 @@ impl Inner {
         link: &CallContext<'_>,
         saga: &SagaId,
     ) -> Result<Option<(Vec<u8>, Entry)>> {
-        let rows = link.read(&link.statements.first_now, (&*self.name, saga.as_str())).await?;
+        let rows = link
+            .read(&link.statements.first_now, (&*self.name, saga.as_str()))
+            .await?;
+
         let row = rows.maybe_first_row::<(Option<&str>, Option<i32>, Option<Vec<u8>>)>();
         match row.map_err(|_| link.unlike())? {
             None => Ok(None),
-            Some((Some(part), Some(number), Some(record))) => {
-                Ok(Some((record, Entry { part: part.into(), number })))
-            }
+            Some((Some(part), Some(number), Some(record))) => Ok(Some((
+                record,
+                Entry {
+                    part: part.into(),
+                    number,
+                },
+            ))),
             Some(_) => Err(link.unlike()),
         }
     }
@@ -137,16 +154,24 @@ impl Inner {
         most: usize,
     ) -> Result<Vec<IndexEntry>> {
         type Row = (String, i32, Option<i64>, Option<i64>, CqlTimestamp);
+
         let most = i32::try_from(most).unwrap_or(i32::MAX);
-        let rows = link.read(&link.statements.entries, (&*self.name, part, name, number, most)).await?;
+        let rows = link
+            .read(&link.statements.entries, (&*self.name, part, name, number, most))
+            .await?;
         let rows = rows.rows::<Row>().map_err(|_| link.unlike())?;
+
         let listed = |(name, number, ended, written, now): Row| IndexEntry {
             name,
             number,
-            ended: ended.and_then(|ended| u64::try_from(ended).ok()).unwrap_or_default(),
+            ended: ended
+                .and_then(|ended| u64::try_from(ended).ok())
+                .unwrap_or_default(),
             is_old: written.is_none_or(|written| now.0.saturating_mul(1_000).saturating_sub(written) > OLD),
         };
-        rows.map(|row| row.map(listed).map_err(|_| link.unlike())).collect()
+
+        rows.map(|row| row.map(listed).map_err(|_| link.unlike()))
+            .collect()
     }
 }
 
@@ -169,14 +194,26 @@ impl CallContext<'_> {
 fn found(saga: &SagaId, columns: Columns<'_>) -> Option<StoredHead> {
     let (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry) = columns;
     let whole = |number: Option<i64>| u64::try_from(number?).ok();
+
     let head = Head {
         saga: saga.clone(),
         phase: Phase::from_number(phase?)?,
         epoch: whole(epoch)?,
         length: whole(length)?,
-        lease: Lease { owner: owner?.into(), until: whole(until)? },
+        lease: Lease {
+            owner: owner?.into(),
+            until: whole(until)?,
+        },
         is_cancelled: cancelled?,
         changed: whole(changed)?,
     };
-    Some(StoredHead { head, claim, entry: Entry { part: part?.into(), number: entry? } })
+
+    Some(StoredHead {
+        head,
+        claim,
+        entry: Entry {
+            part: part?.into(),
+            number: entry?,
+        },
+    })
 }

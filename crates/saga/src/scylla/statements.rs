@@ -44,23 +44,27 @@ pub(super) struct Statements {
 impl Statements {
     /// Creates the tables if they do not exist, and prepares the statements.
     pub(super) async fn new(cql: &Cql, op: &'static str) -> Result<Self> {
-        let (sagas, index) =
-            (cql.table(op, "sagas1", SAGAS).await?, cql.table(op, "saga_index1", INDEX).await?);
+        let sagas = cql.table(op, "sagas1", SAGAS).await?;
+        let index = cql.table(op, "saga_index1", INDEX).await?;
         let session = cql.session()?;
         let it = "log = ? AND saga = ?";
         let prepare = async |statement: String| prepare(&session, op, statement).await;
         let head = prepare(format!("SELECT DISTINCT {HEAD} FROM {sagas} WHERE {it}")).await?;
         let load = prepare(format!("SELECT {HEAD}, place, record FROM {sagas} WHERE {it}")).await?;
-        let first =
-            prepare(format!("SELECT part, entry, record FROM {sagas} WHERE {it} AND place = 0")).await?;
+        let first = prepare(format!(
+            "SELECT part, entry, record FROM {sagas} WHERE {it} AND place = 0"
+        ))
+        .await?;
+
         let as_seen = "epoch = ? AND length = ? AND cancelled = ? AND phase < 2";
         // A conditional batch can delete a partition only together with a condition on a static column.
         let of_entry = format!("DELETE phase FROM {sagas} WHERE {it} IF part = ? AND entry = ?");
-        let (of_entry, all) =
-            (prepare(of_entry).await?, prepare(format!("DELETE FROM {sagas} WHERE {it}")).await?);
+        let of_entry = prepare(of_entry).await?;
+        let all = prepare(format!("DELETE FROM {sagas} WHERE {it}")).await?;
         let mut remove = Batch::new_with_statements(BatchType::Unlogged, vec![of_entry.into(), all.into()]);
         remove.set_consistency(Consistency::Quorum);
         remove.set_serial_consistency(Some(SerialConsistency::Serial));
+
         Ok(Self {
             begin: prepare(format!(
                 "UPDATE {sagas} SET record = ?, phase = 0, epoch = 1, length = 1, owner = ?, until = ?, cancelled = false, \

@@ -18,7 +18,11 @@ struct Gate {
 
 impl Gate {
     fn new() -> Arc<Self> {
-        Arc::new(Self { arrived: Semaphore::new(0), go: Semaphore::new(0), calls: Mutex::default() })
+        Arc::new(Self {
+            arrived: Semaphore::new(0),
+            go: Semaphore::new(0),
+            calls: Mutex::default(),
+        })
     }
 
     async fn arrival(&self) {
@@ -55,15 +59,25 @@ async fn a_cancel_undoes_at_every_step() {
             let engine = engine.clone();
             async move { engine.execute("x", 0).await }
         });
+
         for _ in 1..at {
             gate.arrival().await;
             gate.go.add_permits(1);
         }
+
         gate.arrival().await;
         assert!(engine.cancel("x").await.unwrap());
         gate.go.add_permits(1);
+
         let ended = running.await.unwrap().unwrap();
-        assert_eq!(ended, Ended::Undone { value: 0, cause: Cause::Cancelled });
+        assert_eq!(
+            ended,
+            Ended::Undone {
+                value: 0,
+                cause: Cause::Cancelled
+            }
+        );
+
         assert_eq!(*gate.calls.lock(), expected);
         assert!(!engine.cancel("x").await.unwrap(), "it has ended");
         assert_eq!(engine.status("x").await.unwrap().unwrap().outcome(), "undone");
@@ -72,17 +86,21 @@ async fn a_cancel_undoes_at_every_step() {
 
 #[tokio::test]
 async fn a_cancel_is_not_forgotten_by_a_crash() {
-    let (gate, log) = (Gate::new(), Memory::new());
+    let gate = Gate::new();
+    let log = Memory::new();
     let one = Engine::new(three(), Arc::clone(&gate), Leaves::new(log.clone(), 2)).unwrap();
     let running = tokio::spawn(async move { one.execute("x", 0).await });
     gate.arrival().await;
     gate.go.add_permits(1);
     gate.arrival().await;
+
     let two = Engine::new(three(), Arc::clone(&gate), log.clone()).unwrap();
     assert!(two.cancel("x").await.unwrap(), "any process may cancel it");
+
     // The process ends before it can record the second step as done.
     gate.go.add_permits(1);
     assert!(running.await.unwrap().is_err());
+
     let recovered = two.take_over().await.unwrap();
     assert_eq!((recovered.undone, recovered.completed), (1, 0));
     assert_eq!(*gate.calls.lock(), ["a", "b", "undo b", "undo a"]);
@@ -94,16 +112,19 @@ async fn a_cancel_ends_the_pause_between_attempts() {
         tried.notify_one();
         Err(Fail::Unknown("no answer".into()))
     }
+
     let hour = Duration::from_secs(3600);
     let patient = Backoff::forever().first(hour).at_most(hour);
     let tried = Arc::new(Notify::new());
     let saga = Saga::new([step("a", fails, no_undo).retry(patient)]);
     let engine = Engine::new(saga, Arc::clone(&tried), Memory::new()).unwrap();
     let start = tokio::time::Instant::now();
+
     let cancel = async {
         tried.notified().await;
         assert!(engine.cancel("x").await.unwrap());
     };
+
     let (ended, ()) = tokio::join!(engine.execute("x", 0), cancel);
     assert!(matches!(ended, Ok(Ended::Undone { .. })), "{ended:?}");
     assert!(start.elapsed() < hour);
@@ -114,6 +135,7 @@ async fn a_cancel_comes_too_late_behind_the_pivot() {
     let gate = Gate::new();
     let saga = Saga::new([step("a", act, undo)]).pivot([forward("b", act), forward("c", act)]);
     let engine = Engine::new(saga, Arc::clone(&gate), Memory::new()).unwrap();
+
     let cancel = async {
         gate.arrival().await;
         gate.go.add_permits(1);
@@ -121,6 +143,7 @@ async fn a_cancel_comes_too_late_behind_the_pivot() {
         assert!(engine.cancel("x").await.unwrap());
         gate.go.add_permits(2);
     };
+
     let (ended, ()) = tokio::join!(engine.execute("x", 0), cancel);
     assert_eq!(ended.unwrap(), Ended::Completed(0));
 }

@@ -25,6 +25,7 @@ async fn book(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
         }
         *holder = Some(seat.saga().to_string());
     }
+
     if seat.loses_first_answer && seat.attempt() == 1 {
         std::future::pending::<()>().await;
     }
@@ -32,33 +33,50 @@ async fn book(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
 }
 
 async fn free(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
-    seat.holder.lock().take_if(|holder| holder == seat.saga().as_str());
+    seat.holder
+        .lock()
+        .take_if(|holder| holder == seat.saga().as_str());
     Ok(())
 }
 
 fn trip() -> Saga<u64, Arc<Seat>> {
-    let book = step("book", book, free).timeout(Duration::from_secs(1)).retry(Backoff::times(3));
+    let book = step("book", book, free)
+        .timeout(Duration::from_secs(1))
+        .retry(Backoff::times(3));
     Saga::new([book, step("pay", free, no_undo)])
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_step_that_is_refused_after_a_lost_answer_is_undone() {
-    let seat = Arc::new(Seat { loses_first_answer: true, ..Seat::default() });
+    let seat = Arc::new(Seat {
+        loses_first_answer: true,
+        ..Seat::default()
+    });
     let engine = Engine::new(trip(), Arc::clone(&seat), Memory::new()).unwrap();
+
     let ended = engine.execute("a", 0).await.unwrap();
-    let Ended::Undone { cause, .. } = ended else { panic!("{ended:?}") };
-    assert!(matches!(&cause, Cause::Unknown { step, .. } if step == "book"), "{cause:?}");
+    let Ended::Undone { cause, .. } = ended else {
+        panic!("{ended:?}")
+    };
+
+    assert!(
+        matches!(&cause, Cause::Unknown { step, .. } if step == "book"),
+        "{cause:?}"
+    );
     assert!(cause.to_string().ends_with("the seat is taken"), "{cause}");
     assert_eq!(*seat.holder.lock(), None);
 }
 
 #[tokio::test]
 async fn a_step_that_is_refused_after_a_crash_is_undone() {
-    let (seat, log) = (Arc::<Seat>::default(), Memory::new());
+    let seat = Arc::<Seat>::default();
+    let log = Memory::new();
+
     // The seat is booked, and the process ends before it can record that.
     let dying = Engine::new(trip(), Arc::clone(&seat), Leaves::new(log.clone(), 1)).unwrap();
     dying.execute("a", 0).await.unwrap_err();
     assert_eq!(seat.holder.lock().as_deref(), Some("a"));
+
     let next = Engine::new(trip(), Arc::clone(&seat), log).unwrap();
     assert_eq!(next.take_over().await.unwrap().undone, 1);
     assert_eq!(*seat.holder.lock(), None);
@@ -67,23 +85,39 @@ async fn a_step_that_is_refused_after_a_crash_is_undone() {
 #[tokio::test(start_paused = true)]
 async fn a_pivot_that_is_refused_after_a_lost_answer_waits_for_an_operator() {
     for had_effect in [true, false] {
-        let seat = Arc::new(Seat { loses_first_answer: true, ..Seat::default() });
-        let pivot = forward("book", book).timeout(Duration::from_secs(1)).retry(Backoff::times(3));
+        let seat = Arc::new(Seat {
+            loses_first_answer: true,
+            ..Seat::default()
+        });
+        let pivot = forward("book", book)
+            .timeout(Duration::from_secs(1))
+            .retry(Backoff::times(3));
         let saga = Saga::new([step("reserve", free, free)]).pivot([pivot, forward("tell", free)]);
+
         let log = Memory::new();
         let engine = Engine::new(saga, Arc::clone(&seat), log.clone()).unwrap();
         let ended = engine.execute("a", 0).await.unwrap();
-        assert!(matches!(&ended, Ended::Parked { step, .. } if step == "book"), "{ended:?}");
-        let (operator, id) = (Operator::new(log), "a".into());
+        assert!(
+            matches!(&ended, Ended::Parked { step, .. } if step == "book"),
+            "{ended:?}"
+        );
+
+        let operator = Operator::new(log);
+        let id = "a".into();
         let error = operator.refuse(&id, "reserve", "").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+
         if had_effect {
             operator.resolve(&id, "book", "the seat is booked").await.unwrap();
             assert_eq!(engine.recover().await.unwrap().completed, 1);
         } else {
             operator.refuse(&id, "book", "there is no seat").await.unwrap();
             assert_eq!(engine.recover().await.unwrap().undone, 1);
-            let cause = Cause::Refused { step: "book".into(), why: "there is no seat".into() };
+
+            let cause = Cause::Refused {
+                step: "book".into(),
+                why: "there is no seat".into(),
+            };
             let ended = engine.execute("a", 0).await.unwrap();
             assert_eq!(ended, Ended::Undone { value: 0, cause });
         }

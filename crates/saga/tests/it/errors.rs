@@ -37,11 +37,17 @@ fn wrapped(error: fn() -> Error) -> [Fail; 7] {
 #[test]
 fn never_and_later_keep_their_meaning_in_every_wrapper() {
     for fail in wrapped(|| Error::never("declined")) {
-        assert!(matches!(&fail, Fail::Refused(why) if why.ends_with("declined (invalid)")), "{fail:?}");
+        assert!(
+            matches!(&fail, Fail::Refused(why) if why.ends_with("declined (invalid)")),
+            "{fail:?}"
+        );
     }
 
     for fail in wrapped(|| Error::later("busy").with_source(Error::never("declined"))) {
-        assert!(matches!(&fail, Fail::Unknown(why) if why.contains("busy")), "{fail:?}");
+        assert!(
+            matches!(&fail, Fail::Unknown(why) if why.contains("busy")),
+            "{fail:?}"
+        );
     }
 }
 
@@ -53,7 +59,10 @@ fn other_errors_are_unknown_and_keep_their_causes() {
     let quoted = anyhow!("paid, but {}", Error::never("no receipt"));
     assert!(matches!(Fail::from(quoted), Fail::Unknown(_)));
 
-    assert!(matches!(Fail::unknown(anyhow!(Error::never("declined"))), Fail::Unknown(_)));
+    assert!(matches!(
+        Fail::unknown(anyhow!(Error::never("declined"))),
+        Fail::Unknown(_)
+    ));
 }
 
 #[test]
@@ -84,7 +93,15 @@ async fn a_step_is_compensated_unless_its_anyhow_error_is_a_refusal() {
 
     for (bank, needs_refund) in [(declines, false), (is_away, true)] {
         let saga = Saga::new([step("charge", charge, refund)]);
-        let ended = Engine::new(saga, bank, Memory::new()).unwrap().execute("order", false).await.unwrap();
-        assert!(matches!(ended, Ended::Undone { value, .. } if value == needs_refund), "{ended:?}");
+        let ended = Engine::new(saga, bank, Memory::new())
+            .unwrap()
+            .execute("order", false)
+            .await
+            .unwrap();
+
+        assert!(
+            matches!(ended, Ended::Undone { value, .. } if value == needs_refund),
+            "{ended:?}"
+        );
     }
 }

@@ -38,7 +38,12 @@ async fn room(trip: &mut Trip, agency: Call1<'_>) -> StepResult {
 async fn car(trip: &mut Trip, agency: Call1<'_>) -> StepResult {
     agency.both.wait().await;
     trip.car = Some("a red one".to_owned());
-    if agency.has_cars { Ok(()) } else { Err(Fail::refused("no cars")) }
+
+    if agency.has_cars {
+        Ok(())
+    } else {
+        Err(Fail::refused("no cars"))
+    }
 }
 
 async fn undo(_: &mut Trip, agency: Call1<'_>) -> StepResult {
@@ -57,10 +62,26 @@ async fn book(has_cars: bool) -> (Ended<Trip>, Vec<String>) {
         branch(|trip: &mut Trip| &mut trip.car, [step("car", car, undo)]),
         branch(nothing, [step("weather", pay, no_undo)]),
     ]);
-    let agency = Arc::new(Agency { both: Barrier::new(2), calls: Mutex::default(), has_cars });
+
+    let agency = Arc::new(Agency {
+        both: Barrier::new(2),
+        calls: Mutex::default(),
+        has_cars,
+    });
+
     let saga = Saga::new([group, step("pay", pay, undo)]);
     let trips = Engine::new(saga, Arc::clone(&agency), Memory::new()).unwrap();
-    let ended = trips.execute("trip", Trip { nights: 3, ..Trip::default() }).await.unwrap();
+    let ended = trips
+        .execute(
+            "trip",
+            Trip {
+                nights: 3,
+                ..Trip::default()
+            },
+        )
+        .await
+        .unwrap();
+
     let calls = agency.calls.lock().clone();
     (ended, calls)
 }
@@ -68,15 +89,29 @@ async fn book(has_cars: bool) -> (Ended<Trip>, Vec<String>) {
 #[tokio::test]
 async fn branches_run_at_the_same_time_and_each_changes_its_part() {
     let (ended, calls) = book(true).await;
-    let (room, car) = (Some("3 nights".to_owned()), Some("a red one".to_owned()));
-    assert_eq!(ended, Ended::Completed(Trip { nights: 3, room, car, paid: 300 }));
+    let room = Some("3 nights".to_owned());
+    let car = Some("a red one".to_owned());
+
+    assert_eq!(
+        ended,
+        Ended::Completed(Trip {
+            nights: 3,
+            room,
+            car,
+            paid: 300
+        })
+    );
+
     assert!(calls.is_empty());
 }
 
 #[tokio::test]
 async fn where_one_branch_fails_the_others_are_undone() {
     let (ended, calls) = book(false).await;
-    let Ended::Undone { value, cause } = ended else { panic!("{ended:?}") };
+    let Ended::Undone { value, cause } = ended else {
+        panic!("{ended:?}")
+    };
+
     assert_eq!(cause.to_string(), "car refused: no cars");
     assert_eq!((value.car, value.paid), (None, 0));
     assert_eq!(calls, ["trip/room/undo"]);
@@ -88,11 +123,20 @@ async fn branches_that_would_lose_each_others_changes_are_refused() {
         branch(|trip: &mut Trip| &mut trip.room, [step("room", pay, undo)]),
         branch(|trip: &mut Trip| trip, [step("all", pay, undo)]),
     ]);
-    let agency = Arc::new(Agency { both: Barrier::new(2), calls: Mutex::default(), has_cars: true });
+
+    let agency = Arc::new(Agency {
+        both: Barrier::new(2),
+        calls: Mutex::default(),
+        has_cars: true,
+    });
+
     let trips = Engine::new(Saga::new([group]), agency, Memory::new()).unwrap();
     let error = trips.execute("trip", Trip::default()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
-    assert!(error.to_string().contains("room and all run at the same time"), "{error}");
+    assert!(
+        error.to_string().contains("room and all run at the same time"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -102,22 +146,35 @@ async fn a_saga_is_a_step_of_another() {
         *n += 1;
         Ok(())
     }
+
     async fn one_less(n: &mut u32, calls: &Call<Mutex<Vec<String>>>) -> StepResult {
         calls.lock().push(calls.key().to_string());
         *n -= 1;
         Ok(())
     }
+
     async fn no(trip: &mut Trip, _: &Call<Mutex<Vec<String>>>) -> StepResult {
         Err(Fail::refused(trip.nights.to_string()))
     }
+
     let inner = Saga::new([step("one", one_more, one_less), step("two", one_more, one_less)]);
-    let outer =
-        Saga::new([sub("nights", |trip: &mut Trip| &mut trip.nights, inner), step("end", no, no_undo)]);
+    let outer = Saga::new([
+        sub("nights", |trip: &mut Trip| &mut trip.nights, inner),
+        step("end", no, no_undo),
+    ]);
+
     let engine = Engine::new(outer, Mutex::default(), Memory::new()).unwrap();
     let Ended::Undone { value, cause } = engine.execute("t", Trip::default()).await.unwrap() else {
         panic!()
     };
+
     assert_eq!((value.nights, cause.to_string().as_str()), (0, "end refused: 2"));
-    let calls = ["t/nights.one/do", "t/nights.two/do", "t/nights.two/undo", "t/nights.one/undo"];
+
+    let calls = [
+        "t/nights.one/do",
+        "t/nights.two/do",
+        "t/nights.two/undo",
+        "t/nights.one/undo",
+    ];
     assert_eq!(*engine.services().lock(), calls);
 }

@@ -36,13 +36,17 @@ const TABLES: &[&str] = &["CREATE TABLE effects (
 impl OnDisk {
     async fn open(disk: &Disk) -> Self {
         disk.migrate("test_effects", TABLES).await.unwrap();
-        Self { disk: disk.clone(), barrier: DiskBarrier::open(disk.clone(), "test").await.unwrap() }
+        Self {
+            disk: disk.clone(),
+            barrier: DiskBarrier::open(disk.clone(), "test").await.unwrap(),
+        }
     }
 
     async fn effects(&self) -> Effects {
         let read = self.disk.read("effects", |connection| {
             let mut all = connection.prepare("SELECT name, acted, undone FROM effects")?;
-            all.query_map([], |row| Ok((row.get(0)?, (row.get(1)?, row.get(2)?))))?.collect()
+            all.query_map([], |row| Ok((row.get(0)?, (row.get(1)?, row.get(2)?))))?
+                .collect()
         });
         read.await.unwrap()
     }
@@ -56,23 +60,30 @@ fn count(
 ) -> rusqlite::Result<StepResult> {
     let sql = "INSERT INTO effects VALUES (?1, ?2, ?3)
         ON CONFLICT DO UPDATE SET acted = acted + ?2, undone = undone + ?3";
-    connection.prepare_cached(sql)?.execute(params![name, acted, undone])?;
+    connection
+        .prepare_cached(sql)?
+        .execute(params![name, acted, undone])?;
     Ok(Ok(()))
 }
 
 impl Participants for OnDisk {
     async fn act(&self, key: Key<'_>) -> StepResult {
         let name = format!("{}/{}", key.saga, key.step);
-        self.barrier.act(key, move |connection| count(connection, &name, 1, 0)).await
+        self.barrier
+            .act(key, move |connection| count(connection, &name, 1, 0))
+            .await
     }
 
     async fn undo(&self, key: Key<'_>) -> StepResult {
         let name = format!("{}/{}", key.saga, key.step);
-        self.barrier.undo(key, move |connection, ()| count(connection, &name, 0, 1)).await
+        self.barrier
+            .undo(key, move |connection, ()| count(connection, &name, 0, 1))
+            .await
     }
 }
 
-/// A clock that is a minute ahead. For it, all leases of killed processes have ended, but not those of its own process.
+/// A clock that is a minute ahead. For it, all leases of killed processes have ended, but not those of its
+/// own process.
 #[derive(Debug)]
 struct Ahead;
 
@@ -94,9 +105,18 @@ async fn builder(
     fate: &Arc<Fate>,
     is_mended: bool,
 ) -> EngineBuilder<Trip, World<OnDisk>, Mortal<DiskLog>> {
-    let log = DiskLog::open(disk.clone(), &format!("shape-{shape}")).await.unwrap();
-    let (participants, fate) = (OnDisk::open(disk).await, Arc::clone(fate));
-    let world = World { participants, fate: Arc::clone(&fate), log: Arc::new(log.clone()), is_mended };
+    let log = DiskLog::open(disk.clone(), &format!("shape-{shape}"))
+        .await
+        .unwrap();
+    let participants = OnDisk::open(disk).await;
+    let fate = Arc::clone(fate);
+
+    let world = World {
+        participants,
+        fate: Arc::clone(&fate),
+        log: Arc::new(log.clone()),
+        is_mended,
+    };
     Engine::builder(saga(shape), world, Mortal(log, fate))
 }
 
@@ -109,19 +129,27 @@ async fn lives_until_it_is_killed(folder: &str, task: &str) {
         ["run", shape, plot, id, end] => {
             let [shape, plot]: [usize; 2] = [shape, plot].map(|number| number.parse().unwrap());
             let fate = Fate::after(Some(end.parse().unwrap()), true);
+
             for shape in 0..SHAPES {
-                process(&disk, shape, &fate, false).await.take_over().await.unwrap();
+                process(&disk, shape, &fate, false)
+                    .await
+                    .take_over()
+                    .await
+                    .unwrap();
             }
+
             let process = process(&disk, shape, &fate, false).await;
             let _ = process.execute(id, trips(shape)[plot].clone()).await.unwrap();
         }
         ["leave", count] => {
             let fate = Fate::after(Some(400), true);
             let process = process(&disk, 5, &fate, false).await;
+
             let run = |n: u64| {
                 let process = process.clone();
                 tokio::spawn(async move { process.execute(n, Trip::default()).await })
             };
+
             let sagas: Vec<_> = (0..count.parse().unwrap()).map(run).collect();
             for saga in sagas {
                 let _ = saga.await.unwrap().unwrap();
@@ -133,6 +161,7 @@ async fn lives_until_it_is_killed(folder: &str, task: &str) {
             println!("\nrecovered {} {}", recovered.completed, recovered.taken);
         }
     }
+
     disk.close().await;
 }
 
@@ -155,7 +184,13 @@ fn child(folder: &Scratch, task: &str) -> Child {
 fn was_killed(output: &Output, task: &str) -> bool {
     let killed = output.status.signal() == Some(9);
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(killed || output.status.success(), "{task}: {:?}: {said}", output.status);
+
+    assert!(
+        killed || output.status.success(),
+        "{task}: {:?}: {said}",
+        output.status
+    );
+
     killed
 }
 
@@ -167,38 +202,62 @@ async fn whenever_a_process_is_killed_the_next_one_finishes_what_it_left() {
 
     let wanted: u64 = env::var("SAGA_KILLS").map_or(40, |kills| kills.parse().unwrap());
     let scratch = Scratch::new().unwrap();
-    let (mut random, mut kills, mut id) = (SplitMix64(wanted), 0, 0);
+    let mut random = SplitMix64(wanted);
+    let mut kills = 0;
+    let mut id = 0;
+
     let mut sagas = Vec::new();
     while kills < wanted {
         let shape = random.below(SHAPES as u64) as usize;
         let plot = random.below(trips(shape).len() as u64);
+
         // The sagas that undo most have about ten points for each step.
         let end = random.below(6 * crate::world::steps(shape) as u64 + 6);
         let task = format!("run {shape} {plot} saga-{id} {end}");
-        kills += u64::from(was_killed(&child(&scratch, &task).wait_with_output().unwrap(), &task));
+        kills += u64::from(was_killed(
+            &child(&scratch, &task).wait_with_output().unwrap(),
+            &task,
+        ));
         sagas.push((shape, format!("saga-{id}"), task));
         id += 1;
     }
+
     let disk = Disk::open(scratch.path()).await.unwrap();
     let fate = Fate::after(None, false);
+
     for shape in 0..SHAPES {
         let process = process(&disk, shape, &fate, true).await;
         let all = |recovered: Recovered| recovered.completed + recovered.undone + recovered.parked;
         let recovered = process.take_over().await.unwrap();
         assert_eq!((recovered.taken, recovered.foreign, recovered.failed), (0, 0, 0));
+
         let operator = Operator::new(process.log().0.clone());
         let parked = operator.list(Which::Parked, None, usize::MAX >> 1).await.unwrap();
         for head in &parked {
             operator.retry(&head.saga).await.unwrap();
         }
+
         assert_eq!(all(process.take_over().await.unwrap()), parked.len() as u64);
     }
+
     let effects = OnDisk::open(&disk).await.effects().await;
     for (shape, id, task) in sagas {
-        let operator = Operator::new(DiskLog::open(disk.clone(), &format!("shape-{shape}")).await.unwrap());
+        let operator = Operator::new(
+            DiskLog::open(disk.clone(), &format!("shape-{shape}"))
+                .await
+                .unwrap(),
+        );
+
         let history = operator.show(&SagaId::from(id.as_str())).await.unwrap();
-        check(&id, history.map_or("undone", |history| history.outcome()), shape, &effects, &task);
+        check(
+            &id,
+            history.map_or("undone", |history| history.outcome()),
+            shape,
+            &effects,
+            &task,
+        );
     }
+
     println!("{kills} processes were killed, over {id} sagas");
     disk.close().await;
 }
@@ -206,22 +265,34 @@ async fn whenever_a_process_is_killed_the_next_one_finishes_what_it_left() {
 #[tokio::test]
 async fn of_two_processes_that_recover_one_finishes_each_saga() {
     let scratch = Scratch::new().unwrap();
-    assert!(was_killed(&child(&scratch, "leave 60").wait_with_output().unwrap(), "leave"));
+    assert!(was_killed(
+        &child(&scratch, "leave 60").wait_with_output().unwrap(),
+        "leave"
+    ));
+
     let disk = Disk::open(scratch.path()).await.unwrap();
     let log = DiskLog::open(disk.clone(), "shape-5").await.unwrap();
     let unfinished = log.list(Which::Due(1 << 53), None, 100).await.unwrap().len() as u64;
     assert!(unfinished > 0);
+
     let two = [child(&scratch, "recover"), child(&scratch, "recover")];
     let mut completed = 0;
     for child in two {
         let output = child.wait_with_output().unwrap();
         assert!(!was_killed(&output, "recover"));
+
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        let line = said.lines().find_map(|line| line.strip_prefix("recovered ")).unwrap();
+        let line = said
+            .lines()
+            .find_map(|line| line.strip_prefix("recovered "))
+            .unwrap();
+
         completed += line.split(' ').next().unwrap().parse::<u64>().unwrap();
     }
+
     assert_eq!(completed, unfinished, "each by one of them");
     let effects = OnDisk::open(&disk).await.effects().await;
+
     for head in log.list(Which::All, None, 100).await.unwrap() {
         assert_eq!((head.phase, head.length), (Phase::Ended, 7), "{head:?}");
         check(head.saga.as_str(), "completed", 5, &effects, "two recover");

@@ -39,8 +39,14 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
         if append.place >= self.1.load(Ordering::Relaxed) {
-            return Err(Error::new(ErrorKind::Closed, "test", "append", "the process has ended"));
+            return Err(Error::new(
+                ErrorKind::Closed,
+                "test",
+                "append",
+                "the process has ended",
+            ));
         }
+
         self.0.append(saga, append).await
     }
 
@@ -54,8 +60,14 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
 
     async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         if self.2.swap(false, Ordering::Relaxed) {
-            return Err(Error::new(ErrorKind::Timeout, "test", "list", "no answer came in time"));
+            return Err(Error::new(
+                ErrorKind::Timeout,
+                "test",
+                "list",
+                "no answer came in time",
+            ));
         }
+
         self.0.list(which, after, most).await
     }
 
@@ -82,12 +94,20 @@ pub(crate) async fn act(_: &mut u64, _: &Call) -> StepResult {
 
 /// Refuses one in ten.
 async fn decide(n: &mut u64, _: &Call) -> StepResult {
-    if n.is_multiple_of(10) { Err(Fail::refused("no")) } else { Ok(()) }
+    if n.is_multiple_of(10) {
+        Err(Fail::refused("no"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Fails for one in a hundred, however often it is retried.
 pub(crate) async fn undo(n: &mut u64, _: &Call) -> StepResult {
-    if n.is_multiple_of(100) { Err(Fail::Unknown("no answer".into())) } else { Ok(()) }
+    if n.is_multiple_of(100) {
+        Err(Fail::Unknown("no answer".into()))
+    } else {
+        Ok(())
+    }
 }
 
 /// Leaves `count` sagas unfinished, recovers them, and returns how long that took.
@@ -98,6 +118,7 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
         step("b", act, no_undo),
         step("c", decide, no_undo),
     ]);
+
     let dying = Engine::new(saga.clone(), (), Leaves::new(log.clone(), 2)).unwrap();
     let leave = |part: u64| {
         let dying = dying.clone();
@@ -108,10 +129,12 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
             }
         })
     };
+
     let parts: Vec<_> = (0..64).map(leave).collect();
     for part in parts {
         part.await.unwrap();
     }
+
     let start = clock::PreciseClock::new().now();
     let mut total = Recovered::default();
     loop {
@@ -119,23 +142,45 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
         let engine = Engine::new(saga.clone(), (), Leaves::new(log.clone(), u64::MAX)).unwrap();
         let round = engine.take_over().await.unwrap();
         total += round;
+
         if round.failed + round.taken == 0 {
             break;
         }
     }
+
     let took = clock::PreciseClock::new().now().since(start);
-    let (parked, undone) = (count / 100, count / 10 - count / 100);
+    let parked = count / 100;
+    let undone = count / 10 - count / 100;
+
     // The last write of a saga may be stored although its answer was too late.
     let in_doubt = total.failed + total.taken;
     let is_local = matches!(log.capability().backend, "memory" | "disk");
-    assert!(in_doubt == 0 || !is_local, "one engine finishes all where no answer is late: {total:?}");
-    for (counted, all) in
-        [(total.completed, count - count / 10), (total.undone, undone), (total.parked, parked)]
-    {
-        assert!((counted..=counted + in_doubt).contains(&all), "{all} were expected: {total:?}");
+    assert!(
+        in_doubt == 0 || !is_local,
+        "one engine finishes all where no answer is late: {total:?}"
+    );
+
+    for (counted, all) in [
+        (total.completed, count - count / 10),
+        (total.undone, undone),
+        (total.parked, parked),
+    ] {
+        assert!(
+            (counted..=counted + in_doubt).contains(&all),
+            "{all} were expected: {total:?}"
+        );
     }
-    assert_eq!(log.list(Which::Due(1 << 53), None, 1).await.unwrap().len(), 0, "sagas are unfinished");
-    assert_eq!(log.list(Which::Parked, None, count as usize).await.unwrap().len() as u64, parked);
+
+    assert_eq!(
+        log.list(Which::Due(1 << 53), None, 1).await.unwrap().len(),
+        0,
+        "sagas are unfinished"
+    );
+
+    assert_eq!(
+        log.list(Which::Parked, None, count as usize).await.unwrap().len() as u64,
+        parked
+    );
     took
 }
 

@@ -67,15 +67,25 @@ async fn fails(_: &mut String, _: &Call) -> StepResult {
 #[tokio::test(start_paused = true)]
 async fn failures_are_logged_with_the_saga_the_step_and_the_reason() {
     let few = Backoff::times(2).first(Duration::from_millis(1));
-    let saga = Saga::new([step("seat", reserve, fails).retry_undo(few), step("pay", fails, no_undo)]);
+    let saga = Saga::new([
+        step("seat", reserve, fails).retry_undo(few),
+        step("pay", fails, no_undo),
+    ]);
     let engine = Engine::new(saga, (), Memory::new()).unwrap();
     let (lines, _guard, _second) = collect();
     let ended = engine.execute("order-17", "secret".to_owned()).await;
+
     assert!(matches!(ended, Ok(saga::Ended::Parked { .. })), "{ended:?}");
     let lines = lines.0.lock();
     let levels: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(levels, ["WARN", "ERROR", "WARN", "WARN", "ERROR"], "{lines:#?}");
-    assert!(lines.iter().all(|line| line.contains("order-17") && line.contains("the bank is closed")));
+
+    assert!(
+        lines
+            .iter()
+            .all(|line| line.contains("order-17") && line.contains("the bank is closed"))
+    );
+
     assert!(!lines.iter().any(|line| line.contains("secret")), "{lines:#?}");
     assert!(lines[1].contains("pay") && lines[4].contains("seat") && lines[4].contains("attempt=2"));
 }
@@ -86,24 +96,46 @@ async fn a_saga_that_this_release_cannot_finish_is_a_warning() {
     let saga = |name: &'static str| Saga::new([step(name, act, no_undo)]);
     let old = Engine::new(saga("seat"), (), Leaves::new(log.clone(), 1)).unwrap();
     old.execute("order-17", 1).await.unwrap_err();
+
     let (lines, _guard, _second) = collect();
     let new = Engine::new(saga("pay"), (), log).unwrap();
     assert_eq!(new.take_over().await.unwrap().foreign, 1);
+
     let lines = lines.0.lock();
     assert_eq!(lines.len(), 1, "{lines:#?}");
-    assert!(["WARN", "order-17", "lacks a step"].iter().all(|part| lines[0].contains(part)), "{lines:#?}");
+
+    assert!(
+        ["WARN", "order-17", "lacks a step"]
+            .iter()
+            .all(|part| lines[0].contains(part)),
+        "{lines:#?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_log_that_cannot_be_searched_is_a_warning_with_the_name_of_the_engine() {
-    let (log, saga) = (Memory::new(), Saga::new([step("seat", act, no_undo)]));
-    let engine = Engine::builder(saga, (), log.clone()).name("orders").build().unwrap();
+    let log = Memory::new();
+    let saga = Saga::new([step("seat", act, no_undo)]);
+    let engine = Engine::builder(saga, (), log.clone())
+        .name("orders")
+        .build()
+        .unwrap();
+
     log.close().await.unwrap();
     let (lines, _guard, _second) = collect();
-    tokio::time::timeout(Duration::from_secs(1), engine.watch(Duration::from_secs(60))).await.unwrap_err();
+    tokio::time::timeout(Duration::from_secs(1), engine.watch(Duration::from_secs(60)))
+        .await
+        .unwrap_err();
+
     let lines = lines.0.lock();
     assert!(!lines.is_empty());
-    assert!(lines.iter().all(|line| line.contains("WARN") && line.contains("orders")), "{lines:#?}");
+
+    assert!(
+        lines
+            .iter()
+            .all(|line| line.contains("WARN") && line.contains("orders")),
+        "{lines:#?}"
+    );
 }
 
 #[cfg(feature = "metrics")]
@@ -113,16 +145,28 @@ fn sagas_are_counted_by_outcome_and_name() {
     use saga::{Ended, metrics::with_local_recorder};
 
     let few = Backoff::times(1);
-    let saga = Saga::new([step("seat", reserve, no_undo), step("pay", fails, no_undo).retry(few)]);
-    let engine = Engine::builder(saga, (), Memory::new()).name("orders").build().unwrap();
+    let saga = Saga::new([
+        step("seat", reserve, no_undo),
+        step("pay", fails, no_undo).retry(few),
+    ]);
+    let engine = Engine::builder(saga, (), Memory::new())
+        .name("orders")
+        .build()
+        .unwrap();
+
     let recorder = DebuggingRecorder::new();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap();
+
     with_local_recorder(&recorder, || {
         for order in ["a", "b"] {
             let ended = runtime.block_on(engine.execute(order, String::new()));
             assert!(matches!(ended, Ok(Ended::Undone { .. })), "{ended:?}");
         }
     });
+
     let counted = recorder.snapshotter().snapshot().into_vec();
     let mut counted: Vec<_> = (counted.into_iter())
         .map(|(key, _, _, value)| {
@@ -131,7 +175,11 @@ fn sagas_are_counted_by_outcome_and_name() {
         })
         .filter(|(.., value)| *value != DebugValue::Counter(0))
         .collect();
+
     let ended = counted.pop().unwrap();
-    assert_eq!((ended.0.as_str(), ended.1.as_str()), ("patterns.saga.ended", "memory execute undone orders"));
+    assert_eq!(
+        (ended.0.as_str(), ended.1.as_str()),
+        ("patterns.saga.ended", "memory execute undone orders")
+    );
     assert_eq!((ended.2, counted.len()), (DebugValue::Counter(2), 0));
 }

@@ -27,10 +27,12 @@ fn stops_kills_and_outages_leave_each_saga_completed_or_undone() -> Result<(), F
         faults: vec![Fault::LostReplies, Fault::Restart],
         ..Profile::new(Time::Paused)
     };
+
     Histories::new(profile, 30).run(async |history| Ok(Shop::new(history)))
 }
 
-/// Each item is a saga that reserves and then charges. The history decides how charging goes, and an undone saga is its dead letter.
+/// Each item is a saga that reserves and then charges. The history decides how charging goes, and an undone
+/// saga is its dead letter.
 struct Shop {
     log: Memory,
     clock: PausedClock,
@@ -88,17 +90,38 @@ impl Service for Shop {
     }
 
     async fn start(&mut self, process: Process) -> Result<Self::Instance, Failed> {
-        let Guarantees { max_attempts, first_pause, max_pause, .. } = self.guarantees;
-        let backoff = Backoff::times(max_attempts.unwrap()).first(first_pause).at_most(max_pause);
-        let charge = step("charge", charge, no_undo).retry(backoff).timeout(Duration::from_secs(5));
+        let Guarantees {
+            max_attempts,
+            first_pause,
+            max_pause,
+            ..
+        } = self.guarantees;
+
+        let backoff = Backoff::times(max_attempts.unwrap())
+            .first(first_pause)
+            .at_most(max_pause);
+        let charge = step("charge", charge, no_undo)
+            .retry(backoff)
+            .timeout(Duration::from_secs(5));
         let saga = Saga::new([step("reserve", reserve, release), charge]);
 
-        let log = Remote { log: self.log.clone(), process: process.clone() };
-        let engine = Engine::builder(saga, Services { process, stock: Arc::clone(&self.stock) }, log)
-            .clock(self.clock)
-            .lease(Duration::from_secs(2))
-            .drain(Duration::from_secs(600))
-            .build()?;
+        let log = Remote {
+            log: self.log.clone(),
+            process: process.clone(),
+        };
+
+        let engine = Engine::builder(
+            saga,
+            Services {
+                process,
+                stock: Arc::clone(&self.stock),
+            },
+            log,
+        )
+        .clock(self.clock)
+        .lease(Duration::from_secs(2))
+        .drain(Duration::from_secs(600))
+        .build()?;
 
         let watcher = engine.clone();
         tokio::spawn(async move { watcher.watch(Duration::from_secs(1)).await });
@@ -113,16 +136,21 @@ impl Service for Shop {
         let mut receipts = Vec::new();
         for item in items {
             // The saga goes on after its caller has given up.
-            let _ = timeout(Duration::from_millis(8), engine.unwrap().execute(item.id.to_string(), item.id))
-                .await;
+            let _ = timeout(
+                Duration::from_millis(8),
+                engine.unwrap().execute(item.id.to_string(), item.id),
+            )
+            .await;
 
             self.open.insert(item.id);
+
             receipts.push(if self.outcome(item.id).await.is_some() {
                 Receipt::Accepted
             } else {
                 Receipt::Ambiguous
             });
         }
+
         receipts
     }
 
@@ -137,8 +165,10 @@ impl Service for Shop {
                 }
                 _ => continue,
             }
+
             self.open.remove(&id);
         }
+
         letters
     }
 
@@ -148,12 +178,20 @@ impl Service for Shop {
                 return Err(format!("saga {id} is {outcome}").into());
             }
         }
-        if engine.running() == 0 { Ok(()) } else { Err("the engine counts sagas in progress".into()) }
+
+        if engine.running() == 0 {
+            Ok(())
+        } else {
+            Err("the engine counts sagas in progress".into())
+        }
     }
 
     async fn finish(&mut self) -> Result<(), Failed> {
         let stock = self.stock.lock();
-        assert_eq!(stock.released, self.undone, "exactly the undone sagas release their reservation");
+        assert_eq!(
+            stock.released, self.undone,
+            "exactly the undone sagas release their reservation"
+        );
         assert!(stock.released.is_subset(&stock.reserved));
         Ok(())
     }
@@ -197,12 +235,15 @@ struct Remote {
 
 impl Remote {
     async fn request<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
-        self.process.request(request).await.map_err(|failure| match failure {
-            RequestError::Unavailable => {
-                Error::new(ErrorKind::Unavailable, "remote", "request", "no connection")
-            }
-            RequestError::Timeout => Error::new(ErrorKind::Timeout, "remote", "request", "no reply"),
-        })?
+        self.process
+            .request(request)
+            .await
+            .map_err(|failure| match failure {
+                RequestError::Unavailable => {
+                    Error::new(ErrorKind::Unavailable, "remote", "request", "no connection")
+                }
+                RequestError::Timeout => Error::new(ErrorKind::Timeout, "remote", "request", "no reply"),
+            })?
     }
 }
 

@@ -33,13 +33,24 @@ struct Failing {
 
 impl Shop {
     fn failing(step: &'static str, how: fn() -> Fail, times: u32) -> Self {
-        Self { fails: Some(Failing { step, how, times }), ..Self::default() }
+        Self {
+            fails: Some(Failing { step, how, times }),
+            ..Self::default()
+        }
     }
 
     fn note(&self, call: &Call<Self>) -> StepResult {
         let key = call.key();
-        assert_eq!(call.is_first(), call.attempt() == 1, "no other process has called it");
-        self.calls.lock().push(format!("{}{}", if key.is_undo { "undo " } else { "" }, key.step));
+        assert_eq!(
+            call.is_first(),
+            call.attempt() == 1,
+            "no other process has called it"
+        );
+
+        self.calls
+            .lock()
+            .push(format!("{}{}", if key.is_undo { "undo " } else { "" }, key.step));
+
         match self.fails {
             Some(Failing { step, how, times })
                 if !key.is_undo && step == key.step && call.attempt() <= times =>
@@ -86,7 +97,17 @@ fn saga() -> Saga<Order, Shop> {
 
 async fn run(shop: Shop, saga: Saga<Order, Shop>) -> (Ended<Order>, Vec<String>) {
     let orders = Engine::new(saga, shop, Memory::new()).unwrap();
-    let ended = orders.execute("order-1", Order { cents: 500, ..Order::default() }).await.unwrap();
+    let ended = orders
+        .execute(
+            "order-1",
+            Order {
+                cents: 500,
+                ..Order::default()
+            },
+        )
+        .await
+        .unwrap();
+
     let calls = orders.services().calls.lock().clone();
     (ended, calls)
 }
@@ -97,26 +118,71 @@ const LOST: fn() -> Fail = || std::io::Error::other("connection lost").into();
 async fn each_step_goes_on_with_what_the_last_one_found_out() {
     let (ended, calls) = run(Shop::default(), saga()).await;
     let payment = Some("500 for seat Some(7)".to_owned());
-    assert_eq!(ended, Ended::Completed(Order { cents: 500, seat: Some(7), payment }));
+
+    assert_eq!(
+        ended,
+        Ended::Completed(Order {
+            cents: 500,
+            seat: Some(7),
+            payment
+        })
+    );
+
     assert_eq!(calls, ["reserve", "charge", "confirm"]);
 }
 
 #[tokio::test]
 async fn the_third_step_fails_and_the_second_is_compensated_before_the_first() {
-    let (ended, calls) = run(Shop::failing("confirm", || Fail::refused("no courier"), 1), saga()).await;
-    let cause = Cause::Refused { step: "confirm".into(), why: "no courier".into() };
+    let (ended, calls) = run(
+        Shop::failing("confirm", || Fail::refused("no courier"), 1),
+        saga(),
+    )
+    .await;
+
+    let cause = Cause::Refused {
+        step: "confirm".into(),
+        why: "no courier".into(),
+    };
     assert_eq!(cause.to_string(), "confirm refused: no courier");
-    assert_eq!(ended, Ended::Undone { value: Order { cents: 500, ..Order::default() }, cause });
-    assert_eq!(calls, ["reserve", "charge", "confirm", "undo charge", "undo reserve"]);
+
+    assert_eq!(
+        ended,
+        Ended::Undone {
+            value: Order {
+                cents: 500,
+                ..Order::default()
+            },
+            cause
+        }
+    );
+
+    assert_eq!(
+        calls,
+        ["reserve", "charge", "confirm", "undo charge", "undo reserve"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_step_is_not_compensated_and_an_unknown_one_is() {
     let (_, calls) = run(Shop::failing("charge", || Fail::refused("no money"), 1), saga()).await;
     assert_eq!(calls, ["reserve", "charge", "undo reserve"]);
+
     let (ended, calls) = run(Shop::failing("charge", LOST, u32::MAX), saga()).await;
-    assert_eq!(calls, ["reserve", "charge", "charge", "charge", "undo charge", "undo reserve"]);
-    let Ended::Undone { cause, .. } = ended else { panic!("{ended:?}") };
+    assert_eq!(
+        calls,
+        [
+            "reserve",
+            "charge",
+            "charge",
+            "charge",
+            "undo charge",
+            "undo reserve"
+        ]
+    );
+
+    let Ended::Undone { cause, .. } = ended else {
+        panic!("{ended:?}")
+    };
     assert_eq!(cause.to_string(), "charge may have failed: connection lost");
 }
 
@@ -134,23 +200,28 @@ async fn a_panic_and_a_step_that_never_answers_are_undone() {
     async fn panics(order: &mut Order, _: &Call<Shop>) -> StepResult {
         order.seat.map_or_else(|| panic!("no seat"), |_| Ok(()))
     }
+
     async fn hangs(_: &mut Order, _: &Call<Shop>) -> StepResult {
         std::future::pending().await
     }
+
     async fn undo(_: &mut Order, shop: &Call<Shop>) -> StepResult {
         shop.note(shop)
     }
+
     let (ended, calls) = run(Shop::default(), Saga::new([step("a", panics, undo)])).await;
     assert!(
         matches!(&ended, Ended::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "panicked: no seat")
     );
     assert_eq!(calls, ["undo a"]);
+
     let slow = step("a", hangs, undo).timeout(Duration::from_secs(3));
     let (ended, calls) = run(Shop::default(), Saga::new([slow])).await;
     assert!(
         matches!(&ended, Ended::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "no answer within 3s")
     );
     assert_eq!(calls, ["undo a"]);
+
     let hurried = Saga::new([step("a", hangs, undo)]).deadline(Duration::from_secs(2));
     let start = tokio::time::Instant::now();
     let (ended, _) = run(Shop::default(), hurried).await;
@@ -164,12 +235,21 @@ async fn behind_the_pivot_a_saga_only_goes_forward() {
         Saga::new([step("reserve", reserve, release)])
             .pivot([forward("charge", charge), forward("confirm", confirm)])
     };
+
     let (ended, calls) = run(Shop::failing("confirm", || Fail::refused("not now"), 4), saga()).await;
     assert!(ended.is_completed(), "{ended:?}");
-    assert_eq!(calls, ["reserve", "charge", "confirm", "confirm", "confirm", "confirm", "confirm"]);
+
+    assert_eq!(
+        calls,
+        [
+            "reserve", "charge", "confirm", "confirm", "confirm", "confirm", "confirm"
+        ]
+    );
+
     let (ended, calls) = run(Shop::failing("charge", LOST, 2), saga()).await;
     assert!(ended.is_completed(), "{ended:?}");
     assert_eq!(calls, ["reserve", "charge", "charge", "charge", "confirm"]);
+
     // The pivot itself can refuse.
     let (ended, calls) = run(Shop::failing("charge", || Fail::refused("no money"), 1), saga()).await;
     assert!(matches!(ended, Ended::Undone { .. }), "{ended:?}");
@@ -182,6 +262,7 @@ async fn a_saga_runs_without_an_engine() {
         *n *= 2;
         Ok(())
     }
+
     let saga = Saga::new([step("once", double, no_undo), step("twice", double, no_undo)]);
     assert_eq!(saga.execute(5).await.unwrap(), Ended::Completed(20));
     assert_eq!(saga.execute(6).await.unwrap(), Ended::Completed(24));
@@ -190,16 +271,44 @@ async fn a_saga_runs_without_an_engine() {
 #[tokio::test]
 async fn an_id_gives_its_first_outcome_and_what_cannot_be_stored_is_refused() {
     let orders = Engine::new(saga(), Shop::default(), Memory::new()).unwrap();
-    let first = orders.execute("order-1", Order { cents: 1, ..Order::default() }).await.unwrap();
-    let second = orders.execute("order-1", Order { cents: 2, ..Order::default() }).await.unwrap();
+    let first = orders
+        .execute(
+            "order-1",
+            Order {
+                cents: 1,
+                ..Order::default()
+            },
+        )
+        .await
+        .unwrap();
+
+    let second = orders
+        .execute(
+            "order-1",
+            Order {
+                cents: 2,
+                ..Order::default()
+            },
+        )
+        .await
+        .unwrap();
+
     assert_eq!(first, second);
     assert_eq!(orders.services().calls.lock().len(), 3);
+
     for id in ["", "a\nb", &"x".repeat(201)] {
         let error = orders.execute(id, Order::default()).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
     }
-    let huge = Order { payment: Some("x".repeat(1 << 20)), ..Order::default() };
-    assert_eq!(orders.execute("huge", huge).await.unwrap_err().kind(), ErrorKind::Invalid);
+
+    let huge = Order {
+        payment: Some("x".repeat(1 << 20)),
+        ..Order::default()
+    };
+    assert_eq!(
+        orders.execute("huge", huge).await.unwrap_err().kind(),
+        ErrorKind::Invalid
+    );
 }
 
 /// `?` on the error of another crate: what is wrong with a request is wrong at every attempt.
@@ -207,16 +316,31 @@ async fn an_id_gives_its_first_outcome_and_what_cannot_be_stored_is_refused() {
 async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_does_not() {
     let calls_after = async |how| {
         let (ended, calls) = run(Shop::failing("charge", how, u32::MAX), saga()).await;
-        let Ended::Undone { cause, .. } = ended else { panic!("{ended:?}") };
+        let Ended::Undone { cause, .. } = ended else {
+            panic!("{ended:?}")
+        };
         (cause, calls.join(", "))
     };
+
     let (cause, calls) = calls_after(|| saga::Error::never("no such account").into()).await;
     assert_eq!(cause.to_string(), "charge refused: no such account (invalid)");
     assert_eq!(calls, "reserve, charge, undo reserve");
+
     let retried = "reserve, charge, charge, charge, undo charge, undo reserve";
-    assert_eq!(calls_after(|| saga::Error::later("the bank is away").into()).await.1, retried);
+    assert_eq!(
+        calls_after(|| saga::Error::later("the bank is away").into())
+            .await
+            .1,
+        retried
+    );
+
     // The step has had an effect before that.
-    assert_eq!(calls_after(|| Fail::unknown(saga::Error::never("no such account"))).await.1, retried);
+    assert_eq!(
+        calls_after(|| Fail::unknown(saga::Error::never("no such account")))
+            .await
+            .1,
+        retried
+    );
 }
 
 #[tokio::test]

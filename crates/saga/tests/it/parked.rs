@@ -38,16 +38,27 @@ async fn undo(_: &mut u32, _: &Call<Bank>) -> StepResult {
 async fn parked(bank: &Bank) -> (Engine<u32, Bank>, Operator<Memory>, SagaId) {
     let log = Memory::new();
     let few = Backoff::times(3).first(Duration::from_millis(1));
+
     let steps = [
         step("seat", charge, undo),
         step("charge", charge, refund).retry_undo(few),
         step("end", refuses, undo),
     ];
+
     let engine = Engine::new(Saga::new(steps), Arc::clone(bank), log.clone()).unwrap();
     let id = SagaId::from("order-1");
     let ended = engine.execute(&id, 500).await.unwrap();
     let why = "the bank is closed".to_owned();
-    assert_eq!(ended, Ended::Parked { value: 500, step: "charge".into(), why });
+
+    assert_eq!(
+        ended,
+        Ended::Parked {
+            value: 500,
+            step: "charge".into(),
+            why
+        }
+    );
+
     (engine, Operator::new(log), id)
 }
 
@@ -56,8 +67,10 @@ async fn a_compensation_that_keeps_failing_parks_the_saga_until_it_is_retried() 
     let bank = Bank::default();
     let (engine, operator, id) = parked(&bank).await;
     assert_eq!(operator.list(Which::Parked, None, 10).await.unwrap()[0].saga, id);
+
     let history = operator.show(&id).await.unwrap().unwrap();
     assert_eq!((history.outcome(), history.value.as_str()), ("parked", "500"));
+
     let states: Vec<_> = history.steps.iter().map(|(_, state)| *state).collect();
     assert_eq!(states, [StepState::Done, StepState::Parked, StepState::Refused]);
 
@@ -67,10 +80,20 @@ async fn a_compensation_that_keeps_failing_parks_the_saga_until_it_is_retried() 
     bank.store(true, Ordering::SeqCst);
     operator.retry(&id).await.unwrap();
     assert_eq!(engine.recover().await.unwrap().undone, 1);
+
     let history = operator.show(&id).await.unwrap().unwrap();
     assert_eq!((history.outcome(), history.value.as_str()), ("undone", "0"));
+
     let what: Vec<_> = history.entries.iter().map(|entry| entry.what).collect();
-    let end = [What::Parked, What::Retried, What::Parked, What::Retried, What::Undone, What::Undone];
+    let end = [
+        What::Parked,
+        What::Retried,
+        What::Parked,
+        What::Retried,
+        What::Undone,
+        What::Undone,
+    ];
+
     assert!(what.ends_with(&end), "{what:?}");
     assert_eq!(operator.retry(&id).await.unwrap_err().kind(), ErrorKind::Invalid);
 }
@@ -79,12 +102,20 @@ async fn a_compensation_that_keeps_failing_parks_the_saga_until_it_is_retried() 
 async fn what_was_done_by_hand_is_not_done_again() {
     let (engine, operator, id) = parked(&Bank::default()).await;
     let error = operator.resolve(&id, "seat", "").await.unwrap_err();
-    assert!(error.to_string().contains("parked at charge, not at seat"), "{error}");
+    assert!(
+        error.to_string().contains("parked at charge, not at seat"),
+        "{error}"
+    );
     operator.resolve(&id, "charge", "sent a cheque").await.unwrap();
     assert_eq!(engine.recover().await.unwrap().undone, 1);
+
     let history = operator.show(&id).await.unwrap().unwrap();
     assert_eq!((history.head.phase, history.outcome()), (Phase::Ended, "undone"));
     assert!(history.entries.iter().any(|entry| entry.why == "sent a cheque"));
-    let error = operator.resolve(&"nobody".into(), "charge", "").await.unwrap_err();
+
+    let error = operator
+        .resolve(&"nobody".into(), "charge", "")
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("there is no saga nobody"), "{error}");
 }

@@ -44,18 +44,29 @@ async fn one_engine_finishes_the_sagas_whose_log_failed_once_their_lease_has_end
     let saga = Saga::new([step("a", act, no_undo), step("b", act, no_undo)]);
     let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1));
     let dying = dying.clock(clock.clone()).build().unwrap();
+
     for n in 0..100 {
         dying.execute(n, n).await.unwrap_err();
     }
 
     let failing = Arc::new(Leaves::new(log, 1));
     let log: Arc<dyn saga::DynSagaLog> = failing.clone();
-    let engine = Engine::builder(saga, (), log).clock(clock.clone()).build().unwrap();
+    let engine = Engine::builder(saga, (), log)
+        .clock(clock.clone())
+        .build()
+        .unwrap();
     let first = engine.take_over().await.unwrap();
+
     assert_eq!((first.completed, first.taken, first.failed), (0, 0, 100));
 
     failing.heal();
-    assert_eq!(engine.recover().await.unwrap(), Recovered::default(), "their leases have not ended");
+
+    assert_eq!(
+        engine.recover().await.unwrap(),
+        Recovered::default(),
+        "their leases have not ended"
+    );
+
     clock.advance(Duration::from_secs(11));
     let second = engine.recover().await.unwrap();
     assert_eq!((second.completed, second.taken, second.failed), (100, 0, 0));
@@ -74,11 +85,14 @@ async fn ask(n: &mut u64, busy: &Call<Busy>) -> StepResult {
         busy.have_answers.acquire().await?.forget();
         return Ok(());
     }
+
     let callers = busy.callers.fetch_add(1, Ordering::Relaxed) + 1;
     busy.most_callers.fetch_max(callers, Ordering::Relaxed);
+
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
+
     busy.callers.fetch_sub(1, Ordering::Relaxed);
     if busy.others.fetch_sub(1, Ordering::Relaxed) == 1 {
         busy.have_answers.add_permits(10);
@@ -91,11 +105,22 @@ async fn recovered_sagas_take_turns_and_a_stuck_one_delays_no_other() {
     let log = Memory::new();
     let dying = Saga::new([step("ask", act, no_undo)]);
     let dying = Engine::new(dying, (), Leaves::new(log.clone(), 1)).unwrap();
+
     for n in 0..100 {
         dying.execute(n, n).await.unwrap_err();
     }
-    let (callers, most_callers, others) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(90));
-    let busy = Busy { callers, most_callers, others, have_answers: Semaphore::new(0) };
+
+    let callers = AtomicU64::new(0);
+    let most_callers = AtomicU64::new(0);
+    let others = AtomicU64::new(90);
+
+    let busy = Busy {
+        callers,
+        most_callers,
+        others,
+        have_answers: Semaphore::new(0),
+    };
+
     let saga = Saga::new([step("ask", ask, no_undo)]);
     let engine = Engine::builder(saga, busy, log).recovering(3).build().unwrap();
     let recovered = timeout(Duration::from_secs(60), engine.take_over()).await;
@@ -117,29 +142,51 @@ async fn slow(effects: &mut u32, world: &Call<Arc<Slow>>) -> StepResult {
     Ok(())
 }
 
-const KEY: Key<'_> = Key { saga: "x", step: "slow", is_undo: false };
+const KEY: Key<'_> = Key {
+    saga: "x",
+    step: "slow",
+    is_undo: false,
+};
 
 fn slow_saga() -> Saga<u32, Arc<Slow>> {
     Saga::new([step("slow", slow, no_undo), step("slower", slow, no_undo)])
 }
 
 fn slow_world(permits: usize) -> Arc<Slow> {
-    Arc::new(Slow { arrived: Notify::new(), go: Semaphore::new(permits), barrier: Barrier::new() })
+    Arc::new(Slow {
+        arrived: Notify::new(),
+        go: Semaphore::new(permits),
+        barrier: Barrier::new(),
+    })
 }
 
 #[tokio::test]
 async fn a_process_that_was_stopped_and_comes_back_changes_nothing() {
-    let (log, clock) = (Memory::new(), ManualClock::at(Time::from_nanos(1_000_000_000_000)));
+    let log = Memory::new();
+    let clock = ManualClock::at(Time::from_nanos(1_000_000_000_000));
     let stopped = slow_world(0);
-    let one =
-        Engine::builder(slow_saga(), Arc::clone(&stopped), log.clone()).clock(clock.clone()).build().unwrap();
+    let one = Engine::builder(slow_saga(), Arc::clone(&stopped), log.clone())
+        .clock(clock.clone())
+        .build()
+        .unwrap();
     let running = tokio::spawn(async move { one.execute("x", 0).await });
+
     stopped.arrived.notified().await;
 
-    let two = Engine::builder(slow_saga(), slow_world(2), log.clone()).clock(clock.clone()).build().unwrap();
-    assert_eq!(two.recover().await.unwrap(), Recovered::default(), "its lease has not ended");
+    let two = Engine::builder(slow_saga(), slow_world(2), log.clone())
+        .clock(clock.clone())
+        .build()
+        .unwrap();
+
+    assert_eq!(
+        two.recover().await.unwrap(),
+        Recovered::default(),
+        "its lease has not ended"
+    );
+
     clock.advance(Duration::from_secs(11));
     assert_eq!(two.recover().await.unwrap().completed, 1);
+
     let finished = log.load(&"x".into()).await.unwrap();
 
     stopped.go.add_permits(2);
@@ -158,14 +205,17 @@ async fn a_saga_goes_on_when_its_caller_stops_waiting() {
         () = world.arrived.notified() => {}
     }
     assert_eq!(engine.running(), 1);
+
     let error = engine.execute("x", 0).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Conflict);
     assert!(error.to_string().contains("running"), "{error}");
+
     // Other callers can wait for the end of the saga, in this process and in others.
     let other = Engine::new(slow_saga(), slow_world(0), engine.log().clone()).unwrap();
     let error = engine.outcome("x", Duration::from_millis(1)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
     assert_eq!(engine.outcome("y", Duration::MAX).await.unwrap(), None);
+
     let go = async { world.go.add_permits(2) };
     let (here, there, joined, ()) = tokio::join!(
         engine.outcome("x", Duration::MAX),
@@ -173,60 +223,112 @@ async fn a_saga_goes_on_when_its_caller_stops_waiting() {
         other.execute_or_join("x", 7),
         go
     );
-    assert_eq!([here.unwrap(), there.unwrap()], [Some(Ended::Completed(1)), Some(Ended::Completed(1))]);
+
+    assert_eq!(
+        [here.unwrap(), there.unwrap()],
+        [Some(Ended::Completed(1)), Some(Ended::Completed(1))]
+    );
     assert_eq!(joined.unwrap(), Ended::Completed(1));
-    assert_eq!(other.services().barrier.act(KEY, || Ok(7)), Ok(7), "it begins nothing");
+
+    assert_eq!(
+        other.services().barrier.act(KEY, || Ok(7)),
+        Ok(7),
+        "it begins nothing"
+    );
+
     engine.close().await.unwrap();
     assert_eq!(engine.status("x").await.unwrap().unwrap().outcome(), "completed");
-    assert_eq!(engine.execute("y", 0).await.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        engine.execute("y", 0).await.unwrap_err().kind(),
+        ErrorKind::Closed
+    );
 }
 
 #[tokio::test]
 async fn other_releases_finish_a_saga_by_the_steps_that_it_began_with() {
     let log = Memory::new();
     let old = Saga::new([step("a", act, undo), step("b", act, undo), step("c", act, undo)]);
-    Engine::new(old, (), Leaves::new(log.clone(), 2)).unwrap().execute("x", 1).await.unwrap_err();
+    Engine::new(old, (), Leaves::new(log.clone(), 2))
+        .unwrap()
+        .execute("x", 1)
+        .await
+        .unwrap_err();
+
     let without_c = Saga::new([step("a", act, undo), step("b", act, undo)]);
     let before = log.load(&"x".into()).await.unwrap();
-    let recovered = Engine::new(without_c, (), log.clone()).unwrap().take_over().await.unwrap();
+
+    let recovered = Engine::new(without_c, (), log.clone())
+        .unwrap()
+        .take_over()
+        .await
+        .unwrap();
+
     assert_eq!(recovered.foreign, 1, "{recovered:?}");
     // An engine that cannot read the value does not claim the saga either.
     async fn text(_: &mut String, _: &Call) -> StepResult {
         Ok(())
     }
+
     let of_text = Saga::new(["a", "b", "c"].map(|name| step(name, text, no_undo)));
-    let recovered = Engine::new(of_text, (), log.clone()).unwrap().take_over().await.unwrap();
+    let recovered = Engine::new(of_text, (), log.clone())
+        .unwrap()
+        .take_over()
+        .await
+        .unwrap();
+
     assert_eq!(recovered.foreign, 1, "{recovered:?}");
-    assert_eq!(log.load(&"x".into()).await.unwrap(), before, "its lease is as it was");
+
+    assert_eq!(
+        log.load(&"x".into()).await.unwrap(),
+        before,
+        "its lease is as it was"
+    );
+
     async fn never(_: &mut u64, _: &Call) -> StepResult {
         unreachable!("it was not there when the saga began")
     }
+
     let newer = Saga::new([
         step("c", act, undo),
         step("new", never, undo),
         step("b", act, undo),
         step("a", act, undo),
     ]);
+
     let engine = Engine::new(newer, (), log).unwrap();
     assert_eq!(engine.take_over().await.unwrap().completed, 1);
+
     let steps = engine.status("x").await.unwrap().unwrap().steps;
-    assert_eq!(steps.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["a", "b", "c"]);
+    assert_eq!(
+        steps.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(),
+        ["a", "b", "c"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_engine_that_watches_recovers_by_itself() {
     let log = Memory::new();
     let saga = Saga::new([step("a", act, undo), step("b", act, undo)]);
-    Engine::new(saga.clone(), (), Leaves::new(log.clone(), 1)).unwrap().execute("x", 1).await.unwrap_err();
+    Engine::new(saga.clone(), (), Leaves::new(log.clone(), 1))
+        .unwrap()
+        .execute("x", 1)
+        .await
+        .unwrap_err();
+
     let clock = ManualClock::at(clock::WallClock.now() + Duration::from_secs(60));
-    let engine = Engine::builder(saga, (), log.clone()).clock(clock).build().unwrap();
+    let engine = Engine::builder(saga, (), log.clone())
+        .clock(clock)
+        .build()
+        .unwrap();
     let watching = tokio::spawn({
         let engine = engine.clone();
         async move { engine.watch(Duration::from_secs(5)).await }
     });
+
     while log.load(&"x".into()).await.unwrap().unwrap().head.phase != Phase::Ended {
         tokio::task::yield_now().await;
     }
+
     engine.close().await.unwrap();
     watching.await.unwrap();
 }
@@ -236,7 +338,11 @@ async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
     let log = Memory::new();
     let saga = Saga::new([step("a", act, undo), step("b", act, undo)]);
     let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_secs(3_600));
-    let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1)).clock(ahead).build().unwrap();
+    let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1))
+        .clock(ahead)
+        .build()
+        .unwrap();
+
     dying.execute("x", 1).await.unwrap_err();
     let next = Engine::new(saga, (), log.clone()).unwrap();
     let watching = tokio::spawn({
@@ -244,6 +350,7 @@ async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
         async move { next.watch(Duration::from_secs(5)).await }
     });
     let ended = next.outcome("x", Duration::from_secs(60)).await.unwrap();
+
     assert_eq!(ended, Some(Ended::Completed(1)));
     next.close().await.unwrap();
     watching.await.unwrap();
@@ -251,11 +358,19 @@ async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
 
 #[test]
 fn a_participant_has_each_effect_once_in_whatever_order_it_is_asked() {
-    let key = |is_undo| Key { saga: "a", step: "b", is_undo };
+    let key = |is_undo| Key {
+        saga: "a",
+        step: "b",
+        is_undo,
+    };
+
     // Every order of up to six calls. Each bit says whether the call is a compensation.
     for length in 1..=6 {
         for order in 0..1_u32 << length {
-            let (barrier, net, mut last_undone) = (Barrier::new(), std::cell::Cell::new(0), false);
+            let barrier = Barrier::new();
+            let net = std::cell::Cell::new(0);
+
+            let mut last_undone = false;
             for place in 0..length {
                 if order >> place & 1 == 1 {
                     let undo = |(): &()| {
@@ -271,6 +386,7 @@ fn a_participant_has_each_effect_once_in_whatever_order_it_is_asked() {
                     });
                     assert_eq!(acted.is_err(), last_undone, "{order:b}");
                 }
+
                 assert_eq!(net.get(), i32::from(!last_undone), "{order:b}");
             }
         }

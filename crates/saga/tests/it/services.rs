@@ -1,5 +1,5 @@
-//! Code that services write and that has to compile, with a log that is chosen at run time: in a spawned task, and in the
-//! handler of a web server. Also the longest possible durations.
+//! Code that services write and that has to compile, with a log that is chosen at run time: in a spawned
+//! task, and in the handler of a web server. Also the longest possible durations.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,6 +23,7 @@ async fn order(orders: Orders) -> bool {
     assert!(orders.status("order").await.unwrap().is_some());
     assert!(!orders.cancel("order").await.unwrap());
     orders.recover().await.unwrap();
+
     let operator = Operator::new(Arc::clone(orders.log()));
     assert!(operator.show(&"order".into()).await.unwrap().is_some());
     assert!(operator.retry(&"order".into()).await.is_err(), "it is not parked");
@@ -47,16 +48,30 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
         let backoff = Backoff::forever().first(longest).at_most(longest);
         let step = |name| step(name, add, no_undo).timeout(longest).retry(backoff);
         let saga = Saga::new([step("one"), step("two")]).deadline(longest);
+
         let engine = |log: Arc<dyn DynSagaLog>| {
-            let builder = Engine::builder(saga.clone(), (), log).lease(longest).keep(longest).drain(longest);
+            let builder = Engine::builder(saga.clone(), (), log)
+                .lease(longest)
+                .keep(longest)
+                .drain(longest);
             builder.recovering(usize::MAX).most(u64::MAX).build().unwrap()
         };
+
         let dies = engine(Arc::new(Leaves::new(log.clone(), 1)));
         assert!(dies.execute("left", 0).await.is_err());
+
         let heir = engine(Arc::new(log.clone()));
-        assert_eq!(heir.recover().await.unwrap(), Recovered::default(), "its lease has not ended");
+        assert_eq!(
+            heir.recover().await.unwrap(),
+            Recovered::default(),
+            "its lease has not ended"
+        );
+
         assert_eq!(heir.take_over().await.unwrap().completed, 1, "{longest:?}");
-        assert!(matches!(heir.execute("new", 0).await.unwrap(), Ended::Completed(2)));
+        assert!(matches!(
+            heir.execute("new", 0).await.unwrap(),
+            Ended::Completed(2)
+        ));
         heir.close().await.unwrap();
         SagaLog::close(&log).await.unwrap();
     }

@@ -1,4 +1,5 @@
-//! Sagas that fail in every way, participants that count their effects, and a process that may end between any two operations.
+//! Sagas that fail in every way, participants that count their effects, and a process that may end between
+//! any two operations.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,11 @@ const FOREVER: i64 = i64::MAX;
 impl Fate {
     pub(crate) fn after(points: Option<u64>, is_real: bool) -> Arc<Self> {
         let left = points.map_or(FOREVER, |points| i64::try_from(points).unwrap());
-        Arc::new(Self { left: AtomicI64::new(left), is_over: AtomicBool::new(false), is_real })
+        Arc::new(Self {
+            left: AtomicI64::new(left),
+            is_over: AtomicBool::new(false),
+            is_real,
+        })
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -39,19 +44,29 @@ impl Fate {
 
     /// Returns how often a process that never ends has asked.
     pub(crate) fn points(&self) -> u64 {
-        FOREVER.saturating_sub(self.left.load(Ordering::SeqCst)).cast_unsigned()
+        FOREVER
+            .saturating_sub(self.left.load(Ordering::SeqCst))
+            .cast_unsigned()
     }
 
     fn goes_on(&self) -> Result<()> {
         if !self.is_over() && self.left.fetch_sub(1, Ordering::SeqCst) > 0 {
             return Ok(());
         }
+
         if self.is_real {
             use rustix::process::{Signal, getpid, kill_process};
             kill_process(getpid(), Signal::KILL).unwrap();
         }
+
         self.is_over.store(true, Ordering::SeqCst);
-        Err(Error::new(ErrorKind::Closed, "test", "write", "the process has ended"))
+
+        Err(Error::new(
+            ErrorKind::Closed,
+            "test",
+            "write",
+            "the process has ended",
+        ))
     }
 }
 
@@ -125,14 +140,22 @@ pub(crate) struct InMemory {
 impl Participants for Arc<InMemory> {
     async fn act(&self, key: Key<'_>) -> StepResult {
         self.barrier.act(key, || {
-            self.effects.lock().entry(format!("{}/{}", key.saga, key.step)).or_default().0 += 1;
+            self.effects
+                .lock()
+                .entry(format!("{}/{}", key.saga, key.step))
+                .or_default()
+                .0 += 1;
             Ok(())
         })
     }
 
     async fn undo(&self, key: Key<'_>) -> StepResult {
         self.barrier.undo(key, |()| {
-            self.effects.lock().entry(format!("{}/{}", key.saga, key.step)).or_default().1 += 1;
+            self.effects
+                .lock()
+                .entry(format!("{}/{}", key.saga, key.step))
+                .or_default()
+                .1 += 1;
             Ok(())
         })
     }
@@ -190,6 +213,7 @@ pub(crate) fn saga<P: Participants>(shape: usize) -> Saga<Trip, World<P>> {
     let quick = Backoff::times(3).first(Duration::from_millis(1));
     let one = |n: usize| step(&format!("s{n}"), act::<P>, undo::<P>).retry_undo(quick);
     let last = |n: usize| -> Forward<Trip, World<P>> { forward(&format!("s{n}"), act::<P>).retry(quick) };
+
     match shape {
         PARALLEL => {
             let group: Step<Trip, World<P>> = parallel([
@@ -200,6 +224,7 @@ pub(crate) fn saga<P: Participants>(shape: usize) -> Saga<Trip, World<P>> {
                 branch(|trip: &mut Trip| &mut trip.marks[3], [one(3)]),
                 branch(|trip: &mut Trip| &mut trip.marks[4], [one(4)]),
             ]);
+
             Saga::new([one(0), group, one(5)])
         }
         PIVOT => Saga::new([one(0), one(1)]).pivot([last(2), last(3)]),
@@ -213,15 +238,45 @@ pub(crate) fn trips(shape: usize) -> Vec<Trip> {
     let mut plots = vec![Plot::default()];
     for at in 0..steps {
         for way in [Way::Refuses, Way::LostBefore, Way::LostAfter] {
-            plots.push(Plot { fails: Some((at, way)), ..Plot::default() });
+            plots.push(Plot {
+                fails: Some((at, way)),
+                ..Plot::default()
+            });
         }
-        plots.push(Plot { cancelled: Some(at), ..Plot::default() });
+
+        plots.push(Plot {
+            cancelled: Some(at),
+            ..Plot::default()
+        });
     }
+
     let fails = Some((if shape == PIVOT { 2 } else { steps - 1 }, Way::Refuses));
-    plots.push(Plot { fails, stubborn: 2, ..Plot::default() });
-    plots.push(Plot { fails, broken: Some(0), ..Plot::default() });
-    plots.push(Plot { fails, stubborn: 1, cancelled: Some(0), ..Plot::default() });
-    plots.into_iter().map(|plot| Trip { plot, ..Trip::default() }).collect()
+    plots.push(Plot {
+        fails,
+        stubborn: 2,
+        ..Plot::default()
+    });
+
+    plots.push(Plot {
+        fails,
+        broken: Some(0),
+        ..Plot::default()
+    });
+
+    plots.push(Plot {
+        fails,
+        stubborn: 1,
+        cancelled: Some(0),
+        ..Plot::default()
+    });
+
+    plots
+        .into_iter()
+        .map(|plot| Trip {
+            plot,
+            ..Trip::default()
+        })
+        .collect()
 }
 
 const LOST: &str = "connection lost";
@@ -233,22 +288,37 @@ fn number<P>(call: &Call<World<P>>) -> usize {
 async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepResult {
     let step = number(world);
     world.fate.goes_on()?;
+
     if trip.plot.cancelled == Some(step) {
         SagaLog::cancel(&world.log, world.saga()).await?;
     }
+
     // Only the first attempt fails, so steps that cannot be undone succeed in the end.
-    let way = trip.plot.fails.filter(|(at, _)| *at == step && world.attempt() == 1).map(|(_, way)| way);
+    let way = trip
+        .plot
+        .fails
+        .filter(|(at, _)| *at == step && world.attempt() == 1)
+        .map(|(_, way)| way);
+
     match way {
         Some(Way::Refuses) => return Err(Fail::refused("no")),
         Some(Way::LostBefore) => return Err(Fail::Unknown(LOST.to_owned())),
         Some(Way::LostAfter) | None => {}
     }
+
     world.participants.act(world.key()).await?;
     world.fate.goes_on()?;
+
     if way.is_some() {
         return Err(Fail::Unknown(LOST.to_owned()));
     }
-    assert!(step == 0 || trip.marks[0] == 1, "{:?} does not know what the first step left", world.key());
+
+    assert!(
+        step == 0 || trip.marks[0] == 1,
+        "{:?} does not know what the first step left",
+        world.key()
+    );
+
     trip.marks[step] = step as u32 + 1;
     Ok(())
 }
@@ -256,9 +326,11 @@ async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepRe
 async fn undo<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepResult {
     let step = number(world);
     world.fate.goes_on()?;
+
     if world.attempt() <= trip.plot.stubborn || trip.plot.broken == Some(step) && !world.is_mended {
         return Err(Fail::Unknown(LOST.to_owned()));
     }
+
     world.participants.undo(world.key()).await?;
     world.fate.goes_on()?;
     trip.marks[step] = 0;
@@ -268,12 +340,17 @@ async fn undo<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepR
 /// Compares the effects of a saga that has ended with its outcome.
 pub(crate) fn check(saga: &str, outcome: &str, shape: usize, effects: &Effects, about: &str) {
     for step in 0..steps(shape) {
-        let (acted, undone) = effects.get(&format!("{saga}/s{step}")).copied().unwrap_or_default();
+        let (acted, undone) = effects
+            .get(&format!("{saga}/s{step}"))
+            .copied()
+            .unwrap_or_default();
+
         let is_right = match outcome {
             "completed" => (acted, undone) == (1, 0),
             "undone" => acted == undone && acted <= 1,
             _ => false,
         };
+
         assert!(
             is_right,
             "{about}: {outcome}, but step {step} was done {acted} times and undone {undone} times"

@@ -1,4 +1,5 @@
-//! Tests of the CQL log alone: processes that end between any two requests, existing tables, and the first start.
+//! Tests of the CQL log alone: processes that end between any two requests, existing tables, and the first
+//! start.
 
 use std::time::Duration;
 
@@ -14,21 +15,37 @@ type Case = (&'static str, fn(String) -> BoxFuture<'static, Result<(), Failed>>)
 
 pub(crate) fn trials() -> Trials {
     let everywhere: [Case; 2] = [
-        ("whatever_a_dead_process_left_another_one_finishes", |url| Box::pin(restarts::taken_over(url))),
-        ("all_that_was_left_is_finished_and_forgotten", |url| Box::pin(restarts::recovered(url))),
-    ];
-    let single: [Case; 6] = [
-        ("ids_may_be_taken_again_at_any_time", |url| Box::pin(restarts::reused(url))),
-        ("a_process_may_die_between_any_two_requests", |url| Box::pin(restarts::died(url))),
-        ("tables_of_the_first_version_are_read_without_the_right_to_create", |url| {
-            Box::pin(tables::narrow(url))
+        ("whatever_a_dead_process_left_another_one_finishes", |url| {
+            Box::pin(restarts::taken_over(url))
         }),
-        ("what_was_never_begun_is_forgotten_after_a_day", |url| Box::pin(tables::stray(url))),
-        ("a_service_starts_before_its_database", |url| Box::pin(tables::later(url))),
+        ("all_that_was_left_is_finished_and_forgotten", |url| {
+            Box::pin(restarts::recovered(url))
+        }),
+    ];
+
+    let single: [Case; 6] = [
+        ("ids_may_be_taken_again_at_any_time", |url| {
+            Box::pin(restarts::reused(url))
+        }),
+        ("a_process_may_die_between_any_two_requests", |url| {
+            Box::pin(restarts::died(url))
+        }),
+        (
+            "tables_of_the_first_version_are_read_without_the_right_to_create",
+            |url| Box::pin(tables::narrow(url)),
+        ),
+        ("what_was_never_begun_is_forgotten_after_a_day", |url| {
+            Box::pin(tables::stray(url))
+        }),
+        ("a_service_starts_before_its_database", |url| {
+            Box::pin(tables::later(url))
+        }),
         ("bad_names_are_refused", |url| Box::pin(tables::refused(url))),
     ];
+
     let setup = || Setup::asynchronous(async |case: &Case, at: &str| case.1(at.to_owned()).await);
     let single = Suite::new(single.to_vec(), |case| case.0).on(Backend::Scylla, setup());
+
     Suite::new(everywhere.to_vec(), |case| case.0)
         .on(Backend::Scylla, setup())
         .on(Backend::ScyllaCluster, setup())

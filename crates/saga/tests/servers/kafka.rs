@@ -21,17 +21,25 @@ pub(crate) fn trials() -> Trials {
     let shared = [
         trial("whatever_a_dead_process_left_another_one_finishes", taken_over),
         trial("sagas_of_a_process_that_is_killed_are_finished", kills::finished),
-        trial("a_process_that_starts_after_a_deletion_has_the_same_sagas", topics::compacted),
+        trial(
+            "a_process_that_starts_after_a_deletion_has_the_same_sagas",
+            topics::compacted,
+        ),
         trial("records_of_others_are_named", topics::damaged),
         trial("a_topic_that_would_lose_sagas_is_refused", topics::foreign),
         trial("records_that_another_client_deletes_are_missed", topics::gone),
         trial("all_that_was_left_is_finished_and_forgotten", recovered),
     ];
-    let own = vec![trial("neither_a_refusal_nor_the_end_of_a_broker_loses_a_saga", servers::killed)];
+
+    let own = vec![trial(
+        "neither_a_refusal_nor_the_end_of_a_broker_loses_a_saga",
+        servers::killed,
+    )];
     let setup = || Setup::asynchronous(async |trial: &Trial, at: &str| (trial.run)(at.to_owned()).await);
     let shared = Suite::new(shared.into(), |trial| trial.name)
         .on(Backend::Kafka, setup())
         .on(Backend::KafkaCluster, setup());
+
     // The longest case begins first.
     Suite::new(own, |trial| trial.name)
         .on(Backend::Kafka, setup().at(KafkaServer::find()))
@@ -45,12 +53,16 @@ fn trial<F>(name: &'static str, run: fn(String) -> F) -> Trial
 where
     F: Future<Output = Result<(), Failed>> + Send + 'static,
 {
-    Trial { name, run: Box::new(move |at| Box::pin(run(at))) }
+    Trial {
+        name,
+        run: Box::new(move |at| Box::pin(run(at))),
+    }
 }
 
 async fn taken_over(url: String) -> Result<(), Failed> {
     let name = testkit::unique("saga");
-    let (first, other) = (open(&url, &name).await?, open(&url, &name).await?);
+    let first = open(&url, &name).await?;
+    let other = open(&url, &name).await?;
     processes::taken_over(first, other.clone()).await?;
     Ok(other.remove().await?)
 }

@@ -25,6 +25,7 @@ pub(crate) async fn shared(url: &str) -> Result<String, Failed> {
         made.insert(url.to_owned(), ());
         CqlLog::open(connect(&own).await?, "first")?.health().await?;
     }
+
     Ok(own)
 }
 
@@ -35,18 +36,27 @@ pub(crate) async fn create(url: &str, keyspace: &str) -> Result<(), Failed> {
         "CREATE KEYSPACE {keyspace} WITH replication = \
          {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}"
     );
+
     connect(url).await?.session()?.query_unpaged(create, ()).await?;
     Ok(())
 }
 
 pub(crate) async fn remove(url: &str, keyspace: &str) -> Result<(), Failed> {
-    connect(url).await?.session()?.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await?;
+    connect(url)
+        .await?
+        .session()?
+        .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+        .await?;
     Ok(())
 }
 
 /// Drops the keyspace on all servers after the last case.
 pub(crate) fn tidy() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+
     runtime.block_on(async {
         for url in MADE.lock().await.keys() {
             remove(url, &NAME).await.unwrap();

@@ -31,10 +31,12 @@ fn main() -> ExitCode {
     if let Some(code) = kafka::kills::child() {
         return code;
     }
+
     #[cfg(feature = "tokio-postgres-0_7")]
     if let Some(code) = postgres::child() {
         return code;
     }
+
     let mut trials = Trials::default();
     #[cfg(feature = "kafka")]
     trials.add("kafka", kafka::trials());
@@ -46,6 +48,7 @@ fn main() -> ExitCode {
     trials.add("redis", redis::trials());
     #[cfg(all(feature = "disk", feature = "redis"))]
     trials.add("open", open::trials());
+
     let code = trials.main();
     #[cfg(feature = "scylla")]
     keyspace::tidy();

@@ -13,13 +13,19 @@ pub(crate) fn trials() -> Trials {
         (Server::Scylla, cfg!(feature = "scylla")),
         (Server::Postgres, cfg!(feature = "postgres")),
     ];
-    let suite = on_storages("a_saga_runs_where_the_text_says", &storages, async |text: &str| {
-        #[cfg(feature = "scylla")]
-        if text.starts_with("scylla") {
-            return runs(&crate::keyspace::shared(text).await?).await;
-        }
-        runs(text).await
-    });
+
+    let suite = on_storages(
+        "a_saga_runs_where_the_text_says",
+        &storages,
+        async |text: &str| {
+            #[cfg(feature = "scylla")]
+            if text.starts_with("scylla") {
+                return runs(&crate::keyspace::shared(text).await?).await;
+            }
+            runs(text).await
+        },
+    );
+
     suite.into()
 }
 
@@ -36,9 +42,13 @@ async fn names(text: &str) -> Result<(), Failed> {
         opened.insert(name.to_owned());
         let traces = u64::from(log.load(&"visit".into()).await?.is_some());
         let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
-        assert!(matches!(engine.execute("visit", "ann".to_owned()).await?, Ended::Completed(_)));
+        assert!(matches!(
+            engine.execute("visit", "ann".to_owned()).await?,
+            Ended::Completed(_)
+        ));
         Ok(traces)
     };
+
     names_separate(&backend, &unique("names"), visit).await;
 
     let backend = Backend::open(text).await?;
@@ -47,8 +57,17 @@ async fn names(text: &str) -> Result<(), Failed> {
         Storage::Disk(disk) => {
             let log = saga::DiskLog::open(disk.clone(), "").await?;
             let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
-            assert!(matches!(engine.execute("first", "ann".to_owned()).await?, Ended::Completed(_)));
-            has("a name that only earlier releases accept", &saga::open(&backend, "").await?, true).await?;
+            assert!(matches!(
+                engine.execute("first", "ann".to_owned()).await?,
+                Ended::Completed(_)
+            ));
+
+            has(
+                "a name that only earlier releases accept",
+                &saga::open(&backend, "").await?,
+                true,
+            )
+            .await?;
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
@@ -59,26 +78,33 @@ async fn names(text: &str) -> Result<(), Failed> {
         }
         _ => {}
     }
+
     Ok(())
 }
 
 async fn runs(text: &str) -> Result<(), Failed> {
     names(text).await?;
 
-    let (backend, name) = (Backend::open(text).await?, unique("open"));
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
+
     let ended = tokio::spawn({
-        let (backend, name) = (backend.clone(), name.clone());
+        let backend = backend.clone();
+        let name = name.clone();
+
         async move {
             let saga = Saga::new([step("greet", greet, no_undo)]);
             let engine = Engine::new(saga, (), saga::open(&backend, &name).await?)?;
             engine.execute("first", "ann".to_owned()).await
         }
     });
+
     assert_eq!(ended.await??, Ended::Completed("hello ann".to_owned()));
 
     has("the same name", &saga::open(&backend, &name).await?, true).await?;
     let other = format!("{name}.other");
     has("another name", &saga::open(&backend, &other).await?, false).await?;
+
     match &backend.storages()[0] {
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => has("DiskLog", &saga::DiskLog::open(disk.clone(), &name).await?, true).await,
@@ -93,7 +119,10 @@ async fn runs(text: &str) -> Result<(), Failed> {
             let log = saga::KafkaLog::open(kafka.clone(), &name).await?;
             has("KafkaLog", &log, true).await?;
             log.remove().await?;
-            Ok(saga::KafkaLog::open(kafka.clone(), &other).await?.remove().await?)
+            Ok(saga::KafkaLog::open(kafka.clone(), &other)
+                .await?
+                .remove()
+                .await?)
         }
         #[cfg(feature = "scylla")]
         Storage::Cql(cql) => has("CqlLog", &saga::CqlLog::open(cql.clone(), &name)?, true).await,
@@ -109,5 +138,9 @@ async fn runs(text: &str) -> Result<(), Failed> {
 
 async fn has(what: &str, log: &impl SagaLog, expected: bool) -> Result<(), Failed> {
     let found = log.load(&"first".into()).await?.is_some();
-    if found == expected { Ok(()) } else { Err(format!("{what}: the saga is there: {found}").into()) }
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("{what}: the saga is there: {found}").into())
+    }
 }

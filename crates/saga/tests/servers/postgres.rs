@@ -1,4 +1,5 @@
-//! What the conformance suite does not cover: effects in transactions of the service, and failures of the server.
+//! What the conformance suite does not cover: effects in transactions of the service, and failures of the
+//! server.
 
 use std::{
     env,
@@ -34,6 +35,7 @@ pub(crate) fn trials() -> Trials {
         "an_old_snapshot_repeats_no_effect" => an_old_snapshot_repeats_no_effect(url).await,
         _ => a_lost_commit_is_found_out(url).await,
     });
+
     let own = Setup::asynchronous(async |_: &&str, program: &str| sagas_survive_kills(program).await);
     let cases = vec![
         "an_effect_commits_once_with_its_mark",
@@ -42,11 +44,15 @@ pub(crate) fn trials() -> Trials {
         "an_old_snapshot_repeats_no_effect",
         "a_lost_commit_is_found_out",
     ];
+
     Suite::new(cases, |case| case)
         .on(Backend::Postgres, shared)
         .and(
-            Suite::new(vec!["sagas_survive_kills_of_services_and_of_the_server"], |case| case)
-                .on(Backend::Postgres, own.at(PostgresServer::find())),
+            Suite::new(
+                vec!["sagas_survive_kills_of_services_and_of_the_server"],
+                |case| case,
+            )
+            .on(Backend::Postgres, own.at(PostgresServer::find())),
         )
         .into()
 }
@@ -59,19 +65,42 @@ struct Bank {
 
 impl Bank {
     async fn open(url: &str, schema: &str) -> Result<Self, Failed> {
-        let url = format!("{url}{}schema={schema}", if url.contains('?') { '&' } else { '?' });
+        let url = format!(
+            "{url}{}schema={schema}",
+            if url.contains('?') { '&' } else { '?' }
+        );
+
         let postgres = Postgres::connect(&Config::parse(&url)?).await?;
-        postgres.migrate("bank", &["CREATE TABLE patterns.payments (id bigserial, saga text);"]).await?;
-        Ok(Self { barrier: PostgresBarrier::open(postgres.clone(), "bank").await?, postgres })
+        postgres
+            .migrate(
+                "bank",
+                &["CREATE TABLE patterns.payments (id bigserial, saga text);"],
+            )
+            .await?;
+
+        Ok(Self {
+            barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,
+            postgres,
+        })
     }
 
     async fn charge(&self, key: Key<'_>) -> Result<i64, Fail> {
         let mut connection = self.postgres.connection().await?;
         let tx = connection.transaction().await?;
+
         let insert = async {
-            let insert = format!("INSERT INTO patterns.payments (saga) VALUES ('{}') RETURNING id", key.saga);
-            Ok(column("charge", &self.postgres.query_in(&tx, "charge", &insert, &[]).await?[0], 0)?)
+            let insert = format!(
+                "INSERT INTO patterns.payments (saga) VALUES ('{}') RETURNING id",
+                key.saga
+            );
+
+            Ok(column(
+                "charge",
+                &self.postgres.query_in(&tx, "charge", &insert, &[]).await?[0],
+                0,
+            )?)
         };
+
         let payment = self.barrier.act_in(&tx, key, insert).await?;
         tx.commit().await?;
         Ok(payment)
@@ -80,11 +109,13 @@ impl Bank {
     async fn refund(&self, key: Key<'_>) -> StepResult {
         let mut connection = self.postgres.connection().await?;
         let tx = connection.transaction().await?;
+
         let delete = async |payment: i64| {
             let delete = format!("DELETE FROM patterns.payments WHERE id = {payment}");
             self.postgres.query_in(&tx, "refund", &delete, &[]).await?;
             Ok(())
         };
+
         self.barrier.undo_in(&tx, key, delete).await?;
         Ok(tx.commit().await?)
     }
@@ -109,29 +140,49 @@ fn schema() -> String {
 
 async fn an_effect_commits_once(url: &str) -> Result<(), Failed> {
     let bank = Arc::new(Bank::open(url, &schema()).await?);
-    let key = |saga: &'static str, is_undo| Key { saga, step: "charge", is_undo };
+    let key = |saga: &'static str, is_undo| Key {
+        saga,
+        step: "charge",
+        is_undo,
+    };
+
     let mut calls = JoinSet::new();
     for _ in 0..8 {
         let bank = Arc::clone(&bank);
         calls.spawn(async move { bank.charge(key("one", false)).await });
     }
+
     let payments = calls.join_all().await;
-    assert!(payments.iter().all(|payment| payment.is_ok() && *payment == payments[0]), "{payments:?}");
+    assert!(
+        payments
+            .iter()
+            .all(|payment| payment.is_ok() && *payment == payments[0]),
+        "{payments:?}"
+    );
+
     // The compensation comes first, so the step is refused.
     bank.refund(key("two", true)).await.unwrap();
-    assert!(matches!(bank.charge(key("two", false)).await, Err(Fail::Refused(_))));
+    assert!(matches!(
+        bank.charge(key("two", false)).await,
+        Err(Fail::Refused(_))
+    ));
+
     // An effect that fails leaves no mark.
     let mut connection = bank.postgres.connection().await?;
     let tx = connection.transaction().await?;
-    let failed =
-        bank.barrier.act_in::<i64>(&tx, key("three", false), async { Err(Fail::refused("no money")) });
+    let failed = bank
+        .barrier
+        .act_in::<i64>(&tx, key("three", false), async { Err(Fail::refused("no money")) });
+
     assert_eq!(failed.await, Err(Fail::refused("no money")));
     drop(tx);
     bank.charge(key("three", false)).await.unwrap();
     assert_eq!(bank.payments().await?, (2, 2));
+
     for _ in 0..2 {
         bank.refund(key("one", true)).await.unwrap();
     }
+
     assert_eq!(bank.payments().await?, (1, 1));
     assert_eq!(bank.barrier.forget(u64::MAX).await?, 3);
     drop(connection);
@@ -143,31 +194,79 @@ async fn an_old_snapshot_repeats_no_effect(url: &str) -> Result<(), Failed> {
     let bank = Bank::open(url, &schema()).await?;
     let mut connection = bank.postgres.connection().await?;
 
-    for (saga, level) in [("one", IsolationLevel::RepeatableRead), ("two", IsolationLevel::Serializable)] {
-        let key = |is_undo| Key { saga, step: "charge", is_undo };
+    for (saga, level) in [
+        ("one", IsolationLevel::RepeatableRead),
+        ("two", IsolationLevel::Serializable),
+    ] {
+        let key = |is_undo| Key {
+            saga,
+            step: "charge",
+            is_undo,
+        };
 
-        let tx = connection.build_transaction().isolation_level(level).start().await?;
+        let tx = connection
+            .build_transaction()
+            .isolation_level(level)
+            .start()
+            .await?;
+
         tx.batch_execute("SELECT 1").await?;
         bank.charge(key(false)).await.unwrap();
         let acted = bank.barrier.act_in(&tx, key(false), async { Ok(0) }).await;
-        assert!(acted.as_ref().is_err_and(|fail| !matches!(fail, Fail::Refused(_))), "{acted:?}");
+
+        assert!(
+            acted
+                .as_ref()
+                .is_err_and(|fail| !matches!(fail, Fail::Refused(_))),
+            "{acted:?}"
+        );
+
         tx.rollback().await?;
 
-        let tx = connection.build_transaction().isolation_level(level).start().await?;
+        let tx = connection
+            .build_transaction()
+            .isolation_level(level)
+            .start()
+            .await?;
+
         tx.batch_execute("SELECT 1").await?;
         bank.refund(key(true)).await.unwrap();
         let undone = bank.barrier.undo_in(&tx, key(true), async |_: i64| Ok(())).await;
-        assert!(undone.as_ref().is_err_and(|fail| !matches!(fail, Fail::Refused(_))), "{undone:?}");
+
+        assert!(
+            undone
+                .as_ref()
+                .is_err_and(|fail| !matches!(fail, Fail::Refused(_))),
+            "{undone:?}"
+        );
+
         tx.rollback().await?;
     }
+
     bank.drop_schema().await
 }
 
 async fn an_unknown_phase_is_an_error(url: &str) -> Result<(), Failed> {
     let bank = Bank::open(url, &schema()).await?;
-    let (log, saga) = (PostgresLog::open(bank.postgres.clone(), "orders")?, SagaId::from("one"));
-    assert!(log.begin(&saga, &Lease { owner: "me".into(), until: 1 }, b"record", 1).await?);
-    bank.postgres.query("damage", "UPDATE patterns.saga_heads1 SET phase = 7", &[]).await?;
+    let log = PostgresLog::open(bank.postgres.clone(), "orders")?;
+    let saga = SagaId::from("one");
+
+    assert!(
+        log.begin(
+            &saga,
+            &Lease {
+                owner: "me".into(),
+                until: 1
+            },
+            b"record",
+            1
+        )
+        .await?
+    );
+
+    bank.postgres
+        .query("damage", "UPDATE patterns.saga_heads1 SET phase = 7", &[])
+        .await?;
     assert_eq!(log.load(&saga).await.unwrap_err().kind(), ErrorKind::Corrupt);
     bank.drop_schema().await
 }
@@ -175,18 +274,34 @@ async fn an_unknown_phase_is_an_error(url: &str) -> Result<(), Failed> {
 /// Charges by the statements for sqlx, and returns the answer of an earlier call.
 async fn charge_by_functions(bank: &Bank, saga: &str) -> Result<Option<String>, Failed> {
     let shown = |start: &str| {
-        include_str!("../../README.md").split('"').find(|text| text.starts_with(start)).unwrap()
+        include_str!("../../README.md")
+            .split('"')
+            .find(|text| text.starts_with(start))
+            .unwrap()
     };
+
     let mut connection = bank.postgres.connection().await?;
     let tx = connection.transaction().await?;
-    let mut values: Vec<Value<'_>> =
-        vec![(&"bank", Type::TEXT), (&saga, Type::TEXT), (&"charge", Type::TEXT)];
-    let act = bank.postgres.query_in(&tx, "act", shown("SELECT patterns.saga_act1("), &values).await?;
+
+    let mut values: Vec<Value<'_>> = vec![
+        (&"bank", Type::TEXT),
+        (&saga, Type::TEXT),
+        (&"charge", Type::TEXT),
+    ];
+
+    let act = bank
+        .postgres
+        .query_in(&tx, "act", shown("SELECT patterns.saga_act1("), &values)
+        .await?;
+
     let answer = column::<Option<String>>("act", &act[0], 0)?;
     if answer.is_none() {
         values.push((&"42", Type::TEXT));
-        bank.postgres.query_in(&tx, "act", shown("SELECT patterns.saga_acted1("), &values).await?;
+        bank.postgres
+            .query_in(&tx, "act", shown("SELECT patterns.saga_acted1("), &values)
+            .await?;
     }
+
     tx.commit().await?;
     Ok(answer)
 }
@@ -195,9 +310,26 @@ async fn other_drivers_act_by_functions(url: &str) -> Result<(), Failed> {
     let bank = Bank::open(url, &schema()).await?;
     assert_eq!(charge_by_functions(&bank, "one").await?, None);
     assert_eq!(charge_by_functions(&bank, "one").await?.as_deref(), Some("42"));
+
     // The crate knows the same marks.
-    assert_eq!(bank.charge(Key { saga: "one", step: "charge", is_undo: false }).await, Ok(42));
-    bank.refund(Key { saga: "two", step: "charge", is_undo: true }).await.unwrap();
+    assert_eq!(
+        bank.charge(Key {
+            saga: "one",
+            step: "charge",
+            is_undo: false
+        })
+        .await,
+        Ok(42)
+    );
+
+    bank.refund(Key {
+        saga: "two",
+        step: "charge",
+        is_undo: true,
+    })
+    .await
+    .unwrap();
+
     assert_eq!(charge_by_functions(&bank, "two").await?.as_deref(), Some(""));
     bank.drop_schema().await
 }
@@ -207,21 +339,35 @@ async fn a_lost_commit_is_found_out(url: &str) -> Result<(), Failed> {
     let direct = Bank::open(url, &schema).await?;
     let proxy = FaultProxy::start(url.split(['/', '@']).next_back().unwrap().parse()?)?;
     let proxied = Bank::open(&format!("postgres://{}", proxy.addr()), &schema).await?;
-    let key = Key { saga: "order-1", step: "charge", is_undo: false };
+
+    let key = Key {
+        saga: "order-1",
+        step: "charge",
+        is_undo: false,
+    };
+
     let mut connection = proxied.postgres.connection().await?;
     let tx = connection.transaction().await?;
+
     let insert = async {
         let insert = "INSERT INTO patterns.payments (saga) VALUES ('order-1') RETURNING id";
-        Ok(column::<i64>("charge", &proxied.postgres.query_in(&tx, "charge", insert, &[]).await?[0], 0)?)
+        Ok(column::<i64>(
+            "charge",
+            &proxied.postgres.query_in(&tx, "charge", insert, &[]).await?[0],
+            0,
+        )?)
     };
+
     let payment = proxied.barrier.act_in(&tx, key, insert).await.unwrap();
     proxy.drop_bytes(Direction::ToClient);
     let (committed, ()) = tokio::join!(tx.commit(), async {
         while direct.payments().await.unwrap().0 == 0 {}
         proxy.cut();
     });
+
     assert!(matches!(committed.map_err(Fail::from), Err(Fail::Unknown(_))));
     proxy.heal();
+
     // The step is called again.
     assert_eq!(proxied.charge(key).await, Ok(payment));
     assert_eq!(direct.payments().await?, (1, 1));
@@ -239,15 +385,24 @@ async fn refund(_: &mut i64, bank: &Call<Bank>) -> StepResult {
 
 /// Refuses every third order.
 async fn ship(payment: &mut i64, _: &Call<Bank>) -> StepResult {
-    if *payment % 3 == 0 { Err(Fail::refused("sold out")) } else { Ok(()) }
+    if *payment % 3 == 0 {
+        Err(Fail::refused("sold out"))
+    } else {
+        Ok(())
+    }
 }
 
 fn engine(bank: Bank, log: PostgresLog) -> saga::Result<Engine<i64, Bank, PostgresLog>> {
     let saga = Saga::new([
-        step("charge", charge, refund).retry(Backoff::times(100)).retry_undo(Backoff::forever()),
+        step("charge", charge, refund)
+            .retry(Backoff::times(100))
+            .retry_undo(Backoff::forever()),
         step("ship", ship, no_undo),
     ]);
-    Engine::builder(saga, bank, log).lease(Duration::from_secs(1)).build()
+
+    Engine::builder(saga, bank, log)
+        .lease(Duration::from_secs(1))
+        .build()
 }
 
 /// Runs all sagas at the same time, and returns how many were completed. Calls `ended` after each.
@@ -256,9 +411,11 @@ async fn run_all(url: &str, ended: fn()) -> Result<i64, Failed> {
     let log = PostgresLog::open(bank.postgres.clone(), "orders")?;
     let engine = engine(bank, log)?;
     let mut sagas = JoinSet::new();
+
     // Finishes the sagas of services that were killed.
     let watched = engine.clone();
     let recovery = tokio::spawn(async move { watched.watch(Duration::from_millis(200)).await });
+
     for number in 0..SAGAS {
         let engine = engine.clone();
         sagas.spawn(async move {
@@ -273,7 +430,14 @@ async fn run_all(url: &str, ended: fn()) -> Result<i64, Failed> {
             }
         });
     }
-    let ended = sagas.join_all().await.into_iter().filter(|is_completed| *is_completed).count();
+
+    let ended = sagas
+        .join_all()
+        .await
+        .into_iter()
+        .filter(|is_completed| *is_completed)
+        .count();
+
     recovery.abort();
     Ok(ended as i64)
 }
@@ -284,7 +448,11 @@ pub(crate) fn child() -> Option<ExitCode> {
 }
 
 fn work(url: &str) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build();
+
     let run = run_all(url, || _ = writeln!(std::io::stdout(), "ended"));
     match runtime.map(|runtime| runtime.block_on(run)) {
         Ok(Ok(_)) => ExitCode::SUCCESS,
@@ -295,19 +463,25 @@ fn work(url: &str) -> ExitCode {
 async fn sagas_survive_kills(program: &str) -> Result<(), Failed> {
     let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
     for kill in 1..=4 {
-        let mut service =
-            Command::new(env::current_exe()?).env(SERVICE, server.url()).stdout(Stdio::piped()).spawn()?;
+        let mut service = Command::new(env::current_exe()?)
+            .env(SERVICE, server.url())
+            .stdout(Stdio::piped())
+            .spawn()?;
         let lines = BufReader::new(service.stdout.take().unwrap()).lines();
+
         // Later services find the sagas of earlier ones, some of them unfinished.
         let count =
             tokio::task::block_in_place(|| lines.take(kill * SAGAS / 5).map_while(Result::ok).count());
+
         if kill % 2 == 0 {
             tokio::task::block_in_place(|| server.restart())?;
         }
+
         service.kill()?;
         service.wait()?;
         assert_eq!(count, kill * SAGAS / 5, "the service ended by itself");
     }
+
     let completed = run_all(&server.url(), || ()).await?;
     let bank = Bank::open(&server.url(), "patterns").await?;
     assert!(completed > 0);

@@ -23,16 +23,30 @@ type Case = (&'static str, fn(String) -> BoxFuture<'static, Result<(), Failed>>)
 
 pub(crate) fn trials() -> Trials {
     let own: [Case; 3] = [
-        ("a_read_without_a_reply_is_safe_to_repeat", |program| Box::pin(unanswered(program))),
-        ("a_user_with_the_rights_of_a_log_needs_no_others", |program| Box::pin(narrow(program))),
-        ("what_was_acknowledged_outlives_a_server_that_is_killed", |program| Box::pin(killed(program))),
+        ("a_read_without_a_reply_is_safe_to_repeat", |program| {
+            Box::pin(unanswered(program))
+        }),
+        ("a_user_with_the_rights_of_a_log_needs_no_others", |program| {
+            Box::pin(narrow(program))
+        }),
+        (
+            "what_was_acknowledged_outlives_a_server_that_is_killed",
+            |program| Box::pin(killed(program)),
+        ),
     ];
+
     let shared: [Case; 2] = [
-        ("whatever_a_dead_process_left_another_one_finishes", |url| Box::pin(taken_over(url))),
-        ("all_that_was_left_is_finished_and_forgotten", |url| Box::pin(recovered(url))),
+        ("whatever_a_dead_process_left_another_one_finishes", |url| {
+            Box::pin(taken_over(url))
+        }),
+        ("all_that_was_left_is_finished_and_forgotten", |url| {
+            Box::pin(recovered(url))
+        }),
     ];
+
     let setup = || Setup::asynchronous(async |case: &Case, at: &str| case.1(at.to_owned()).await);
     let own = Suite::new(own.to_vec(), |case| case.0).on_own_redis(setup);
+
     Suite::new(shared.to_vec(), |case| case.0)
         .on(Backend::Redis, setup())
         .on(Backend::Valkey, setup())
@@ -43,34 +57,81 @@ pub(crate) fn trials() -> Trials {
 }
 
 fn lease(until: u64) -> Lease {
-    Lease { owner: "me".into(), until }
+    Lease {
+        owner: "me".into(),
+        until,
+    }
 }
 
 const fn record(place: u64, record: &[u8]) -> Append<'_> {
-    Append { epoch: 1, place, record: Some(record), phase: Phase::Running, until: None, at: 2 }
+    Append {
+        epoch: 1,
+        place,
+        record: Some(record),
+        phase: Phase::Running,
+        until: None,
+        at: 2,
+    }
 }
 
 async fn narrow(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
-    let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(RIGHTS.split_whitespace()).collect();
+    let words: Vec<_> = ["ACL", "SETUSER", "app"]
+        .into_iter()
+        .chain(RIGHTS.split_whitespace())
+        .collect();
+
     server.ask(&words)?;
     let config = Config::parse(&format!("redis://app:secret@{}", server.addr()))?;
     let log = RedisLog::open(Redis::connect(&config).await?, "orders")?;
     server.ask(&["ACL", "SETUSER", "app", "-hset"])?;
-    let refused = log.begin(&"left".into(), &lease(9), b"refused", 1).await.unwrap_err();
+
+    let refused = log
+        .begin(&"left".into(), &lease(9), b"refused", 1)
+        .await
+        .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
     assert_eq!(log.list(Which::All, None, 10).await?, [], "it has not begun");
     server.ask(&["ACL", "SETUSER", "app", "+hset"])?;
+
     for id in ["ended", "parked", "left"] {
         assert!(log.begin(&id.into(), &lease(9), b"first", 1).await?);
         assert!(log.begin(&id.into(), &lease(9), b"first", 1).await?, "again");
     }
-    log.append(&"ended".into(), Append { phase: Phase::Ended, ..record(1, b"last") }).await?;
-    log.append(&"parked".into(), Append { phase: Phase::Parked, ..record(1, b"stuck") }).await?;
-    log.append(&"left".into(), Append { until: Some(10), ..record(1, b"second") }).await?;
+
+    log.append(
+        &"ended".into(),
+        Append {
+            phase: Phase::Ended,
+            ..record(1, b"last")
+        },
+    )
+    .await?;
+
+    log.append(
+        &"parked".into(),
+        Append {
+            phase: Phase::Parked,
+            ..record(1, b"stuck")
+        },
+    )
+    .await?;
+
+    log.append(
+        &"left".into(),
+        Append {
+            until: Some(10),
+            ..record(1, b"second")
+        },
+    )
+    .await?;
+
     assert!(log.cancel(&"left".into()).await?);
     let due = log.list(Which::Due(10), None, 10).await?;
-    assert_eq!(log.claim(&due[0], &lease(99)).await?.unwrap().records, [&b"first"[..], b"second"]);
+    assert_eq!(
+        log.claim(&due[0], &lease(99)).await?.unwrap().records,
+        [&b"first"[..], b"second"]
+    );
     assert_eq!(log.list(Which::Parked, None, 10).await?.len(), 1);
     assert_eq!(log.list(Which::All, None, 10).await?.len(), 3);
     assert_eq!(log.forget(100, 10).await?, 1);
@@ -82,10 +143,14 @@ async fn narrow(program: String) -> Result<(), Failed> {
 async fn unanswered(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let config = Config::parse(&server.url())?;
-    let (loading, listing) = (Redis::connect(&config).await?, Redis::connect(&config).await?);
-    let (loading, listing) = (RedisLog::open(loading, "orders")?, RedisLog::open(listing, "orders")?);
+    let loading = Redis::connect(&config).await?;
+    let listing = Redis::connect(&config).await?;
+    let loading = RedisLog::open(loading, "orders")?;
+    let listing = RedisLog::open(listing, "orders")?;
+
     server.freeze()?;
     let id = SagaId::from("order");
+
     let (loaded, listed) = tokio::join!(loading.load(&id), listing.list(Which::All, None, 10));
     for error in [loaded.unwrap_err(), listed.unwrap_err()] {
         assert_eq!(error.retry(), Retry::Safe, "{error}");
@@ -94,40 +159,57 @@ async fn unanswered(program: String) -> Result<(), Failed> {
 }
 
 async fn killed(program: String) -> Result<(), Failed> {
-    let mut server = RedisServer::builder(program).arg("--appendfsync").arg("always").start()?;
+    let mut server = RedisServer::builder(program)
+        .arg("--appendfsync")
+        .arg("always")
+        .start()?;
     let log = RedisLog::open(Redis::connect(&Config::parse(&server.url())?).await?, "orders")?;
     let (acknowledged, mut heard) = mpsc::channel(1_000);
+
     let mut sagas = JoinSet::new();
     for n in 0..32_u64 {
-        let (log, acknowledged) = (log.clone(), acknowledged.clone());
+        let log = log.clone();
+        let acknowledged = acknowledged.clone();
+
         sagas.spawn(async move {
             let id = SagaId::from(n);
             let mut length = u64::from(log.begin(&id, &lease(9), b"0", 1).await.unwrap());
-            while log.append(&id, record(length, length.to_string().as_bytes())).await.is_ok() {
+            while log
+                .append(&id, record(length, length.to_string().as_bytes()))
+                .await
+                .is_ok()
+            {
                 length += 1;
                 acknowledged.send(()).await.unwrap();
             }
+
             (id, length)
         });
     }
+
     drop(acknowledged);
     for _ in 0..2_000 {
         heard.recv().await.unwrap();
     }
+
     server.kill()?;
     while heard.recv().await.is_some() {}
     server.restart()?;
+
     // Requests fail at once until the connection is back, which takes up to a second.
     while log.health().await.is_err() {
         yield_now().await;
     }
+
     while let Some(saga) = sagas.join_next().await {
         let (id, length) = saga?;
         // If an answer was lost, the record may be stored or not. After the repetition, it is stored once.
-        log.append(&id, record(length, length.to_string().as_bytes())).await?;
+        log.append(&id, record(length, length.to_string().as_bytes()))
+            .await?;
         let expected: Vec<_> = (0..=length).map(|place| place.to_string().into_bytes()).collect();
         assert_eq!(log.load(&id).await?.unwrap().records, expected);
     }
+
     Ok(())
 }
 
@@ -135,19 +217,40 @@ async fn killed(program: String) -> Result<(), Failed> {
 async fn taken_over(url: String) -> Result<(), Failed> {
     let config = Config::parse(&url)?;
     let name = testkit::unique("saga");
-    let (mut random, mut ends) = (SplitMix64(1), 0);
+    let mut random = SplitMix64(1);
+    let mut ends = 0;
     let open = async || RedisLog::open(Redis::connect(&config).await?, &name);
-    let (first, other) = (open().await?, open().await?);
+    let first = open().await?;
+    let other = open().await?;
+
     let process = |shape, participants: &Arc<InMemory>, end: Option<u64>, is_mended| {
-        let log = if end.is_some() { first.clone() } else { other.clone() };
-        let (fate, participants) = (Fate::after(end, false), Arc::clone(participants));
-        let world = World { participants, fate: Arc::clone(&fate), log: Arc::new(log.clone()), is_mended };
-        Ok::<_, Failed>((Engine::new(saga(shape), world, Mortal(log, Arc::clone(&fate)))?, fate))
+        let log = if end.is_some() {
+            first.clone()
+        } else {
+            other.clone()
+        };
+
+        let fate = Fate::after(end, false);
+        let participants = Arc::clone(participants);
+
+        let world = World {
+            participants,
+            fate: Arc::clone(&fate),
+            log: Arc::new(log.clone()),
+            is_mended,
+        };
+
+        Ok::<_, Failed>((
+            Engine::new(saga(shape), world, Mortal(log, Arc::clone(&fate)))?,
+            fate,
+        ))
     };
+
     let operator = Operator::new(other.clone());
     for shape in 0..SHAPES {
         for (n, trip) in trips(shape).into_iter().enumerate() {
-            let (id, participants) = (format!("{shape}-{n}"), Arc::<InMemory>::default());
+            let id = format!("{shape}-{n}");
+            let participants = Arc::<InMemory>::default();
             let end = random.below(4 * steps(shape) as u64 + 4);
             let about = format!("shape {shape}, {trip:?}, ended after {end}");
             let (dying, fate) = process(shape, &participants, Some(end), false)?;
@@ -155,17 +258,23 @@ async fn taken_over(url: String) -> Result<(), Failed> {
             assert!(fate.is_over() || ended.is_ok(), "{about}: {ended:?}");
             ends += u32::from(fate.is_over());
             process(shape, &participants, None, false)?.0.take_over().await?;
+
             let mut history = operator.show(&id.as_str().into()).await?;
-            if history.as_ref().is_some_and(|history| history.head.phase == Phase::Parked) {
+            if history
+                .as_ref()
+                .is_some_and(|history| history.head.phase == Phase::Parked)
+            {
                 operator.retry(&id.as_str().into()).await?;
                 process(shape, &participants, None, true)?.0.take_over().await?;
                 history = operator.show(&id.as_str().into()).await?;
             }
+
             // The process may have ended before the saga began.
             let outcome = history.map_or("undone", |history| history.outcome());
             check(&id, outcome, shape, &participants.effects.lock(), &about);
         }
     }
+
     assert!(ends > 100, "only {ends} processes ended");
     other.remove().await?;
     Ok(())
@@ -178,8 +287,12 @@ async fn recovered(url: String) -> Result<(), Failed> {
     let log = RedisLog::open(redis, &testkit::unique("saga"))?;
     let took = left::leave_and_recover(log.clone(), left::unfinished()).await;
     println!("{} sagas on {url} were recovered in {took:?}", left::unfinished());
+
     let parked = log.list(Which::Parked, None, usize::MAX).await?.len();
-    assert_eq!(log.forget(1 << 53, usize::MAX).await? + parked, left::unfinished() as usize);
+    assert_eq!(
+        log.forget(1 << 53, usize::MAX).await? + parked,
+        left::unfinished() as usize
+    );
     assert_eq!(log.list(Which::All, None, usize::MAX).await?.len(), parked);
     log.remove().await?;
     Ok(())

@@ -1,16 +1,20 @@
-//! The life of a record in a group: when an attempt counts, when the next one is due, and when the record is given up.
+//! The life of a record in a group: when an attempt counts, when the next one is due, and when the record is
+//! given up.
 //!
-//! - An attempt counts when a handler gets the record. Nothing is stored for a first attempt, so a record that succeeds at once costs no
-//!   more than its acknowledgement. Each later attempt is stored before it starts, and each failure when it is reported.
+//! - An attempt counts when a handler gets the record. Nothing is stored for a first attempt, so a record
+//!   that succeeds at once costs no more than its acknowledgement. Each later attempt is stored before it
+//!   starts, and each failure when it is reported.
 //! - A consumer that stops returns the records that no handler got as they were.
-//! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one attempt. That is not a failure: a
-//!   crash ends a record only in its last attempt, which no other record has at the same time.
+//! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one
+//!   attempt. That is not a failure: a crash ends a record only in its last attempt, which no other record
+//!   has at the same time.
 
 use std::time::Duration;
 
 use clock::Time;
 
-/// What a group knows about the attempts to handle a record: how many there were, and when the next one is due.
+/// What a group knows about the attempts to handle a record: how many there were, and when the next one is
+/// due.
 ///
 /// A backend [stores](crate::Member::save_attempts) it without looking into it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,7 +81,10 @@ impl Attempts {
     /// Reads what [`to_bytes`](Self::to_bytes) returned; `None` for anything else.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let ([VERSION, status], rest) = bytes.split_first_chunk()? else { return None };
+        let ([VERSION, status], rest) = bytes.split_first_chunk()? else {
+            return None;
+        };
+
         let (count, rest) = rest.split_first_chunk()?;
         let (failures, due) = rest.split_first_chunk()?;
 
@@ -89,14 +96,21 @@ impl Attempts {
         })
     }
 
-    /// The attempts of a record of which only the number of deliveries is known. The latest one has no answer.
+    /// The attempts of a record of which only the number of deliveries is known. The latest one has no
+    /// answer.
     pub(crate) fn from_deliveries(count: u32) -> Self {
         let status = match count {
             0 => Status::New,
             1 => Status::Unanswered,
             _ => Status::LastUnanswered,
         };
-        Self { count, failures: count.saturating_sub(1), status, due: Time::ZERO }
+
+        Self {
+            count,
+            failures: count.saturating_sub(1),
+            status,
+            due: Time::ZERO,
+        }
     }
 
     /// The value for [`Entry::tries`](crate::Entry::tries), which is 0 only for a new record.
@@ -123,18 +137,38 @@ impl Attempts {
 
     /// The state while the next attempt has no answer.
     pub(crate) fn started(self, policy: &RetryPolicy) -> Self {
-        let status = if self.is_last_chance(policy) { Status::LastUnanswered } else { Status::Unanswered };
-        Self { count: self.next_number(), status, due: Time::ZERO, ..self }
+        let status = if self.is_last_chance(policy) {
+            Status::LastUnanswered
+        } else {
+            Status::Unanswered
+        };
+
+        Self {
+            count: self.next_number(),
+            status,
+            due: Time::ZERO,
+            ..self
+        }
     }
 
     /// The state after the next attempt has ended with `outcome`.
     pub(crate) fn ended(self, outcome: Outcome, now: Time, policy: &RetryPolicy) -> Self {
         let status = match outcome {
-            Outcome::Postponed(delay) => return Self { status: Status::Waiting, due: now + delay, ..self },
+            Outcome::Postponed(delay) => {
+                return Self {
+                    status: Status::Waiting,
+                    due: now + delay,
+                    ..self
+                };
+            }
             Outcome::Failed => Status::Waiting,
             Outcome::Rejected => Status::Rejected,
         };
-        let pause = policy.first_pause.saturating_mul(1 << self.failures.min(30)).min(policy.max_pause);
+
+        let pause = policy
+            .first_pause
+            .saturating_mul(1 << self.failures.min(30))
+            .min(policy.max_pause);
 
         Self {
             count: self.next_number(),
@@ -168,7 +202,11 @@ impl Attempts {
 
     /// Converts the due time from a clock that shows `from` to one that shows `to`.
     pub(crate) fn on_other_clock(self, from: Time, to: Time) -> Self {
-        let due = if self.due > from { to + self.due.since(from) } else { Time::ZERO };
+        let due = if self.due > from {
+            to + self.due.since(from)
+        } else {
+            Time::ZERO
+        };
         Self { due, ..self }
     }
 
@@ -180,7 +218,13 @@ impl Attempts {
 
 impl Status {
     pub(super) fn from_number(number: u64) -> Option<Self> {
-        let all = [Self::New, Self::Waiting, Self::Unanswered, Self::LastUnanswered, Self::Rejected];
+        let all = [
+            Self::New,
+            Self::Waiting,
+            Self::Unanswered,
+            Self::LastUnanswered,
+            Self::Rejected,
+        ];
         all.into_iter().find(|status| *status as u64 == number)
     }
 }
@@ -196,7 +240,11 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn policy(max_attempts: u32) -> RetryPolicy {
-        RetryPolicy { max_attempts, first_pause: 5 * SECOND, max_pause: 86_400 * SECOND }
+        RetryPolicy {
+            max_attempts,
+            first_pause: 5 * SECOND,
+            max_pause: 86_400 * SECOND,
+        }
     }
 
     /// The schedule for webhooks in the README.
@@ -204,6 +252,7 @@ mod tests {
     fn pauses_double_from_seconds_to_a_day() {
         let policy = policy(17);
         let mut attempts = Attempts::default().ended(Outcome::Failed, Time::ZERO, &policy);
+
         let mut pauses = Vec::new();
         while attempts.give_up_reason(&policy).is_none() {
             pauses.push(attempts.due.since(Time::ZERO).as_secs());
@@ -233,15 +282,31 @@ mod tests {
     fn a_crash_is_no_failure() {
         let policy = policy(2);
         let once = Attempts::from_deliveries(1).ended(Outcome::Failed, Time::ZERO, &policy);
-        assert_eq!((once.give_up_reason(&policy), once.due), (None, Time::ZERO + 5 * SECOND));
-        assert!(once.ended(Outcome::Failed, Time::ZERO, &policy).give_up_reason(&policy).is_some());
+        assert_eq!(
+            (once.give_up_reason(&policy), once.due),
+            (None, Time::ZERO + 5 * SECOND)
+        );
+
+        assert!(
+            once.ended(Outcome::Failed, Time::ZERO, &policy)
+                .give_up_reason(&policy)
+                .is_some()
+        );
     }
 
     #[test]
     fn the_stored_form_is_read_and_never_due_earlier() {
         let attempts = Attempts::from_deliveries(3).ended(Outcome::Rejected, Time::from_nanos(1), &policy(9));
         let bytes = attempts.to_bytes();
-        assert_eq!(Attempts::from_bytes(&bytes), Some(Attempts { due: from_millis(20_001), ..attempts }));
+
+        assert_eq!(
+            Attempts::from_bytes(&bytes),
+            Some(Attempts {
+                due: from_millis(20_001),
+                ..attempts
+            })
+        );
+
         assert!((0..bytes.len()).all(|length| Attempts::from_bytes(&bytes[..length]).is_none()));
     }
 }

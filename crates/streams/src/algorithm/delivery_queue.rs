@@ -1,4 +1,5 @@
-//! The queue of a consumer. It decides which entries may be delivered, which ones wait, and which ones are given up.
+//! The queue of a consumer. It decides which entries may be delivered, which ones wait, and which ones are
+//! given up.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,9 +24,10 @@ use retries::Retries;
 
 /// The entries that a consumer holds.
 ///
-/// One entry of each key is in progress at a time; the others wait in the lane of the key. When it is done, the next one joins the end of
-/// the queue, so keys take turns regardless of how many entries they have. If no other key waits, [`Rules::together`] allows further
-/// entries of a key to be delivered before the first one is done.
+/// One entry of each key is in progress at a time; the others wait in the lane of the key. When it is done,
+/// the next one joins the end of the queue, so keys take turns regardless of how many entries they have. If
+/// no other key waits, [`Rules::together`] allows further entries of a key to be delivered before the first
+/// one is done.
 pub(crate) struct DeliveryQueue {
     rules: Rules,
     /// The partitions whose entries may be delivered.
@@ -59,8 +61,8 @@ pub(crate) struct Rules {
     /// Maximum number of all entries, including those that wait for others or are being handled.
     pub(crate) held: usize,
     pub(crate) retry: RetryPolicy,
-    /// How long an entry may be handled before it counts as failed. The time of an entry starts when the previous one of the same `take`
-    /// is answered.
+    /// How long an entry may be handled before it counts as failed. The time of an entry starts when the
+    /// previous one of the same `take` is answered.
     pub(crate) handling: Duration,
     /// Maximum number of entries of one key that are being handled at the same time.
     pub(crate) together: usize,
@@ -119,8 +121,13 @@ impl DeliveryQueue {
     pub(crate) fn room(&self) -> usize {
         let Rules { ready, held, .. } = self.rules;
         let waiting = self.ready.len() + self.retries.due_count();
+
         let room = ready.saturating_sub(waiting).min(held.saturating_sub(self.held));
-        if room >= ready.div_ceil(4) || waiting == 0 { room } else { 0 }
+        if room >= ready.div_ceil(4) || waiting == 0 {
+            room
+        } else {
+            0
+        }
     }
 
     /// Adds an entry from the stream.
@@ -128,8 +135,16 @@ impl DeliveryQueue {
         if !attempts.is_new() && self.is_known(place) {
             return;
         }
+
         self.held += 1;
-        let item = QueuedEntry { place, lane: record.lane(), record, attempts };
+
+        let item = QueuedEntry {
+            place,
+            lane: record.lane(),
+            record,
+            attempts,
+        };
+
         if item.lane != 0 {
             let key = item.lane;
             match self.lanes.entry(key) {
@@ -140,6 +155,7 @@ impl DeliveryQueue {
                 LaneOf::Vacant(lane) => _ = lane.insert(Lane::new()),
             }
         }
+
         self.queue(item);
     }
 
@@ -159,10 +175,12 @@ impl DeliveryQueue {
         if self.is_paused {
             return Vec::new();
         }
+
         let batch = self.in_flight.begin(now, mode.handling);
         let mut taken = Vec::with_capacity(most.min(self.ready.len()));
 
-        // Retries come first: their attempts are stored, so a crash would count them even if they only waited here.
+        // Retries come first: their attempts are stored, so a crash would count them even if they only waited
+        // here.
         while taken.len() < most
             && let Some(item) = self.retries.pop_ready()
         {
@@ -172,10 +190,16 @@ impl DeliveryQueue {
         if taken.is_empty() {
             self.retries.offer_taker();
         }
-        let most = if self.retries.reserves_takers() { taken.len() } else { most };
+
+        let most = if self.retries.reserves_takers() {
+            taken.len()
+        } else {
+            most
+        };
 
         let count = (most - taken.len()).min(self.ready.len());
         self.retries.note_new(count, self.ready.len() - count);
+
         for item in self.ready.drain(..count) {
             if self.rules.together > 1
                 && mode.is_in_order
@@ -187,21 +211,31 @@ impl DeliveryQueue {
                     self.open.push_back(item.lane);
                 }
             }
+
             taken.push(self.in_flight.take(item, batch));
         }
+
         while taken.len() < most
             && let Some(key) = self.open.pop_front()
         {
             // Keys get equal parts.
             let part = (most - taken.len()).div_ceil(self.open.len() + 1);
-            let Some(lane) = self.lanes.get_mut(&key) else { continue };
+            let Some(lane) = self.lanes.get_mut(&key) else {
+                continue;
+            };
+
             lane.is_listed = false;
+
             for _ in 0..part {
-                let Some(item) = lane.pop_early(self.rules.together) else { break };
+                let Some(item) = lane.pop_early(self.rules.together) else {
+                    break;
+                };
                 taken.push(self.in_flight.take(item, batch));
             }
+
             self.list(key);
         }
+
         self.in_flight.end_empty(batch);
         self.forget_closed();
         taken
@@ -209,13 +243,16 @@ impl DeliveryQueue {
 
     /// Acknowledges an entry; `false` if this consumer no longer holds it.
     pub(crate) fn ack(&mut self, ticket: Ticket) -> bool {
-        let Some(item) = self.take_back(ticket) else { return false };
+        let Some(item) = self.take_back(ticket) else {
+            return false;
+        };
         self.finish(&item);
         true
     }
 
-    /// Ends an attempt that did not succeed, and returns whether the entry is given up; `None` if this consumer no longer holds it. Later
-    /// entries of its key that were already delivered are taken back and delivered again after it.
+    /// Ends an attempt that did not succeed, and returns whether the entry is given up; `None` if this
+    /// consumer no longer holds it. Later entries of its key that were already delivered are taken back and
+    /// delivered again after it.
     pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, outcome: Outcome, reason: &str) -> Option<bool> {
         let mut item = self.take_back(ticket)?;
         item.attempts = item.attempts.ended(outcome, now, &self.rules.retry);
@@ -223,8 +260,12 @@ impl DeliveryQueue {
 
         let is_ours = self.assigned.contains(&item.place.partition);
         let is_first = self.take_back_behind(&item, is_ours);
+
         if item.attempts.give_up_reason(&self.rules.retry).is_some() {
-            self.dead.push_back(DeadEntry { item, reason: reason.into() });
+            self.dead.push_back(DeadEntry {
+                item,
+                reason: reason.into(),
+            });
             return Some(true);
         }
 
@@ -237,6 +278,7 @@ impl DeliveryQueue {
             }
             _ => self.retries.push(item),
         }
+
         Some(false)
     }
 
@@ -255,12 +297,14 @@ impl DeliveryQueue {
         self.in_flight.pass_on(tickets, now, self.rules.handling);
     }
 
-    /// Queues entries whose pause is over, and fails those that have exceeded their time limit. Returns the number of the latter.
+    /// Queues entries whose pause is over, and fails those that have exceeded their time limit. Returns the
+    /// number of the latter.
     pub(crate) fn tick(&mut self, now: Time) -> u64 {
         self.retries.tick(now);
         if now < self.next_look {
             return 0;
         }
+
         self.next_look = now + self.rules.handling / 8;
         let mut count = 0;
         for TimedOut { ticket, is_handled } in self.in_flight.late(now, self.rules.together > 1) {
@@ -274,6 +318,7 @@ impl DeliveryQueue {
                 self.fail(ticket, now, Outcome::Postponed(Duration::ZERO), "");
             }
         }
+
         count
     }
 
@@ -284,7 +329,9 @@ impl DeliveryQueue {
 
     /// When to [`tick`](Self::tick) again.
     pub(crate) fn next_tick(&self) -> Time {
-        self.retries.next_due().map_or(self.next_look, |due| due.min(self.next_look))
+        self.retries
+            .next_due()
+            .map_or(self.next_look, |due| due.min(self.next_look))
     }
 
     /// Whether [`start_retries`](Self::start_retries) would return further entries.
@@ -292,15 +339,24 @@ impl DeliveryQueue {
         self.retries.can_start()
     }
 
-    /// Entries to be delivered again, with the number of the attempt. The [changes](Self::take_changes) have to be stored first.
+    /// Entries to be delivered again, with the number of the attempt. The [changes](Self::take_changes) have
+    /// to be stored first.
     pub(crate) fn start_retries(&mut self) -> Vec<(Place, u32)> {
         let starting = self.retries.start();
-        self.changes
-            .extend(starting.iter().map(|item| (item.place, item.attempts.started(&self.rules.retry))));
-        starting.iter().map(|item| (item.place, item.attempts.next_number())).collect()
+        self.changes.extend(
+            starting
+                .iter()
+                .map(|item| (item.place, item.attempts.started(&self.rules.retry))),
+        );
+
+        starting
+            .iter()
+            .map(|item| (item.place, item.attempts.next_number()))
+            .collect()
     }
 
-    /// Makes the entries of the last [`start_retries`](Self::start_retries) available, once their attempts are stored.
+    /// Makes the entries of the last [`start_retries`](Self::start_retries) available, once their attempts
+    /// are stored.
     pub(crate) fn retries_stored(&mut self) {
         self.retries.stored();
     }
@@ -319,8 +375,8 @@ impl DeliveryQueue {
         self.dead.iter().cloned().collect()
     }
 
-    /// Takes the results of writing the first [`dead`](Self::dead) entries to the dead letters. Written entries are removed, and the others
-    /// move to the end.
+    /// Takes the results of writing the first [`dead`](Self::dead) entries to the dead letters. Written
+    /// entries are removed, and the others move to the end.
     pub(crate) fn settle_dead(&mut self, are_appended: &[bool]) {
         for is_appended in are_appended {
             match self.dead.pop_front() {
@@ -351,25 +407,29 @@ impl DeliveryQueue {
         !self.done.is_empty()
     }
 
-    /// Pauses delivery until the partitions of this member are known, and returns whether that changes anything.
+    /// Pauses delivery until the partitions of this member are known, and returns whether that changes
+    /// anything.
     pub(crate) fn pause(&mut self, is_paused: bool) -> bool {
         mem::replace(&mut self.is_paused, is_paused) != is_paused
     }
 
-    /// Drops delivered entries of all partitions but these: other members handle them. Returns whether there were any.
+    /// Drops delivered entries of all partitions but these: other members handle them. Returns whether there
+    /// were any.
     pub(crate) fn lose_others(&mut self, partitions: &[u32]) -> bool {
         let is_any = self.interrupt(|partition| !partitions.contains(&partition));
-        self.changes.retain(|place, _| partitions.contains(&place.partition));
+        self.changes
+            .retain(|place, _| partitions.contains(&place.partition));
         is_any
     }
 
-    /// Stops waiting for the handlers and the dead letters of partitions that are not [kept](Self::keep). The attempts of these handlers
-    /// count. Returns whether there were any.
+    /// Stops waiting for the handlers and the dead letters of partitions that are not [kept](Self::keep). The
+    /// attempts of these handlers count. Returns whether there were any.
     pub(crate) fn interrupt(&mut self, is_affected: impl Fn(u32) -> bool) -> bool {
         let interrupted = self.in_flight.take_back(|item| is_affected(item.place.partition));
         for item in &interrupted {
             self.retries.ended(item);
-            self.changes.insert(item.place, item.attempts.started(&self.rules.retry));
+            self.changes
+                .insert(item.place, item.attempts.started(&self.rules.retry));
             self.forget(item);
         }
 
@@ -394,29 +454,45 @@ impl DeliveryQueue {
         self.in_flight.is_empty()
     }
 
-    /// Whether no entry of the partition is being handled, or waits to be stored as acknowledged or as a dead letter.
+    /// Whether no entry of the partition is being handled, or waits to be stored as acknowledged or as a dead
+    /// letter.
     pub(crate) fn is_free(&self, partition: u32) -> bool {
         self.in_flight.is_free(partition)
             && !self.done.iter().any(|place| place.partition == partition)
-            && !self.dead.iter().any(|dead| dead.item.place.partition == partition)
+            && !self
+                .dead
+                .iter()
+                .any(|dead| dead.item.place.partition == partition)
     }
 
     /// Delivers only entries of these partitions from now on, and returns how many others were dropped.
     pub(crate) fn keep(&mut self, ours: &[u32]) -> usize {
         let is_less = self.assigned.iter().any(|partition| !ours.contains(partition));
         self.assigned = ours.to_vec();
+
         if !is_less {
             return 0;
         }
+
         let is_ours = |item: &QueuedEntry| ours.contains(&item.place.partition);
         let before = self.held;
-        self.held -= self.lanes.values_mut().map(|lane| lane.waiting.retain(is_ours)).sum::<usize>();
+
+        self.held -= self
+            .lanes
+            .values_mut()
+            .map(|lane| lane.waiting.retain(is_ours))
+            .sum::<usize>();
 
         let new = extract(&mut self.ready, |item| !is_ours(item));
         let (started, waiting) = self.retries.remove(|item| !is_ours(item));
+
         // No handler got these, so the attempts that were stored for them are taken back.
-        self.changes.extend(started.iter().map(|item| (item.place, item.attempts)));
-        new.iter().chain(&started).chain(&waiting).for_each(|item| self.forget(item));
+        self.changes
+            .extend(started.iter().map(|item| (item.place, item.attempts)));
+        new.iter()
+            .chain(&started)
+            .chain(&waiting)
+            .for_each(|item| self.forget(item));
         before - self.held
     }
 
@@ -425,7 +501,10 @@ impl DeliveryQueue {
         if item.attempts.is_new() {
             self.ready.push_back(item);
         } else if let Some(reason) = item.attempts.give_up_reason(&self.rules.retry) {
-            self.dead.push_back(DeadEntry { item, reason: reason.into() });
+            self.dead.push_back(DeadEntry {
+                item,
+                reason: reason.into(),
+            });
         } else {
             self.retries.push(item);
         }
@@ -455,12 +534,17 @@ impl DeliveryQueue {
         if key == 0 {
             return;
         }
-        let LaneOf::Occupied(mut entry) = self.lanes.entry(key) else { return };
+
+        let LaneOf::Occupied(mut entry) = self.lanes.entry(key) else {
+            return;
+        };
+
         let lane = entry.get_mut();
         if lane.in_progress > 1 {
             lane.in_progress -= 1;
             return self.list(key);
         }
+
         lane.allows_early = false;
         match lane.waiting.pop() {
             Some(next) => self.queue(next),
@@ -473,10 +557,15 @@ impl DeliveryQueue {
         if self.rules.together == 1 {
             return;
         }
-        let Some(lane) = self.lanes.get_mut(&key) else { return };
+
+        let Some(lane) = self.lanes.get_mut(&key) else {
+            return;
+        };
+
         if lane.is_listed || lane.waiting.first().is_none() || !lane.has_room(self.rules.together) {
             return;
         }
+
         lane.is_listed = true;
         self.open.push_back(key);
     }
@@ -486,28 +575,43 @@ impl DeliveryQueue {
         if self.open.len() <= 64 + 2 * self.lanes.len() {
             return;
         }
+
         let Self { open, lanes, .. } = self;
-        open.retain(|key| lanes.get_mut(key).is_some_and(|lane| mem::take(&mut lane.is_listed)));
+        open.retain(|key| {
+            lanes
+                .get_mut(key)
+                .is_some_and(|lane| mem::take(&mut lane.is_listed))
+        });
+
         for key in &*open {
-            lanes.get_mut(key).into_iter().for_each(|lane| lane.is_listed = true);
+            lanes
+                .get_mut(key)
+                .into_iter()
+                .for_each(|lane| lane.is_listed = true);
         }
     }
 
-    /// Takes back the entries of the same key that were delivered after `item`, and closes its lane. Returns whether no earlier one is in
-    /// progress.
+    /// Takes back the entries of the same key that were delivered after `item`, and closes its lane. Returns
+    /// whether no earlier one is in progress.
     fn take_back_behind(&mut self, item: &QueuedEntry, is_ours: bool) -> bool {
-        let Some(lane) = self.lanes.get_mut(&item.lane) else { return true };
+        let Some(lane) = self.lanes.get_mut(&item.lane) else {
+            return true;
+        };
+
         lane.allows_early = false;
         if lane.in_progress == 1 {
             return true;
         }
+
         let later = self.in_flight.take_later(item.lane, item.place);
         lane.in_progress -= later.len() as u32;
+
         if is_ours {
             lane.waiting.put_back(later.into_iter());
         } else {
             self.held -= later.len();
         }
+
         lane.in_progress == 1
     }
 
@@ -539,7 +643,11 @@ impl DeadEntry {
     }
 }
 
-backends::impl_debug!(DeliveryQueue { partitions: assigned, held, ready: ready.len() });
+backends::impl_debug!(DeliveryQueue {
+    partitions: assigned,
+    held,
+    ready: ready.len()
+});
 
 /// A hasher for keys that are hashes already.
 #[derive(Default)]
@@ -551,7 +659,9 @@ impl Hasher for IdentityHasher {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.0 = self.0.rotate_left(8) ^ u64::from(*byte));
+        bytes
+            .iter()
+            .for_each(|byte| self.0 = self.0.rotate_left(8) ^ u64::from(*byte));
     }
 
     fn write_u64(&mut self, hash: u64) {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clock::Time;
 
-/// Tells which events conform to a rate, with bursts of up to `burst`: the Generic Cell Rate Algorithm (ITU-T I.371). It delays nothing; a
-/// [`Shaper`](crate::Shaper) does.
+/// Tells which events conform to a rate, with bursts of up to `burst`: the Generic Cell Rate Algorithm (ITU-T
+/// I.371). It delays nothing; a [`Shaper`](crate::Shaper) does.
 ///
 /// ```
 /// use std::time::Duration;
@@ -30,7 +30,12 @@ impl Meter {
     pub fn new(interval: Duration, burst: u32) -> Self {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         let tolerance = interval.saturating_mul(u64::from(burst.max(1)) - 1);
-        Self { interval, tolerance, due: 0 }
+
+        Self {
+            interval,
+            tolerance,
+            due: 0,
+        }
     }
 
     /// Whether an event at this time conforms. An event that does not conform uses up nothing.

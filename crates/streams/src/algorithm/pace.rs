@@ -17,8 +17,8 @@ impl Timeline {
     }
 }
 
-/// When entries may depart: within the leased stretches, at least `interval` after the previous one, and at least `interval` before the
-/// end of a stretch, where that of another consumer may start.
+/// When entries may depart: within the leased stretches, at least `interval` after the previous one, and at
+/// least `interval` before the end of a stretch, where that of another consumer may start.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     interval: u64,
@@ -28,7 +28,11 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) const fn new(interval: u64) -> Self {
-        Self { interval, earliest: 0, stretches: VecDeque::new() }
+        Self {
+            interval,
+            earliest: 0,
+            stretches: VecDeque::new(),
+        }
     }
 
     pub(crate) fn grant(&mut self, (start, end): (u64, u64)) {

@@ -32,30 +32,55 @@ impl Progress {
     /// All entries before `start` are done.
     pub(crate) fn new(start: u64) -> Self {
         let base = start & !63;
-        let words = if start > base { VecDeque::from([(1 << (start - base)) - 1]) } else { VecDeque::new() };
-        Self { base, words, known: start, ..Self::default() }
+        let words = if start > base {
+            VecDeque::from([(1 << (start - base)) - 1])
+        } else {
+            VecDeque::new()
+        };
+
+        Self {
+            base,
+            words,
+            known: start,
+            ..Self::default()
+        }
     }
 
     /// The first entry that is not done.
     pub(crate) fn low(&self) -> u64 {
-        self.base + self.words.front().map_or(0, |word| u64::from(word.trailing_ones()))
+        self.base
+            + self
+                .words
+                .front()
+                .map_or(0, |word| u64::from(word.trailing_ones()))
     }
 
     pub(crate) fn is_done(&self, number: u64) -> bool {
-        let Some(at) = number.checked_sub(self.base) else { return true };
-        self.words.get((at / 64) as usize).is_some_and(|word| word >> (at % 64) & 1 == 1)
+        let Some(at) = number.checked_sub(self.base) else {
+            return true;
+        };
+        self.words
+            .get((at / 64) as usize)
+            .is_some_and(|word| word >> (at % 64) & 1 == 1)
     }
 
     /// Marks an entry as done, and returns whether it was not done before.
     pub(crate) fn finish(&mut self, number: u64) -> bool {
-        let Some(at) = number.checked_sub(self.base) else { return false };
-        let (word, bit) = ((at / 64) as usize, 1 << (at % 64));
+        let Some(at) = number.checked_sub(self.base) else {
+            return false;
+        };
+
+        let word = (at / 64) as usize;
+        let bit = 1 << (at % 64);
+
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
         }
+
         let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
         self.drop_full_words();
+
         if !self.attempts.is_empty() {
             self.attempts.remove(&number);
         }
@@ -84,7 +109,8 @@ impl Progress {
 
     /// The value for [`Entry::tries`](crate::Entry::tries).
     pub(crate) fn tries(&self, number: u64) -> u32 {
-        self.attempts(number).map_or(u32::from(number < self.known), |attempts| attempts.tries())
+        self.attempts(number)
+            .map_or(u32::from(number < self.known), |attempts| attempts.tries())
     }
 
     pub(crate) fn attempts(&self, number: u64) -> Option<Attempts> {
@@ -99,7 +125,10 @@ impl Progress {
 
     /// Notes that the entry is delivered for the `tries`-th time, unless its attempts say so already.
     pub(crate) fn try_again(&mut self, number: u64, tries: u32) {
-        if self.attempts(number).is_none_or(|attempts| attempts.count() != tries) {
+        if self
+            .attempts(number)
+            .is_none_or(|attempts| attempts.count() != tries)
+        {
             self.set_attempts(number, Attempts::from_deliveries(tries));
         }
     }
@@ -109,7 +138,8 @@ impl Progress {
         self.known = self.known.max(end);
     }
 
-    /// Notes that the partition has a new owner. Entries that the previous one did not give back may have reached a handler.
+    /// Notes that the partition has a new owner. Entries that the previous one did not give back may have
+    /// reached a handler.
     pub(crate) fn take_over(&mut self) {
         self.suspects = self.known;
     }
@@ -133,8 +163,17 @@ mod tests {
 
     /// The attempts of an entry that failed once, and is due at this millisecond.
     fn failed(millis: u64) -> Attempts {
-        let policy = RetryPolicy { max_attempts: 5, first_pause: Duration::ZERO, max_pause: Duration::ZERO };
-        Attempts::default().ended(Outcome::Failed, Time::ZERO + Duration::from_millis(millis), &policy)
+        let policy = RetryPolicy {
+            max_attempts: 5,
+            first_pause: Duration::ZERO,
+            max_pause: Duration::ZERO,
+        };
+
+        Attempts::default().ended(
+            Outcome::Failed,
+            Time::ZERO + Duration::from_millis(millis),
+            &policy,
+        )
     }
 
     fn stored(progress: &Progress) -> Progress {
@@ -157,9 +196,13 @@ mod tests {
         let mut progress = Progress::new(0);
         progress.set_attempts(0, failed(1_800_000_000_000));
         (1..100_000).for_each(|number| _ = progress.finish(number));
+
         for bytes in [progress.encode(), progress.encode_within(1_024)] {
             let stored = Progress::decode(&bytes).unwrap();
-            assert_eq!((stored.open(100_000), stored.attempts(0)), (1, progress.attempts(0)));
+            assert_eq!(
+                (stored.open(100_000), stored.attempts(0)),
+                (1, progress.attempts(0))
+            );
         }
     }
 
@@ -168,8 +211,10 @@ mod tests {
         let mut progress = Progress::new(0);
         (0..20_000).for_each(|number| progress.set_attempts(number, failed(1_800_000_000_000 + 7 * number)));
         let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
+
         for number in 0..20_000 {
-            let (before, after) = (progress.attempts(number).unwrap(), stored.attempts(number).unwrap());
+            let before = progress.attempts(number).unwrap();
+            let after = stored.attempts(number).unwrap();
             assert!(after.due() >= before.due() && after.due().since(before.due()).as_secs() < 1);
         }
     }
@@ -185,6 +230,7 @@ mod tests {
                 progress.finish(number);
             }
         }
+
         let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
         assert_eq!((stored.open(120_000), stored.attempts.len()), (120, 120));
     }
@@ -198,16 +244,26 @@ mod tests {
             &[0, 0, 0, 0, 0, 0, 0, 64, 0, 0, 0, 1, 0, 0, 0, 1],
         ]
         .concat();
+
         let read = Progress::decode(&first_release).unwrap();
-        assert_eq!((read.low(), read.is_done(65), read.tries(64), read.tries(66)), (64, true, 1, 0));
+        assert_eq!(
+            (read.low(), read.is_done(65), read.tries(64), read.tries(66)),
+            (64, true, 1, 0)
+        );
 
         let mut progress = Progress::new(64);
         progress.finish(65);
         progress.set_attempts(64, failed(1_800_000_000_000));
+
         let bytes = progress.encode();
         let (known, extension) = bytes.split_at(first_release.len());
         assert_eq!(known, first_release);
-        assert!(extension.chunks(16).all(|run| run.len() == 16 && run[8..12] == [0; 4]));
+
+        assert!(
+            extension
+                .chunks(16)
+                .all(|run| run.len() == 16 && run[8..12] == [0; 4])
+        );
     }
 
     #[test]
@@ -215,7 +271,10 @@ mod tests {
         let mut progress = Progress::new(70);
         assert_eq!((progress.low(), progress.open(75)), (70, 5));
         assert!(progress.finish(71) && !progress.finish(71) && !progress.finish(3));
-        assert_eq!((progress.low(), progress.is_done(71), progress.is_done(72)), (70, true, false));
+        assert_eq!(
+            (progress.low(), progress.is_done(71), progress.is_done(72)),
+            (70, true, false)
+        );
         progress.finish(70);
         assert_eq!((progress.low(), progress.open(200)), (72, 128));
         progress.skip(72, 1_000_000_000_000);
@@ -234,16 +293,26 @@ mod tests {
     #[test]
     fn what_was_done_behind_a_hole_stays_done() {
         let mut progress = Progress::new(10);
-        [75, 200].into_iter().for_each(|number| _ = progress.finish(number));
+        [75, 200]
+            .into_iter()
+            .for_each(|number| _ = progress.finish(number));
         progress.skip(10, 70);
-        assert_eq!((progress.low(), progress.is_done(75), progress.is_done(200)), (70, true, true));
+        assert_eq!(
+            (progress.low(), progress.is_done(75), progress.is_done(200)),
+            (70, true, true)
+        );
     }
 
     #[test]
     fn what_was_deleted_and_not_done_is_counted() {
         let mut progress = Progress::new(10);
-        [12, 30, 75].into_iter().for_each(|number| _ = progress.finish(number));
-        assert_eq!((progress.forget(20, 70), progress.low(), progress.is_done(75)), (49, 70, true));
+        [12, 30, 75]
+            .into_iter()
+            .for_each(|number| _ = progress.finish(number));
+        assert_eq!(
+            (progress.forget(20, 70), progress.low(), progress.is_done(75)),
+            (49, 70, true)
+        );
         assert_eq!(
             (progress.forget(70, 1_000_000_000_000), progress.low()),
             (999_999_999_929, 1_000_000_000_000)
@@ -253,13 +322,21 @@ mod tests {
     #[test]
     fn what_comes_after_a_cut_is_not_done() {
         let mut progress = Progress::new(100);
-        [102, 103, 300].into_iter().for_each(|number| _ = progress.finish(number));
+        [102, 103, 300]
+            .into_iter()
+            .for_each(|number| _ = progress.finish(number));
         progress.hand_out(400);
         progress.cut(103);
-        assert_eq!([100, 102, 103, 300].map(|number| progress.is_done(number)), [false, true, false, false]);
+        assert_eq!(
+            [100, 102, 103, 300].map(|number| progress.is_done(number)),
+            [false, true, false, false]
+        );
         assert_eq!((progress.tries(101), progress.tries(103)), (1, 0));
         progress.cut(5);
-        assert_eq!((progress.low(), progress.is_done(4), progress.is_done(5)), (5, true, false));
+        assert_eq!(
+            (progress.low(), progress.is_done(4), progress.is_done(5)),
+            (5, true, false)
+        );
     }
 
     #[test]
@@ -268,9 +345,11 @@ mod tests {
         progress.hand_out(10);
         progress.try_again(3, 4);
         assert_eq!([3, 4, 10].map(|number| progress.tries(number)), [4, 1, 0]);
+
         let stored = Progress::decode(&progress.encode()).unwrap();
         assert_eq!([3, 4, 5_000].map(|number| stored.tries(number)), [4, 1, 0]);
         progress.give_back();
+
         let stored = Progress::decode(&progress.encode()).unwrap();
         assert_eq!([3, 4, 10].map(|number| stored.tries(number)), [4, 0, 0]);
     }

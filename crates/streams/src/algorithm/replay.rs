@@ -1,7 +1,7 @@
 //! How much time the replay of hints may take.
 
-/// Grows while live traffic is as fast as without a replay, and shrinks when it gets slower: additive increase, multiplicative decrease
-/// (Chiu and Jain, 1989).
+/// Grows while live traffic is as fast as without a replay, and shrinks when it gets slower: additive
+/// increase, multiplicative decrease (Chiu and Jain, 1989).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Replay {
     /// Maximum number of hints in flight.
@@ -29,7 +29,10 @@ const MAX_BATCH: usize = 512;
 impl Replay {
     /// Starts with a single hint, which probes the target.
     pub(crate) const fn new() -> Self {
-        Self { batch: 1, share: WHOLE / 16 }
+        Self {
+            batch: 1,
+            share: WHOLE / 16,
+        }
     }
 
     /// Maximum number of hints in flight.
@@ -45,21 +48,27 @@ impl Replay {
 
     /// Notes that a batch was delivered in `took`, and returns how long to pause for live traffic.
     ///
-    /// There is no pause while the number of hints grows: live messages then queue behind the hints of their keys, so only the end of the
-    /// replay helps them.
+    /// There is no pause while the number of hints grows: live messages then queue behind the hints of their
+    /// keys, so only the end of the replay helps them.
     pub(crate) fn rest(&mut self, took: u64, live: Option<Live>, is_growing: bool) -> u64 {
         let Some(Live { calm, now }) = live.filter(|_| !is_growing) else {
             self.batch = (self.batch * 2).min(MAX_BATCH);
             return 0;
         };
-        self.batch =
-            if self.batch > LIVE_BATCH { self.batch * 3 / 4 } else { (self.batch * 2).min(LIVE_BATCH) };
+
+        self.batch = if self.batch > LIVE_BATCH {
+            self.batch * 3 / 4
+        } else {
+            (self.batch * 2).min(LIVE_BATCH)
+        };
+
         // Up to an eighth slower is normal variation.
         self.share = if now > calm + calm / 8 {
             (self.share / 2).max(LEAST)
         } else {
             (self.share + STEP).min(WHOLE / 2)
         };
+
         took.saturating_mul(WHOLE - self.share) / self.share
     }
 }
@@ -72,14 +81,28 @@ mod tests {
     fn a_replay_gives_way_to_live_traffic_and_comes_back() {
         let mut replay = Replay::new();
         assert_eq!(replay.batch(), 1);
-        let (slow, fast) = (Live { calm: 100, now: 150 }, Live { calm: 100, now: 105 });
+
+        let slow = Live { calm: 100, now: 150 };
+        let fast = Live { calm: 100, now: 105 };
         let before = replay.rest(1_000, Some(fast), false);
         (0..10).for_each(|_| _ = replay.rest(1_000, Some(slow), false));
+
         let slowed = replay.rest(1_000, Some(slow), false);
         assert!(slowed > 4 * before, "{slowed} {before}");
         (0..100).for_each(|_| _ = replay.rest(1_000, Some(fast), false));
-        assert_eq!((replay.rest(1_000, Some(fast), false), replay.batch()), (1_000, LIVE_BATCH));
-        assert_eq!((replay.rest(1_000, None, false), replay.rest(1_000, Some(slow), true)), (0, 0));
+        assert_eq!(
+            (replay.rest(1_000, Some(fast), false), replay.batch()),
+            (1_000, LIVE_BATCH)
+        );
+
+        assert_eq!(
+            (
+                replay.rest(1_000, None, false),
+                replay.rest(1_000, Some(slow), true)
+            ),
+            (0, 0)
+        );
+
         let batch = replay.batch();
         replay.fail();
         assert!(batch > LIVE_BATCH && replay.batch() <= batch / 2);

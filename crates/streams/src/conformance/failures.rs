@@ -18,6 +18,7 @@ pub(super) fn cases() -> Vec<Case> {
 async fn what_fails_comes_again_and_holds_up_its_own_key_alone(f: Fixture) {
     f.append(keys(8, 2)).await;
     let consumer = f.join("g").await;
+
     let mut order = Vec::new();
     while order.len() < 8 {
         for delivery in take(&consumer, 8).await {
@@ -30,7 +31,15 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(f: Fixture) {
             }
         }
     }
-    let of = |key: usize| order.iter().copied().filter(|number| number % 2 == key).collect::<Vec<_>>();
+
+    let of = |key: usize| {
+        order
+            .iter()
+            .copied()
+            .filter(|number| number % 2 == key)
+            .collect::<Vec<_>>()
+    };
+
     assert_eq!((of(0), of(1)), (vec![0, 2, 4, 6], vec![1, 3, 5, 7]));
     let place = |wanted: usize| order.iter().position(|number| *number == wanted);
     assert!(place(7) < place(0), "the other key had to wait: {order:?}");
@@ -39,8 +48,12 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(f: Fixture) {
 
 async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(f: Fixture) {
     let places = f.append(keys(30, 10)).await;
-    let consumer = f.join_with("billing", options().attempts(3).dead_letters(Arc::clone(&f.dead))).await;
-    let (mut handled, mut tries) = (Vec::new(), 0);
+    let consumer = f
+        .join_with("billing", options().attempts(3).dead_letters(Arc::clone(&f.dead)))
+        .await;
+    let mut handled = Vec::new();
+
+    let mut tries = 0;
     while handled.len() < 29 {
         for delivery in take(&consumer, 30).await {
             if number(&delivery) == 13 {
@@ -52,10 +65,12 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(f: Fixture) {
             }
         }
     }
+
     assert_eq!(tries, 3);
     let doctor = done(Consumer::join(&f.dead, "doctor", options()).await);
     let letter = take_one(&doctor).await;
     let origin = Origin::of(letter.record()).unwrap_or_else(|| panic!("no origin: {letter:?}"));
+
     let wanted = Origin {
         stream: f.stream.name().to_owned(),
         group: "billing".to_owned(),
@@ -63,25 +78,41 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(f: Fixture) {
         attempts: 3,
         reason: "it is the thirteenth".to_owned(),
     };
-    assert_eq!((origin, number(&letter), key(&letter)), (wanted, 13, "k3".to_owned()));
+
+    assert_eq!(
+        (origin, number(&letter), key(&letter)),
+        (wanted, 13, "k3".to_owned())
+    );
     done(consumer.flush().await);
     assert_eq!(done(f.stream.waiting("billing").await), 0);
 
     // Letters of another stream stay where they are.
-    done(f.dead.append(vec![Record::new("x").with_header("dead-stream", "another")]).await.remove(0));
+    done(
+        f.dead
+            .append(vec![Record::new("x").with_header("dead-stream", "another")])
+            .await
+            .remove(0),
+    );
+
     let redriven = done(redrive(&f.dead, &f.stream).await);
     assert_eq!((redriven.back, redriven.others), (1, 1));
+
     let again = take_one(&consumer).await;
-    assert_eq!((number(&again), again.attempt(), again.headers().len()), (13, 1, 0));
+    assert_eq!(
+        (number(&again), again.attempt(), again.headers().len()),
+        (13, 1, 0)
+    );
     consumer.ack(&again);
 }
 
 /// The last of the records that are taken together wait for longer than each may be handled.
 async fn what_waits_for_those_before_it_loses_no_time(f: Fixture) {
     const COUNT: usize = 6;
+
     f.append(keys(COUNT, COUNT)).await;
     let time = Duration::from_millis(800);
     let consumer = f.join_with("g", options().handling(time)).await;
+
     let mut left = COUNT;
     while left > 0 {
         for delivery in take(&consumer, COUNT).await {
@@ -91,6 +122,7 @@ async fn what_waits_for_those_before_it_loses_no_time(f: Fixture) {
             left -= 1;
         }
     }
+
     assert_eq!((consumer.stats().failed, consumer.stats().late), (0, 0));
 }
 
@@ -98,13 +130,21 @@ async fn handlers_have_as_long_as_they_ask_for(f: Fixture) {
     f.append(keys(2, 2)).await;
     let time = Duration::from_millis(400);
     let consumer = f.join_with("g", options().handling(time)).await;
-    let (mut slow, mut silent) = (None, None);
+    let mut slow = None;
+
+    let mut silent = None;
     while slow.is_none() || silent.is_none() {
         // Two handlers take one entry each.
         let delivery = take_one(&consumer).await;
-        let place = if number(&delivery) == 0 { &mut slow } else { &mut silent };
+        let place = if number(&delivery) == 0 {
+            &mut slow
+        } else {
+            &mut silent
+        };
+
         *place = Some(delivery);
     }
+
     let (slow, silent) = slow.zip(silent).unwrap_or_else(|| panic!("both came"));
     // Extend this one until the other has come again, which takes longer than the time limit.
     let again = loop {
@@ -113,25 +153,38 @@ async fn handlers_have_as_long_as_they_ask_for(f: Fixture) {
             Err(_) => assert!(consumer.extend(&slow)),
         }
     };
+
     assert_eq!((number(&again), again.attempt()), (1, 2));
     assert!(consumer.ack(&slow) && !consumer.ack(&silent) && !consumer.extend(&silent));
-    let late = consumer.try_ack(&silent).map_err(|error| (error.kind(), error.retry()));
-    assert_eq!((late, consumer.stats().late), (Err((ErrorKind::Conflict, Retry::Never)), 2));
+
+    let late = consumer
+        .try_ack(&silent)
+        .map_err(|error| (error.kind(), error.retry()));
+    assert_eq!(
+        (late, consumer.stats().late),
+        (Err((ErrorKind::Conflict, Retry::Never)), 2)
+    );
     assert!(consumer.ack(&again));
 }
 
 async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(f: Fixture) {
     f.append(keys(12, 1)).await;
     let consumer = f.join_with("g", options().together(5)).await;
+
     let mut first = Vec::new();
     while first.len() < 5 {
         first.extend(take(&consumer, 12).await);
     }
+
     assert_eq!(first.iter().map(number).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     expect_nothing(&consumer).await;
     assert!(consumer.ack(&first[0]) && consumer.fail(&first[2], "not yet"));
-    assert!(!consumer.extend(&first[3]) && !consumer.ack(&first[4]), "they come again behind it");
+    assert!(
+        !consumer.extend(&first[3]) && !consumer.ack(&first[4]),
+        "they come again behind it"
+    );
     assert!(consumer.ack(&first[1]));
+
     let mut order = Vec::new();
     while order.len() < 10 {
         for delivery in take(&consumer, 12).await {
@@ -139,5 +192,11 @@ async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(f: Fixtu
             assert!(consumer.ack(&delivery));
         }
     }
-    assert_eq!(order, (2..12).map(|number| (number, if number == 2 { 2 } else { 1 })).collect::<Vec<_>>());
+
+    assert_eq!(
+        order,
+        (2..12)
+            .map(|number| (number, if number == 2 { 2 } else { 1 }))
+            .collect::<Vec<_>>()
+    );
 }

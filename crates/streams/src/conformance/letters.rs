@@ -13,7 +13,10 @@ pub(super) fn cases() -> Vec<Case> {
 
 /// Joins a group, and rejects `count` records.
 async fn reject(f: &Fixture, group: &str, count: usize) -> Consumer {
-    let consumer = f.join_with(group, options().dead_letters(Arc::clone(&f.dead))).await;
+    let consumer = f
+        .join_with(group, options().dead_letters(Arc::clone(&f.dead)))
+        .await;
+
     for _ in 0..count {
         let delivery = take_one(&consumer).await;
         assert!(consumer.reject(&delivery, &format!("gone {}", number(&delivery))));
@@ -37,11 +40,20 @@ async fn letters_stay_until_they_are_sent_back_or_discarded(f: Fixture) {
     let letters = DeadLetters::new(&f.dead, &f.stream);
     let all = done(letters.list(100, |_| true).await);
     assert_eq!(reasons(&all), ["gone 0", "gone 1", "gone 2", "gone 3"]);
-    assert_eq!((&all[1].record, all[1].origin.attempts), (&Record::new("1").with_key("k0"), 1));
+    assert_eq!(
+        (&all[1].record, all[1].origin.attempts),
+        (&Record::new("1").with_key("k0"), 1)
+    );
 
     assert_eq!(done(letters.discard(|letter| letter.id == all[1].id).await), 1);
-    assert_eq!(done(letters.redrive(|letter| letter.id == all[2].id).await).back, 1);
-    assert_eq!(done(letters.list(100, |_| true).await), [all[0].clone(), all[3].clone()]);
+    assert_eq!(
+        done(letters.redrive(|letter| letter.id == all[2].id).await).back,
+        1
+    );
+    assert_eq!(
+        done(letters.list(100, |_| true).await),
+        [all[0].clone(), all[3].clone()]
+    );
     assert_eq!(done(f.stream.waiting("billing").await), 1);
 }
 
@@ -64,12 +76,17 @@ async fn letters_of_a_removed_group_stay(f: Fixture) {
     if !f.stream.capability().leases || f.stream.groups().await.is_err() {
         return;
     }
+
     f.append(keys(1, 1)).await;
     done(reject(&f, "old", 1).await.close().await);
     done(f.stream.remove_group("old").await);
 
     let letters = DeadLetters::new(&f.dead, &f.stream);
     assert_eq!(kind_of(letters.redrive(|_| true).await), ErrorKind::Invalid);
+
     let (one, other) = tokio::join!(letters.list(9, |_| true), letters.list(9, |_| true));
-    assert_eq!((reasons(&done(one)), reasons(&done(other))), (vec!["gone 0"], vec!["gone 0"]));
+    assert_eq!(
+        (reasons(&done(one)), reasons(&done(other))),
+        (vec!["gone 0"], vec!["gone 0"])
+    );
 }

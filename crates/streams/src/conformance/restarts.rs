@@ -30,6 +30,7 @@ async fn a_clean_stop_costs_fetched_records_no_attempt(f: Fixture) {
         done(consumer.close().await);
         assert_eq!(consumer.stats().dead, 0);
     }
+
     assert_eq!(done(f.stream.waiting("g").await), 0);
 }
 
@@ -41,10 +42,12 @@ async fn pauses_survive_a_stop_and_a_crash(f: Fixture) {
     let first = f.join_with("g", options()).await;
     let taken = take_all(&first, 2).await;
     assert!(first.fail(&taken[0], "down"));
+
     let fail = async {
         expect_nothing_more(&first).await;
         assert!(first.fail(&taken[1], "down"));
     };
+
     done(tokio::join!(first.close(), fail).0);
 
     // These records have no key, so they go to all partitions, and pass the ones that wait.
@@ -53,13 +56,23 @@ async fn pauses_survive_a_stop_and_a_crash(f: Fixture) {
         for _ in 0..count {
             done(f.stream.append_one(Record::new("99")).await);
         }
+
         let next = done(Consumer::join(&f.other, "g", options()).await);
-        assert_eq!(handle(&next, count).await, [(String::new(), vec![99; count])].into());
+        assert_eq!(
+            handle(&next, count).await,
+            [(String::new(), vec![99; count])].into()
+        );
         expect_nothing(&next).await;
 
         done(next.flush().await);
-        if is_crash { next.abandon() } else { done(next.close().await) }
+
+        if is_crash {
+            next.abandon();
+        } else {
+            done(next.close().await);
+        }
     }
+
     assert_eq!(done(f.stream.waiting("g").await), 4);
 }
 
@@ -71,8 +84,11 @@ async fn expect_nothing_more(consumer: &Consumer) {
 
 async fn failures_add_up_across_consumers(f: Fixture) {
     f.append(keys(1, 1)).await;
+
     for attempt in 1..=3 {
-        let consumer = f.join_with("g", options().attempts(3).dead_letters(Arc::clone(&f.dead))).await;
+        let consumer = f
+            .join_with("g", options().attempts(3).dead_letters(Arc::clone(&f.dead)))
+            .await;
         let delivery = take_one(&consumer).await;
         assert_eq!(delivery.attempt(), attempt);
         consumer.fail(&delivery, &format!("failure {attempt}"));
@@ -87,11 +103,13 @@ async fn failures_add_up_across_consumers(f: Fixture) {
 
 async fn a_postponed_record_comes_in_time_with_all_its_attempts(f: Fixture) {
     const DELAY: Duration = Duration::from_millis(400);
+
     let options = || options().attempts(1).dead_letters(Arc::clone(&f.dead));
     f.append(keys(2, 1)).await;
 
     let first = f.join_with("g", options()).await;
     assert!(first.retry_after(&take_one(&first).await, Duration::ZERO));
+
     let delivery = take_one(&first).await;
     let postponed = Instant::now();
     assert!(first.retry_after(&delivery, DELAY));
@@ -100,11 +118,22 @@ async fn a_postponed_record_comes_in_time_with_all_its_attempts(f: Fixture) {
     let next = f.join_with("g", options()).await;
     let again = take_one(&next).await;
     assert_eq!((number(&again), again.attempt(), first.stats().failed), (0, 1, 0));
-    assert!(postponed.elapsed() >= DELAY, "it came after {:?}", postponed.elapsed());
+
+    assert!(
+        postponed.elapsed() >= DELAY,
+        "it came after {:?}",
+        postponed.elapsed()
+    );
 }
 
 async fn a_crash_sends_no_fetched_record_to_the_dead_letters(f: Fixture) {
-    let options = || options().attempts(1).lease(Duration::from_secs(1)).dead_letters(Arc::clone(&f.dead));
+    let options = || {
+        options()
+            .attempts(1)
+            .lease(Duration::from_secs(1))
+            .dead_letters(Arc::clone(&f.dead))
+    };
+
     f.append(keys(20, 20)).await;
     let first = f.join_with("g", options()).await;
     let lost: Vec<_> = take_all(&first, 10).await.iter().map(Delivery::place).collect();
@@ -119,6 +148,7 @@ async fn a_crash_sends_no_fetched_record_to_the_dead_letters(f: Fixture) {
             assert!((least..=2).contains(&delivery.attempt()), "{delivery:?}");
             next.ack(&delivery);
         }
+
         done(next.close().await);
         assert_eq!(next.stats().dead, 0);
     }
@@ -126,11 +156,19 @@ async fn a_crash_sends_no_fetched_record_to_the_dead_letters(f: Fixture) {
 
 async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(f: Fixture) {
     const COUNT: usize = 6_400;
+
     // Both keys are in one partition, so that it has more handled records than a short bitmap holds.
     let places = f.append(keys(40, 40)).await;
-    let in_partition =
-        |partition| (0..40).filter(|key| places[*key].partition == partition).collect::<Vec<_>>();
-    let keys = places.iter().map(|place| in_partition(place.partition)).find(|keys| keys.len() >= 2);
+    let in_partition = |partition| {
+        (0..40)
+            .filter(|key| places[*key].partition == partition)
+            .collect::<Vec<_>>()
+    };
+
+    let keys = places
+        .iter()
+        .map(|place| in_partition(place.partition))
+        .find(|keys| keys.len() >= 2);
     let keys = keys.unwrap_or_else(|| panic!("no two of 40 keys share a partition"));
 
     let first = f.join_with("g", options().together(COUNT)).await;
@@ -142,6 +180,7 @@ async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(f: Fixture)
         };
         assert!(is_held);
     }
+
     f.append((0..COUNT).map(|_| format!("k{}", keys[1]))).await;
     handle(&first, COUNT).await;
     done(first.close().await);

@@ -10,8 +10,9 @@ const BATCH: usize = 256;
 
 /// The dead letters of a stream.
 ///
-/// A letter is kept until it is [sent back](Self::redrive) or [discarded](Self::discard), whatever other groups read it. Letters of other
-/// streams in the same place are left alone. One call works on the letters at a time; others wait for it, for up to 30 s.
+/// A letter is kept until it is [sent back](Self::redrive) or [discarded](Self::discard), whatever other
+/// groups read it. Letters of other streams in the same place are left alone. One call works on the letters
+/// at a time; others wait for it, for up to 30 s.
 ///
 /// ```
 /// use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream};
@@ -63,7 +64,8 @@ pub struct Redriven {
 
 type Filter<'a> = &'a mut (dyn FnMut(&DeadLetter) -> bool + Send);
 
-/// Sends all dead letters of `stream` back, each to the group that gave it up. [`DeadLetters`] lists them, and sends back some.
+/// Sends all dead letters of `stream` back, each to the group that gave it up. [`DeadLetters`] lists them,
+/// and sends back some.
 ///
 /// # Errors
 ///
@@ -71,7 +73,8 @@ type Filter<'a> = &'a mut (dyn FnMut(&DeadLetter) -> bool + Send);
 ///
 /// # Cancel safety
 ///
-/// A dropped call has moved back any number of letters. Some of these may remain among the dead letters as well.
+/// A dropped call has moved back any number of letters. Some of these may remain among the dead letters as
+/// well.
 pub async fn redrive(dead_letters: &impl Stream, stream: &impl Stream) -> Result<Redriven> {
     DeadLetters::new(dead_letters, stream).redrive(|_| true).await
 }
@@ -79,10 +82,14 @@ pub async fn redrive(dead_letters: &impl Stream, stream: &impl Stream) -> Result
 impl<'a> DeadLetters<'a> {
     /// The letters that consumers of `stream` have written to `dead_letters`.
     pub fn new(dead_letters: &'a impl Stream, stream: &'a impl Stream) -> Self {
-        Self { letters: dead_letters, stream }
+        Self {
+            letters: dead_letters,
+            stream,
+        }
     }
 
-    /// Returns up to `limit` letters for which `filter` returns `true`, sorted by id. They stay where they are.
+    /// Returns up to `limit` letters for which `filter` returns `true`, sorted by id. They stay where they
+    /// are.
     ///
     /// # Errors
     ///
@@ -101,19 +108,22 @@ impl<'a> DeadLetters<'a> {
         reader.close(listed).await
     }
 
-    /// Sends back the letters for which `filter` returns `true`. Call it when the cause of the failures is fixed.
+    /// Sends back the letters for which `filter` returns `true`. Call it when the cause of the failures is
+    /// fixed.
     ///
-    /// Each record is appended to its stream again, for the group that gave it up: other groups skip it. Its attempts start anew. The call
-    /// ends with the letters that were there when it began.
+    /// Each record is appended to its stream again, for the group that gave it up: other groups skip it. Its
+    /// attempts start anew. The call ends with the letters that were there when it began.
     ///
     /// # Errors
     ///
-    /// The errors of [`list`](Self::list) and of appending. `Invalid` if the group of a letter was removed; the other letters are sent back.
-    /// Letters that were not appended stay where they are; after an error of the backend, those that were may be moved twice.
+    /// The errors of [`list`](Self::list) and of appending. `Invalid` if the group of a letter was removed;
+    /// the other letters are sent back. Letters that were not appended stay where they are; after an error of
+    /// the backend, those that were may be moved twice.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has moved back any number of letters. Some of these may remain among the dead letters as well.
+    /// A dropped call has moved back any number of letters. Some of these may remain among the dead letters
+    /// as well.
     pub async fn redrive(&self, mut filter: impl FnMut(&DeadLetter) -> bool + Send) -> Result<Redriven> {
         let mut reader = Reader::open(self.letters).await?;
         let redriven = self.redrive_from(&mut reader, &mut filter).await;
@@ -157,8 +167,11 @@ impl<'a> DeadLetters<'a> {
         let mut count = 0;
         while let Some(page) = self.next_page(reader, filter).await? {
             count += page.selected.len() as u64;
-            reader.remove(page.selected.iter().map(|letter| letter.id).collect()).await?;
+            reader
+                .remove(page.selected.iter().map(|letter| letter.id).collect())
+                .await?;
         }
+
         Ok(count)
     }
 
@@ -168,30 +181,43 @@ impl<'a> DeadLetters<'a> {
 
         while let Some(Page { mut selected, others }) = self.next_page(reader, filter).await? {
             redriven.others += others;
+
             if let Some(groups) = self.groups().await? {
                 // Every group would skip such a record, and it would be lost.
                 let orphans = selected.extract_if(.., |letter| !groups.contains(&letter.origin.group));
                 removed_group = orphans.last().map(|letter| letter.origin.group).or(removed_group);
             }
+
             for batch in selected.chunks(BATCH) {
                 self.send_back(reader, batch).await?;
                 redriven.back += batch.len() as u64;
             }
         }
 
-        let Some(group) = removed_group else { return Ok(redriven) };
+        let Some(group) = removed_group else {
+            return Ok(redriven);
+        };
+
         let text = format!(
             "the stream {} has no group {group}: its letters stay, and {} others were sent back",
             self.stream.name(),
             redriven.back
         );
-        Err(Error::new(ErrorKind::Invalid, self.stream.capability().backend, "redrive", text))
+
+        Err(Error::new(
+            ErrorKind::Invalid,
+            self.stream.capability().backend,
+            "redrive",
+            text,
+        ))
     }
 
     /// Appends the records of letters to their stream, and removes the letters of those that were appended.
     async fn send_back(&self, reader: &mut Reader<'_>, letters: &[DeadLetter]) -> Result<()> {
-        let records =
-            letters.iter().map(|letter| addressed_to(letter.record.clone(), &letter.origin)).collect();
+        let records = letters
+            .iter()
+            .map(|letter| addressed_to(letter.record.clone(), &letter.origin))
+            .collect();
         let results = self.stream.append(records).await;
 
         let appended = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
@@ -200,11 +226,13 @@ impl<'a> DeadLetters<'a> {
         results.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    /// The names of the groups; `None` if the backend does not tell them, or keeps records for a time instead of for groups.
+    /// The names of the groups; `None` if the backend does not tell them, or keeps records for a time instead
+    /// of for groups.
     async fn groups(&self) -> Result<Option<Vec<String>>> {
         if !self.stream.capability().leases {
             return Ok(None);
         }
+
         match self.stream.groups().await {
             Ok(groups) => Ok(Some(groups.into_iter().map(|group| group.name).collect())),
             Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
@@ -213,19 +241,29 @@ impl<'a> DeadLetters<'a> {
     }
 
     async fn next_page(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<Option<Page>> {
-        let Some(entries) = reader.next_page().await? else { return Ok(None) };
-        let mut page = Page { selected: Vec::new(), others: 0 };
+        let Some(entries) = reader.next_page().await? else {
+            return Ok(None);
+        };
+
+        let mut page = Page {
+            selected: Vec::new(),
+            others: 0,
+        };
 
         for entry in entries {
             match Origin::of(&entry.record).filter(|origin| origin.stream == self.stream.name()) {
                 Some(origin) => {
-                    let letter =
-                        DeadLetter { id: entry.place, origin, record: entry.record.without_headers(PREFIX) };
+                    let letter = DeadLetter {
+                        id: entry.place,
+                        origin,
+                        record: entry.record.without_headers(PREFIX),
+                    };
                     page.selected.extend(filter(&letter).then_some(letter));
                 }
                 None => page.others += 1,
             }
         }
+
         Ok(Some(page))
     }
 }

@@ -1,4 +1,5 @@
-//! Reads the dead letters as the only member of their group. A letter that is not acknowledged stays as it is.
+//! Reads the dead letters as the only member of their group. A letter that is not acknowledged stays as it
+//! is.
 
 use std::time::Duration;
 
@@ -58,6 +59,7 @@ impl<'a> Reader<'a> {
                 self.total = self.stream.waiting(GROUP).await?;
                 return Ok(());
             }
+
             if Instant::now() >= deadline {
                 return Err(self.conflict());
             }
@@ -67,27 +69,38 @@ impl<'a> Reader<'a> {
                 self.member.leave().await?;
                 self.member = self.stream.join(GROUP, LEASE).await?;
             }
+
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The next entries; `None` at the end. Letters that arrive because those of a page were sent back do not keep the reader going.
+    /// The next entries; `None` at the end. Letters that arrive because those of a page were sent back do not
+    /// keep the reader going.
     pub(super) async fn next_page(&mut self) -> Result<Option<Vec<Entry>>> {
         if self.is_at_end || self.read >= self.total {
             return Ok(None);
         }
+
         let mut page = Vec::new();
         let mut bytes = 0;
         let mut end = self.total;
+
         let mut last_entry = Instant::now();
 
         while !self.is_at_end && page.len() < PAGE_ENTRIES && bytes < PAGE_BYTES {
-            let entries = self.exchange(Ask { room: FETCH_ENTRIES, ..Ask::default() }).await?;
+            let entries = self
+                .exchange(Ask {
+                    room: FETCH_ENTRIES,
+                    ..Ask::default()
+                })
+                .await?;
+
             if entries.is_empty() {
                 let _ = timeout(POLL_INTERVAL, self.member.wait()).await;
                 self.is_at_end = last_entry.elapsed() >= IDLE_TIMEOUT;
                 continue;
             }
+
             last_entry = Instant::now();
             self.read += entries.len() as u64;
             bytes += entries.iter().map(|entry| entry.record.size()).sum::<usize>();
@@ -99,13 +112,21 @@ impl<'a> Reader<'a> {
                 self.is_at_end = self.read >= end;
             }
         }
+
         Ok(Some(page))
     }
 
     /// Acknowledges letters, and waits until that is stored.
     pub(super) async fn remove(&mut self, ids: Vec<Place>) -> Result<()> {
         self.removed += ids.len() as u64;
-        self.exchange(Ask { done: ids, flush: true, ..Ask::default() }).await.map(drop)
+
+        self.exchange(Ask {
+            done: ids,
+            flush: true,
+            ..Ask::default()
+        })
+        .await
+        .map(drop)
     }
 
     /// Leaves the group, and returns `result` unless that fails.
@@ -128,15 +149,23 @@ impl<'a> Reader<'a> {
                 Ok(fetched) => {
                     request.done = fetched.unsettled;
                     let text = "the removal of some letters could not be stored";
-                    Error::new(ErrorKind::Unavailable, self.stream.capability().backend, "ack", text)
+
+                    Error::new(
+                        ErrorKind::Unavailable,
+                        self.stream.capability().backend,
+                        "ack",
+                        text,
+                    )
                 }
                 Err(error) => error,
             };
+
             pause_or_fail(error, deadline).await?;
         }
     }
 
-    /// Renews the lease, and returns the number of partitions. None is given up, so another reader has to wait.
+    /// Renews the lease, and returns the number of partitions. None is given up, so another reader has to
+    /// wait.
     async fn heartbeat(&mut self) -> Result<usize> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -149,8 +178,17 @@ impl<'a> Reader<'a> {
     }
 
     fn conflict(&self) -> Error {
-        let text = format!("another consumer of the group {GROUP} works on {}", self.stream.name());
-        Error::new(ErrorKind::Conflict, self.stream.capability().backend, "take", text)
+        let text = format!(
+            "another consumer of the group {GROUP} works on {}",
+            self.stream.name()
+        );
+
+        Error::new(
+            ErrorKind::Conflict,
+            self.stream.capability().backend,
+            "take",
+            text,
+        )
     }
 }
 

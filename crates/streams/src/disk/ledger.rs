@@ -8,8 +8,8 @@ use crate::{
     inbox::{Handled, Id},
 };
 
-/// Stores the handled messages of an [`Inbox`](crate::Inbox) in a local folder, in the order in which they were handled. It survives
-/// `kill -9` and a power cut.
+/// Stores the handled messages of an [`Inbox`](crate::Inbox) in a local folder, in the order in which they
+/// were handled. It survives `kill -9` and a power cut.
 #[derive(Clone, Debug)]
 pub struct DiskLedger {
     disk: Disk,
@@ -32,7 +32,10 @@ impl DiskLedger {
     pub async fn open(disk: Disk, inbox: &str) -> Result<Self> {
         check_name(BACKEND, "inbox", inbox)?;
         disk.migrate("streams", STEPS).await?;
-        Ok(Self { disk, inbox: inbox.into() })
+        Ok(Self {
+            disk,
+            inbox: inbox.into(),
+        })
     }
 
     /// How many messages were handled. Cancel safe.
@@ -58,8 +61,13 @@ impl Handled for DiskLedger {
                 .prepare_cached(
                     "SELECT 1 FROM streams_handled WHERE inbox = ?1 AND publisher = ?2 AND sequence = ?3",
                 )?
-                .exists(params![inbox, id.publisher.cast_signed(), id.sequence.cast_signed()])
+                .exists(params![
+                    inbox,
+                    id.publisher.cast_signed(),
+                    id.sequence.cast_signed()
+                ])
         });
+
         read.await
     }
 
@@ -70,9 +78,14 @@ impl Handled for DiskLedger {
                 .prepare_cached(
                     "INSERT INTO streams_handled (inbox, publisher, sequence) VALUES (?1, ?2, ?3)",
                 )?
-                .execute(params![inbox, id.publisher.cast_signed(), id.sequence.cast_signed()])
+                .execute(params![
+                    inbox,
+                    id.publisher.cast_signed(),
+                    id.sequence.cast_signed()
+                ])
                 .map(drop)
         });
+
         write.await
     }
 
@@ -85,15 +98,26 @@ impl Handled for DiskLedger {
                     "SELECT place, publisher, sequence FROM streams_handled
                      WHERE inbox = ?1 AND place > ?2 ORDER BY place LIMIT ?3",
                 )?;
+
                 let rows = select.query_map(params![inbox, last, PAGE], |row| {
-                    let (publisher, sequence): (i64, i64) = (row.get(1)?, row.get(2)?);
-                    let id = Id { publisher: publisher.cast_unsigned(), sequence: sequence.cast_unsigned() };
+                    let publisher: i64 = row.get(1)?;
+                    let sequence: i64 = row.get(2)?;
+                    let id = Id {
+                        publisher: publisher.cast_unsigned(),
+                        sequence: sequence.cast_unsigned(),
+                    };
+
                     Ok((row.get(0)?, id))
                 })?;
+
                 rows.collect::<Result<Vec<(i64, Id)>, _>>()
             });
+
             let page = page.await?;
-            let Some((end, _)) = page.last() else { return Ok(()) };
+            let Some((end, _)) = page.last() else {
+                return Ok(());
+            };
+
             last = *end;
             page.into_iter().for_each(|(_, id)| visit(id));
         }

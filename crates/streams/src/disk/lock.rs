@@ -48,17 +48,22 @@ impl Lock {
         let folder = folder.canonicalize().map_err(|error| {
             failed(format!("the folder {} cannot be read: {error}", folder.display())).with_source(error)
         })?;
-        let (path, until) = (folder.join(format!("streams-{stream}.lock")), Instant::now() + PATIENCE);
+        let path = folder.join(format!("streams-{stream}.lock"));
+        let until = Instant::now() + PATIENCE;
+
         loop {
             let taken = Self::try_take(&path).map_err(|error| {
                 failed(format!("{} cannot be written: {error}", path.display())).with_source(error)
             })?;
+
             match taken {
                 Ok(lock) => return Ok(lock),
                 Err(_) if Instant::now() < until => sleep(PAUSE).await,
                 Err(owner) => {
-                    let text =
-                        format!("the stream {stream} in {} belongs to the process {owner}", folder.display());
+                    let text = format!(
+                        "the stream {stream} in {} belongs to the process {owner}",
+                        folder.display()
+                    );
                     return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
                 }
             }
@@ -72,14 +77,27 @@ impl Lock {
         if let Some(lock) = ours.get(path).and_then(Weak::upgrade) {
             return Ok(Ok(lock));
         }
-        let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)?;
+
         // Some file systems do not support locks. Their errors are ignored.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
             return Ok(Err(fs::read_to_string(path)?));
         }
+
         // On a full disk, the lock holds without the process id.
-        let _ = file.set_len(0).and_then(|()| file.write_all(std::process::id().to_string().as_bytes()));
-        let lock = Arc::new(Self { file, opened: Mutex::default() });
+        let _ = file
+            .set_len(0)
+            .and_then(|()| file.write_all(std::process::id().to_string().as_bytes()));
+        let lock = Arc::new(Self {
+            file,
+            opened: Mutex::default(),
+        });
+
         ours.retain(|_, lock| lock.strong_count() > 0);
         ours.insert(path.to_owned(), Arc::downgrade(&lock));
         Ok(Ok(lock))
@@ -99,6 +117,7 @@ impl Lock {
             if let Some(other) = self.opened().await {
                 return other;
             }
+
             let mut opened = self.opened.lock();
             if Weak::ptr_eq(&before, &opened) {
                 *opened = Arc::downgrade(&new);
@@ -109,7 +128,9 @@ impl Lock {
 }
 
 fn is_closed(health: &Result<()>) -> bool {
-    health.as_ref().is_err_and(|error| error.kind() == ErrorKind::Closed)
+    health
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::Closed)
 }
 
 impl Drop for Lock {

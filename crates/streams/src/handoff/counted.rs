@@ -1,7 +1,8 @@
 //! The set of hints that a handoff has counted.
 //!
-//! The stream may hold hints that are not counted: an append may succeed after its call has failed or was dropped. It may also deliver a
-//! hint twice. Neither may release what was reserved for another hint, so each hint has a number, and is released once.
+//! The stream may hold hints that are not counted: an append may succeed after its call has failed or was
+//! dropped. It may also deliver a hint twice. Neither may release what was reserved for another hint, so each
+//! hint has a number, and is released once.
 
 use hashbrown::HashMap;
 
@@ -25,7 +26,10 @@ impl CountedHints {
 
     /// Returns whether the hint was still counted.
     pub(super) fn remove(&mut self, number: u64) -> bool {
-        let Some(word) = self.words.get_mut(&(number / 64)) else { return false };
+        let Some(word) = self.words.get_mut(&(number / 64)) else {
+            return false;
+        };
+
         let bit = 1 << (number % 64);
         let was_counted = *word & bit != 0;
 
@@ -51,6 +55,7 @@ mod tests {
             assert!(counted.remove(number));
             assert!(!counted.remove(number));
         }
+
         assert!(counted.words.is_empty());
     }
 }

@@ -31,17 +31,31 @@ impl LatencyMeans {
         let Some(began) = began else { return };
         let now = tick();
         self.last.store(now, Ordering::Relaxed);
-        let mean = if self.is_busy.load(Ordering::Relaxed) { &self.busy } else { &self.calm };
-        let (old, took) = (mean.load(Ordering::Relaxed), now.saturating_sub(began).max(1));
+
+        let mean = if self.is_busy.load(Ordering::Relaxed) {
+            &self.busy
+        } else {
+            &self.calm
+        };
+
+        let old = mean.load(Ordering::Relaxed);
+        let took = now.saturating_sub(began).max(1);
+
         // Limits outliers, such as a delivery that the system has suspended.
-        let new = if old == 0 { took * SCALE } else { old - old / SCALE + took.min(old / SCALE * 8 + 1) };
+        let new = if old == 0 {
+            took * SCALE
+        } else {
+            old - old / SCALE + took.min(old / SCALE * 8 + 1)
+        };
+
         mean.store(new, Ordering::Relaxed);
     }
 
     /// Notes that a replay begins or ends.
     pub(super) fn set_busy(&self, is_busy: bool) {
         if self.is_busy.swap(is_busy, Ordering::Relaxed) != is_busy && is_busy {
-            self.busy.store(self.calm.load(Ordering::Relaxed), Ordering::Relaxed);
+            self.busy
+                .store(self.calm.load(Ordering::Relaxed), Ordering::Relaxed);
         }
     }
 
@@ -52,7 +66,8 @@ impl LatencyMeans {
     /// The current means, if there is live traffic.
     pub(super) fn live(&self) -> Option<Live> {
         let is_recent = tick().saturating_sub(self.last.load(Ordering::Relaxed)) < RECENT;
-        let (calm, now) = (self.calm.load(Ordering::Relaxed), self.busy.load(Ordering::Relaxed));
+        let calm = self.calm.load(Ordering::Relaxed);
+        let now = self.busy.load(Ordering::Relaxed);
         (is_recent && calm > 0).then_some(Live { calm, now })
     }
 }

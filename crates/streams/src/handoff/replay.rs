@@ -20,7 +20,10 @@ const QUIET: Duration = Duration::from_millis(500);
 
 /// Runs until the consumer ends.
 pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer) {
-    let (mut pace, mut flow, mut owed) = (Replay::new(), Flow::default(), Duration::ZERO);
+    let mut pace = Replay::new();
+    let mut flow = Flow::default();
+
+    let mut owed = Duration::ZERO;
     loop {
         let taken = match timeout(QUIET, consumer.take(pace.batch())).await {
             Ok(Ok(taken)) => taken,
@@ -32,16 +35,21 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
                 continue;
             }
         };
+
         shared.latencies.set_busy(true);
         let took = shared.deliver(&consumer, &taken, &mut pace).await;
+
         let count = shared.release_delivered(&consumer, &taken);
         if shared.state.open.load(Ordering::Acquire) <= count {
-            // Callers of `drained` may rely on stored acknowledgements. Live messages are delivered meanwhile.
+            // Callers of `drained` may rely on stored acknowledgements. Live messages are delivered
+            // meanwhile.
             let _ = timeout(QUIET, consumer.flush()).await;
         }
+
         shared.remove_hints(count);
         let is_growing = flow.count(shared.counts.hinted.load(Ordering::Relaxed), taken.len() as u64);
         owed += Duration::from_nanos(pace.rest(took, shared.latencies.live(), is_growing));
+
         if shared.state.open.load(Ordering::Acquire) == 0 {
             shared.latencies.set_busy(false);
             owed = Duration::ZERO;
@@ -67,31 +75,45 @@ impl Flow {
     /// Whether hints are written nearly as fast as they are delivered.
     fn count(&mut self, written: u64, went: u64) -> bool {
         const ENOUGH: u64 = 64;
+
         self.went += went;
+
         if self.went >= ENOUGH {
             self.is_growing = 2 * (written - self.before) > self.went;
-            (self.before, self.went) = (written, 0);
+            self.before = written;
+            self.went = 0;
         }
+
         self.is_growing
     }
 }
 
 impl<T: Target> Inner<T> {
-    /// Delivers hints of different keys concurrently, until the target has received all. While it is unavailable, a single hint probes it.
+    /// Delivers hints of different keys concurrently, until the target has received all. While it is
+    /// unavailable, a single hint probes it.
     async fn deliver(&self, consumer: &Consumer, hints: &[Delivery], pace: &mut Replay) -> u64 {
-        let (mut left, mut backoff): (Vec<&Delivery>, _) = (hints.iter().collect(), BACKOFF);
+        let mut left: Vec<&Delivery> = hints.iter().collect();
+        let mut backoff = BACKOFF;
+
         let mut took = 0;
         while !left.is_empty() {
             let began = tick();
-            let count = if self.state.is_away.load(Ordering::Acquire) { 1 } else { left.len() };
+            let count = if self.state.is_away.load(Ordering::Acquire) {
+                1
+            } else {
+                left.len()
+            };
+
             let results: Vec<bool> = match count {
                 1 => vec![self.apply(left[0]).await],
                 _ => join_all(left.iter().map(|hint| self.apply(hint))).await,
             };
+
             let mut results = results.into_iter();
             let is_all = results.as_slice().iter().all(|done| *done);
             left.retain(|_| !results.next().unwrap_or(false));
             self.state.is_away.store(!is_all, Ordering::Release);
+
             if is_all {
                 took += tick().saturating_sub(began);
                 backoff = BACKOFF;
@@ -101,6 +123,7 @@ impl<T: Target> Inner<T> {
                 sleep(backoff.pause()).await;
             }
         }
+
         took
     }
 
@@ -110,15 +133,30 @@ impl<T: Target> Inner<T> {
             let text = hint.header(name).and_then(|text| str::from_utf8(text).ok());
             text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0)
         };
-        let (at, lasts) = (number(AT), number(LASTS).min(millis(self.limits.expiry)));
+
+        let at = number(AT);
+        let lasts = number(LASTS).min(millis(self.limits.expiry));
         self.note_age(at);
+
         if self.now().saturating_sub(at) > lasts {
             self.counts.expired.fetch_add(1, Ordering::Relaxed);
-            telemetry::hint_lost(self.hints.name(), hint.place(), "expired", &"the hint has expired");
+
+            telemetry::hint_lost(
+                self.hints.name(),
+                hint.place(),
+                "expired",
+                &"the hint has expired",
+            );
+
             return true;
         }
-        let delivered: Result<()> = self.target.deliver(&hint.record().clone().without_headers(PREFIX)).await;
+
+        let delivered: Result<()> = self
+            .target
+            .deliver(&hint.record().clone().without_headers(PREFIX))
+            .await;
         let counts = &self.counts;
+
         match delivered {
             Ok(()) => {
                 counts.replayed.fetch_add(1, Ordering::Relaxed);
@@ -130,6 +168,7 @@ impl<T: Target> Inner<T> {
             }
             Err(_) => return false,
         }
+
         true
     }
 
@@ -143,7 +182,8 @@ impl<T: Target> Inner<T> {
 
     /// Acknowledges delivered hints, and releases their keys. Returns how many of them were counted.
     fn release_delivered(&self, consumer: &Consumer, hints: &[Delivery]) -> u64 {
-        let (mut own, mut old) = (0, 0);
+        let mut own = 0;
+        let mut old = 0;
         for hint in hints {
             let is_acknowledged = consumer.ack(hint);
             match self.number(hint) {

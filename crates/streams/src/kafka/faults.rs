@@ -1,5 +1,5 @@
-//! Errors that keep records from a consumer and do not resolve themselves: missing permissions for a topic or a group, and damaged
-//! records.
+//! Errors that keep records from a consumer and do not resolve themselves: missing permissions for a topic or
+//! a group, and damaged records.
 
 use std::{sync::Weak, time::Duration};
 
@@ -56,23 +56,28 @@ impl Inner {
                 Some((partition, next)) => self.can_read(partition, next).await?,
                 None => false,
             };
+
             if !is_over {
                 return Err(kafka_error("health", KafkaError::MessageConsumption(fault.code)));
             }
             *faults.0.lock() = None;
         }
+
         Ok(())
     }
 
     /// Whether the partition can be read at offset `next`.
     async fn can_read(&self, partition: i32, next: u64) -> Result<bool> {
-        let (mut config, name) = (self.consumer_config("health"), self.name.clone());
+        let mut config = self.consumer_config("health");
+        let name = self.name.clone();
         config.set("enable.partition.eof", "true");
+
         let read = move || -> KafkaResult<bool> {
             let consumer: BaseConsumer = config.create()?;
             let mut list = TopicPartitionList::new();
             list.add_partition_offset(&name, partition, Offset::Offset(next as i64))?;
             consumer.assign(&list)?;
+
             loop {
                 match consumer.poll(PATIENCE) {
                     Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => return Ok(true),
@@ -82,6 +87,7 @@ impl Inner {
                 }
             }
         };
+
         blocking("health", read).await
     }
 }

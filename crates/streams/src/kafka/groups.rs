@@ -23,17 +23,23 @@ impl Inner {
     /// How many records a group has not handled, and whether it has committed any offset.
     pub(super) fn waiting(&self, group: &str) -> KafkaResult<(u64, bool)> {
         let consumer: BaseConsumer = self.consumer_config(group).create()?;
-        let (deadline, mut list) = (self.kafka.request_deadline(), TopicPartitionList::new());
+        let deadline = self.kafka.request_deadline();
+        let mut list = TopicPartitionList::new();
         (0..self.partitions).for_each(|partition| _ = list.add_partition(&self.name, partition as i32));
+
         let committed = consumer.committed_offsets(list, deadline)?;
-        let (mut count, mut is_known) = (0, false);
+        let mut count = 0;
+
+        let mut is_known = false;
         for element in committed.elements() {
             let (first, end) = consumer.fetch_watermarks(&self.name, element.partition(), deadline)?;
-            let (first, end) = (first.max(0) as u64, end.max(0) as u64);
+            let first = first.max(0) as u64;
+            let end = end.max(0) as u64;
             let progress = progress(element.offset(), element.metadata());
             count += progress.map_or(end - first, |progress| progress.open(end).min(end - first));
             is_known |= matches!(element.offset(), Offset::Offset(_));
         }
+
         Ok((count, is_known))
     }
 
@@ -42,31 +48,42 @@ impl Inner {
         let shared = Arc::clone(self);
         let list = move || {
             let consumer: BaseConsumer = shared.kafka.client_config().create()?;
-            let (found, mut all) =
-                (consumer.fetch_group_list(None, shared.kafka.request_deadline())?, Vec::new());
+            let found = consumer.fetch_group_list(None, shared.kafka.request_deadline())?;
+            let mut all = Vec::new();
             let prefix = format!("{}.", shared.name);
+
             for group in found.groups() {
-                let Some(name) = group.name().strip_prefix(&prefix) else { continue };
-                // `orders.dead.doctor` may be a group of `orders.dead`, which has committed nothing for `orders`.
+                let Some(name) = group.name().strip_prefix(&prefix) else {
+                    continue;
+                };
+
+                // `orders.dead.doctor` may be a group of `orders.dead`, which has committed nothing for
+                // `orders`.
                 if let (waiting, true) = shared.waiting(name)? {
                     all.push(Group::new(name, waiting, group.members().len()));
                 }
             }
+
             all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
             Ok(all)
         };
+
         blocking("groups", list).await
     }
 
     /// Removes a group without members, and returns whether it existed.
     pub(super) async fn remove_group(self: &Arc<Self>, name: &str) -> Result<bool> {
-        let (shared, group) = (Arc::clone(self), name.to_owned());
+        let shared = Arc::clone(self);
+        let group = name.to_owned();
+
         let (_, is_ours) = blocking("remove_group", move || shared.waiting(&group)).await?;
         if !is_ours {
             return Ok(false);
         }
+
         let failed = |error| kafka_error("remove_group", error);
         let (admin, options) = admin(&self.kafka, "remove_group")?;
+
         let id = format!("{}.{name}", self.name);
         match admin.delete_groups(&[&id], &options).await.map_err(failed)?.pop() {
             Some(Err((_, Code::NonEmptyGroup))) => Err(in_use(BACKEND, name)),

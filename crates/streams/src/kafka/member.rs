@@ -96,12 +96,14 @@ impl KafkaMember {
             consumer.subscribe(&[&shared.name])?;
             Ok((consumer, notifier))
         };
+
         let (consumer, notifier) = joined().map_err(|error| kafka_error("join", error))?;
         let faults = Arc::<Faults>::default();
         let mut all = shared.faults.lock();
         all.retain(|faults| faults.strong_count() > 0);
         all.push(Arc::downgrade(&faults));
         drop(all);
+
         Ok(Self {
             shared,
             group: group.into(),
@@ -135,7 +137,8 @@ impl KafkaMember {
 
     /// Processes the events of the group. A member that does not poll is removed from it.
     fn listen(&self) -> Result<()> {
-        let (consumer, mut pauses) = (self.consumer()?, 0);
+        let consumer = self.consumer()?;
+        let mut pauses = 0;
         loop {
             match consumer.poll(Duration::ZERO) {
                 Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => {
@@ -154,20 +157,30 @@ impl KafkaMember {
 
     /// Reads up to `most` records that the driver has fetched. Returns whether there may be more.
     fn read(&mut self, most: usize, entries: &mut Vec<Entry>) -> bool {
-        let (count, Some(consumer)) = (self.assigned.len(), self.consumer.as_deref()) else { return false };
+        let (count, Some(consumer)) = (self.assigned.len(), self.consumer.as_deref()) else {
+            return false;
+        };
+
         let topic = &self.shared.name;
         self.rotation = (self.rotation + 1) % count.max(1);
-        let (first, others): (Vec<_>, Vec<_>) =
-            self.assigned.iter_mut().enumerate().partition(|(place, _)| *place >= self.rotation);
+
+        let (first, others): (Vec<_>, Vec<_>) = self
+            .assigned
+            .iter_mut()
+            .enumerate()
+            .partition(|(place, _)| *place >= self.rotation);
+
         let mut is_more = false;
         for (step, (_, (partition, held))) in first.into_iter().chain(others).enumerate() {
             if !held.recover(consumer, topic, *partition) {
                 continue;
             }
+
             // Partitions get equal parts. Later ones also get what the earlier ones did not use.
             let part = most.saturating_sub(entries.len()).div_ceil(count - step);
             let taken = held.records.take(part);
             is_more |= taken.iter().len() == part;
+
             let mut places = Vec::new();
             for found in taken.iter() {
                 if let Some(code) = found.error() {
@@ -175,6 +188,7 @@ impl KafkaMember {
                     self.faults.note(code, Some((*partition, held.next())));
                     continue;
                 }
+
                 let offset = found.offset() as u64;
                 let first_kept = match held.reader.check(consumer, found) {
                     Continuity::Continuous => None,
@@ -185,54 +199,81 @@ impl KafkaMember {
                         None
                     }
                 };
+
                 self.lost += held.pass_to(offset, first_kept);
+
                 if let Some(tries) = held.accept(found) {
-                    self.batch.add(found.key().unwrap_or_default(), found.payload(), found.fields());
+                    self.batch
+                        .add(found.key().unwrap_or_default(), found.payload(), found.fields());
                     places.push((Place::numbered(*partition as u32, offset), tries));
                 }
+
                 if self.batch.is_full() {
                     entries.extend(finish(&mut self.batch, &mut places));
                 }
             }
+
             entries.extend(finish(&mut self.batch, &mut places));
         }
+
         is_more
     }
 
     /// Starts to read new partitions where the group has stopped.
     async fn take_over(&mut self, partitions: Vec<i32>) -> Result<()> {
-        let (consumer, shared, notifier) =
-            (self.consumer()?, Arc::clone(&self.shared), Arc::clone(&self.notifier));
+        let consumer = self.consumer()?;
+        let shared = Arc::clone(&self.shared);
+        let notifier = Arc::clone(&self.notifier);
+
         let begin = move || {
-            let (mut list, mut cut) = (TopicPartitionList::new(), None);
+            let mut list = TopicPartitionList::new();
+            let mut cut = None;
             if partitions.is_empty() {
                 return consumer.incremental_assign(&list).map(|()| (Vec::new(), cut));
             }
-            partitions.iter().for_each(|partition| _ = list.add_partition(&shared.name, *partition));
+
+            partitions
+                .iter()
+                .for_each(|partition| _ = list.add_partition(&shared.name, *partition));
+
             let committed = consumer.committed_offsets(list, shared.kafka.request_deadline())?;
-            let (mut list, mut begun) = (TopicPartitionList::new(), Vec::new());
-            let (mut known, mut epochs) = (TopicPartitionList::new(), Vec::new());
+            let mut list = TopicPartitionList::new();
+            let mut begun = Vec::new();
+            let mut known = TopicPartitionList::new();
+
+            let mut epochs = Vec::new();
             for (element, epoch) in committed.elements().iter().zip(leader_epochs(&committed)) {
                 let mut progress = progress(element.offset(), element.metadata());
                 if let Some(progress) = progress.as_mut().filter(|_| epoch < 0)
                     && let Ok((_, end)) = consumer.fetch_watermarks(&shared.name, element.partition(), SEEK)
                     && (end as u64) < progress.low()
                 {
-                    cut = Some(missing(&shared.name, element.partition(), end as u64, progress.low()));
+                    cut = Some(missing(
+                        &shared.name,
+                        element.partition(),
+                        end as u64,
+                        progress.low(),
+                    ));
+
                     progress.cut(end as u64);
                 }
+
                 if let Some(progress) = progress.as_mut().filter(|progress| progress.has_suspects())
                     && let Ok((_, end)) = consumer.fetch_watermarks(&shared.name, element.partition(), SEEK)
                 {
                     progress.limit_suspects(end as u64);
                 }
-                let offset =
-                    progress.as_ref().map_or(Offset::Beginning, |it| Offset::Offset(it.low() as i64));
+
+                let offset = progress
+                    .as_ref()
+                    .map_or(Offset::Beginning, |it| Offset::Offset(it.low() as i64));
                 list.add_partition_offset(&shared.name, element.partition(), offset)?;
+
                 if progress.is_some() && epoch >= 0 {
                     known.add_partition_offset(&shared.name, element.partition(), offset)?;
                     epochs.push(epoch);
                 }
+
                 begun.extend(AssignedPartition::new(
                     &consumer,
                     &shared.name,
@@ -242,28 +283,35 @@ impl KafkaMember {
                     &notifier,
                 ));
             }
+
             consumer.incremental_assign(&list)?;
+
             if !epochs.is_empty() {
-                // If brokers have lost records, other ones may have their offsets. A seek with a leader epoch makes the driver check this,
-                // and it continues with the first record that differs.
+                // If brokers have lost records, other ones may have their offsets. A seek with a leader epoch
+                // makes the driver check this, and it continues with the first record that differs.
                 set_leader_epochs(&mut known, &epochs);
                 let _ = consumer.seek_partitions(known, SEEK);
             }
+
             Ok((begun, cut))
         };
+
         let (begun, cut) = blocking("beat", begin).await?;
         let unknown: Vec<i32> = begun
             .iter()
             .filter(|(_, held)| held.progress.is_none())
             .map(|(partition, _)| *partition)
             .collect();
+
         if !unknown.is_empty() {
             telemetry::begins(&self.group, &unknown);
         }
+
         // Every rebalance ends here. Brokers have refused the asynchronous commits during it.
         self.assigned.values_mut().for_each(|held| held.is_dirty = true);
         self.assigned.extend(begun);
         self.cut = cut.or(self.cut.take());
+
         if !self.assigned.is_empty() {
             self.faults.entered();
         }
@@ -279,16 +327,25 @@ impl KafkaMember {
                 held.progress.iter_mut().for_each(Progress::give_back);
             });
         }
+
         // If other members own them already, the commit fails.
         let _ = self.commit(true).await;
-        self.assigned.retain(|partition, _| !partitions.contains(partition));
-        self.spare.retain(|entry| !partitions.contains(&(entry.place.partition as i32)));
-        let (consumer, shared) = (self.consumer()?, Arc::clone(&self.shared));
+        self.assigned
+            .retain(|partition, _| !partitions.contains(partition));
+        self.spare
+            .retain(|entry| !partitions.contains(&(entry.place.partition as i32)));
+
+        let consumer = self.consumer()?;
+        let shared = Arc::clone(&self.shared);
+
         let leave = move || {
             let mut list = TopicPartitionList::new();
-            partitions.iter().for_each(|partition| _ = list.add_partition(&shared.name, *partition));
+            partitions
+                .iter()
+                .for_each(|partition| _ = list.add_partition(&shared.name, *partition));
             consumer.incremental_unassign(&list)
         };
+
         // A member that was removed meanwhile gets another rebalance.
         let _ = blocking("beat", leave).await;
         Ok(())
@@ -297,9 +354,14 @@ impl KafkaMember {
     /// Commits the progress of each partition. With `waits`, it is stored when the call returns.
     async fn commit(&mut self, waits: bool) -> Result<()> {
         self.next_commit = Instant::now() + COMMIT_EVERY;
-        let (mut commits, mut epochs) = (Vec::new(), Vec::new());
+        let mut commits = Vec::new();
+
+        let mut epochs = Vec::new();
         for (partition, held) in &mut self.assigned {
-            let Some(progress) = held.progress.as_ref().filter(|_| held.is_dirty) else { continue };
+            let Some(progress) = held.progress.as_ref().filter(|_| held.is_dirty) else {
+                continue;
+            };
+
             held.is_dirty = false;
             let mut metadata = String::new();
             let bytes = progress.encode_within(MAX_PROGRESS_BYTES);
@@ -307,10 +369,14 @@ impl KafkaMember {
             commits.push((*partition, progress.low() as i64, metadata));
             epochs.push(held.reader.leader_epoch());
         }
+
         if commits.is_empty() {
             return Ok(());
         }
-        let (consumer, shared) = (self.consumer()?, Arc::clone(&self.shared));
+
+        let consumer = self.consumer()?;
+        let shared = Arc::clone(&self.shared);
+
         let commit = move || {
             let mut list = TopicPartitionList::new();
             for (partition, offset, metadata) in &commits {
@@ -318,14 +384,26 @@ impl KafkaMember {
                 element.set_offset(Offset::Offset(*offset))?;
                 element.set_metadata(metadata);
             }
+
             set_leader_epochs(&mut list, &epochs);
-            commit_offsets(&consumer, &list, if waits { CommitMode::Sync } else { CommitMode::Async })
+
+            commit_offsets(
+                &consumer,
+                &list,
+                if waits {
+                    CommitMode::Sync
+                } else {
+                    CommitMode::Async
+                },
+            )
         };
+
         let committed = if waits {
             blocking("ack", commit).await
         } else {
             commit().map_err(|error| kafka_error("ack", error))
         };
+
         if committed.is_err() {
             self.assigned.values_mut().for_each(|held| held.is_dirty = true);
         }
@@ -344,14 +422,25 @@ impl AssignedPartition {
         notifier: &Arc<Notifier>,
     ) -> Option<(i32, Self)> {
         let mut queue = consumer.split_partition_queue(topic, partition)?;
-        let (records, waker) = (Queue::of_partition(consumer, topic, partition)?, Arc::clone(notifier));
+        let records = Queue::of_partition(consumer, topic, partition)?;
+        let waker = Arc::clone(notifier);
         queue.set_nonempty_callback(move || waker.notify());
+
         let next = progress.as_ref().map_or(0, Progress::low);
         let reader = PartitionReader::new(next as i64, epoch);
         let next_rewind = Instant::now();
+
         Some((
             partition,
-            Self { records, _bell: queue, progress, reader, next_rewind, is_dirty: false, is_new: true },
+            Self {
+                records,
+                _bell: queue,
+                progress,
+                reader,
+                next_rewind,
+                is_dirty: false,
+                is_new: true,
+            },
         ))
     }
 
@@ -360,7 +449,8 @@ impl AssignedPartition {
         self.reader.next_offset() as u64
     }
 
-    /// Rewinds the partition after an error, since a rebalance may have made the driver skip a record. Returns whether it may be read.
+    /// Rewinds the partition after an error, since a rebalance may have made the driver skip a record.
+    /// Returns whether it may be read.
     fn recover(&mut self, consumer: &Consumer, topic: &str, partition: i32) -> bool {
         if self.reader.has_failed() && Instant::now() >= self.next_rewind {
             self.next_rewind = Instant::now() + REWIND_EVERY;
@@ -380,14 +470,17 @@ impl AssignedPartition {
     fn pass_to(&mut self, offset: u64, first_kept: Option<u64>) -> u64 {
         let next = self.next();
         let progress = self.progress.get_or_insert_with(|| Progress::new(offset));
+
         let next = next.max(progress.low());
         if next >= offset {
             return 0;
         }
+
         let lost = match first_kept {
             Some(first) if first > next => progress.forget(next, first.min(offset)),
             _ => 0,
         };
+
         // Transactions and compaction leave gaps.
         progress.skip(next.max(progress.low()), offset);
         self.is_dirty |= lost > 0;
@@ -398,10 +491,12 @@ impl AssignedPartition {
     fn accept(&mut self, record: &Record) -> Option<u32> {
         let offset = record.offset() as u64;
         self.reader.advance(record);
+
         let progress = self.progress.as_mut()?;
         if progress.is_done(offset) {
             return None;
         }
+
         let tries = progress.tries(offset);
         progress.hand_out(offset + 1);
         Some(tries)
@@ -420,7 +515,10 @@ fn missing(topic: &str, partition: i32, offset: u64, next: u64) -> Error {
 /// Makes entries of the records of a batch.
 fn finish(batch: &mut RecordBatch, places: &mut Vec<(Place, u32)>) -> impl Iterator<Item = Entry> {
     let records = batch.finish();
-    places.drain(..).zip(records).map(|((place, tries), record)| Entry { place, record, tries })
+    places
+        .drain(..)
+        .zip(records)
+        .map(|((place, tries), record)| Entry { place, record, tries })
 }
 
 impl Member for KafkaMember {
@@ -428,15 +526,19 @@ impl Member for KafkaMember {
         Box::pin(async move {
             self.shared.open("beat")?;
             let is_given = |partition: &i32| given_up.contains(&(*partition as u32));
-            self.gone.extend(self.revoked.extract_if(.., |partition| is_given(partition)));
+            self.gone
+                .extend(self.revoked.extract_if(.., |partition| is_given(partition)));
+
             if self.revoked.is_empty() && !self.gone.is_empty() {
                 let gone = mem::take(&mut self.gone);
                 self.give_up(gone).await?;
             }
+
             self.listen()?;
             if self.noted.is_none() {
                 self.noted = self.consumer()?.context().take();
             }
+
             match self.noted.take() {
                 Some(Rebalance::Assigned(partitions)) => {
                     let taken = self.take_over(numbers(&partitions)).await;
@@ -448,6 +550,7 @@ impl Member for KafkaMember {
                 Some(Rebalance::Revoked(partitions)) => self.revoked = numbers(&partitions),
                 None => {}
             }
+
             let is_here = |partition: &&i32| !self.gone.contains(*partition);
             let list = |partition: &i32| *partition as u32;
             Ok(Hold {
@@ -463,37 +566,47 @@ impl Member for KafkaMember {
             if let Some(cut) = self.cut.take() {
                 return Err(cut);
             }
+
             for done in ask.done.chunk_by(|one, next| one.partition == next.partition) {
                 if let Some(progress) = self.note(done[0].partition) {
-                    done.iter().for_each(|place| _ = progress.finish(place.position.1));
+                    done.iter()
+                        .for_each(|place| _ = progress.finish(place.position.1));
                 }
             }
+
             for (place, tries) in &ask.again {
                 if let Some(progress) = self.note(place.partition) {
                     progress.try_again(place.position.1, *tries);
                 }
             }
+
             self.seen = self.notifier.count();
             let mut entries = Vec::new();
             if ask.room > 0 {
                 entries = mem::take(&mut self.spare);
                 // The rest is returned by the next call.
                 self.spare = entries.split_off(entries.len().min(ask.room));
+
                 let most = ask.room.min(entries.len() + BURST);
                 if self.read(most, &mut entries) {
                     // Do not wait before the next call: there is more to read.
                     self.seen = u64::MAX;
                 }
             }
+
             let mut is_urgent = ask.flush || !ask.again.is_empty();
             for held in self.assigned.values_mut().filter(|held| held.is_new) {
-                // If this member dies with its first entries, the next one has to know that they were delivered.
+                // If this member dies with its first entries, the next one has to know that they were
+                // delivered.
                 let next = held.next();
                 if let Some(progress) = held.progress.as_mut().filter(|progress| next > progress.low()) {
                     progress.attend();
-                    (held.is_new, held.is_dirty, is_urgent) = (false, true, true);
+                    held.is_new = false;
+                    held.is_dirty = true;
+                    is_urgent = true;
                 }
             }
+
             if is_urgent || Instant::now() >= self.next_commit {
                 let committed = self.commit(is_urgent).await;
                 if committed.is_err() && !ask.again.is_empty() {
@@ -501,10 +614,16 @@ impl Member for KafkaMember {
                     return committed.map(|()| Fetched::default());
                 }
             }
+
             if !ask.leaving.is_empty() {
                 entries.retain(|entry| !ask.leaving.contains(&entry.place.partition));
             }
-            Ok(Fetched { entries, lost: mem::take(&mut self.lost), ..Fetched::default() })
+
+            Ok(Fetched {
+                entries,
+                lost: mem::take(&mut self.lost),
+                ..Fetched::default()
+            })
         })
     }
 
@@ -523,6 +642,7 @@ impl Member for KafkaMember {
                 held.progress.iter_mut().for_each(Progress::give_back);
                 held.is_dirty = true;
             }
+
             let committed = self.commit(true).await;
             self.end();
             committed
@@ -538,24 +658,38 @@ impl Member for KafkaMember {
     }
 
     fn attempts(&self, place: Place) -> Option<Attempts> {
-        self.assigned.get(&(place.partition as i32))?.progress.as_ref()?.attempts(place.position.1)
+        self.assigned
+            .get(&(place.partition as i32))?
+            .progress
+            .as_ref()?
+            .attempts(place.position.1)
     }
 }
 
 impl KafkaMember {
     /// Leaves the group on a thread of its own, because that takes a while.
     fn end(&mut self) {
-        let Some(consumer) = self.consumer.take() else { return };
+        let Some(consumer) = self.consumer.take() else {
+            return;
+        };
+
         consumer.context().close(&consumer);
         let held = mem::take(&mut self.assigned);
         let end = move || drop((held, consumer));
+
         // Without a thread, the member ends here.
-        let _ = thread::Builder::new().name("streams-kafka-end".to_owned()).spawn(end);
+        let _ = thread::Builder::new()
+            .name("streams-kafka-end".to_owned())
+            .spawn(end);
     }
 }
 
 fn numbers(partitions: &TopicPartitionList) -> Vec<i32> {
-    partitions.elements().iter().map(TopicPartitionListElem::partition).collect()
+    partitions
+        .elements()
+        .iter()
+        .map(TopicPartitionListElem::partition)
+        .collect()
 }
 
 impl Drop for KafkaMember {
@@ -564,4 +698,6 @@ impl Drop for KafkaMember {
     }
 }
 
-backends::impl_debug!(KafkaMember { held: assigned.keys() });
+backends::impl_debug!(KafkaMember {
+    held: assigned.keys()
+});

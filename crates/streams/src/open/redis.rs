@@ -1,7 +1,7 @@
 //! Keeps the keys of streams on Redis apart.
 //!
-//! The hash of the stream `orders:0` has the same key as the partition 0 of the stream `orders`. Earlier releases use these keys, so
-//! they stay, and the second of the two streams is refused.
+//! The hash of the stream `orders:0` has the same key as the partition 0 of the stream `orders`. Earlier
+//! releases use these keys, so they stay, and the second of the two streams is refused.
 
 use ::redis::{Value, cmd};
 use backends::{
@@ -26,7 +26,10 @@ pub(super) async fn check_separate(redis: &Redis, name: &str) -> Result<()> {
     if existing(redis, &[name.to_owned()]).await?.is_some() {
         return Ok(());
     }
-    let Some(other) = existing(redis, &neighbours).await? else { return Ok(()) };
+
+    let Some(other) = existing(redis, &neighbours).await? else {
+        return Ok(());
+    };
 
     let text = format!("the stream {name} would share a key with the stream {other}: choose another name");
     Err(Error::new(ErrorKind::Conflict, redis.backend(), "open", text))
@@ -48,5 +51,6 @@ async fn existing<'a>(redis: &Redis, names: &'a [String]) -> Result<Option<&'a S
             _ => {}
         }
     }
+
     Ok(None)
 }

@@ -1,7 +1,8 @@
 //! Appends that share a transaction.
 //!
-//! One task writes the records of all callers in batches. It does not wait for a partition that another transaction holds. The records of
-//! such a partition go to a queue of their own, whose task does, and later records follow them there until that queue is empty.
+//! One task writes the records of all callers in batches. It does not wait for a partition that another
+//! transaction holds. The records of such a partition go to a queue of their own, whose task does, and later
+//! records follow them there until that queue is empty.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -97,6 +98,7 @@ impl Inner {
         let Ok(Outcome { mut results, waiting }) = outcome.await else {
             return fail_all(&abandoned(BACKEND, "append"), count);
         };
+
         for (indexes, later) in waiting {
             for (index, result) in indexes.into_iter().zip(later.await.unwrap_or_default()) {
                 results[index] = Some(result);
@@ -123,7 +125,10 @@ impl Inner {
         }
 
         let sql = "SELECT partition, first FROM patterns.stream_append_in2($1, $2, $3, $4, $5)";
-        let rows = self.postgres.query_in(tx, "append", sql, &batch.values(&self.stream)).await;
+        let rows = self
+            .postgres
+            .query_in(tx, "append", sql, &batch.values(&self.stream))
+            .await;
         let rows = rows.map_err(stale_snapshot)?;
 
         let first: Option<i32> = rows.first().map(|row| column("append", row, 0)).transpose()?;
@@ -133,8 +138,12 @@ impl Inner {
 
         let mut places = Vec::with_capacity(rows.len());
         for (partition, row) in batch.partitions.iter().zip(&rows) {
-            places.push(Place::pending(partition.cast_unsigned(), number(column("append", row, 1)?)));
+            places.push(Place::pending(
+                partition.cast_unsigned(),
+                number(column("append", row, 1)?),
+            ));
         }
+
         Ok(places)
     }
 
@@ -151,7 +160,8 @@ impl Inner {
         }
     }
 
-    /// Writes the records whose partitions are free. Returns the partition of each record, and its result unless it has to wait.
+    /// Writes the records whose partitions are free. Returns the partition of each record, and its result
+    /// unless it has to wait.
     async fn write_unlocked(&self, records: &[&Record]) -> Vec<(i32, Option<Result<Place>>)> {
         let keyed: Vec<Option<i32>> = records.iter().map(|record| self.partition_of(record)).collect();
         let mut written: Vec<_> = records.iter().map(|_| (0, None)).collect();
@@ -161,6 +171,7 @@ impl Inner {
         loop {
             let keyless = self.next_partition(&locked);
             let mut batch = Batch::default();
+
             let mut indexes = Vec::new();
 
             for (index, (partition, result)) in written.iter_mut().enumerate() {
@@ -170,11 +181,16 @@ impl Inner {
                     indexes.push(index);
                 }
             }
+
             if indexes.is_empty() {
                 return written;
             }
 
-            let rows = self.postgres.query("append", TRY_APPEND, &batch.values(&self.stream)).await;
+            let rows = self
+                .postgres
+                .query("append", TRY_APPEND, &batch.values(&self.stream))
+                .await;
+
             let places = match rows.map_err(stale_snapshot).and_then(|rows| batch.places(&rows)) {
                 Ok(places) => places,
                 Err(error) => {
@@ -184,6 +200,7 @@ impl Inner {
                     return written;
                 }
             };
+
             self.announce(places.iter().flatten().count());
 
             for (index, place) in indexes.into_iter().zip(places) {
@@ -201,7 +218,11 @@ impl Inner {
         records: Vec<Record>,
         written: impl Iterator<Item = (i32, Option<Result<Place>>)>,
     ) -> Outcome {
-        let mut outcome = Outcome { results: Vec::with_capacity(records.len()), waiting: Vec::new() };
+        let mut outcome = Outcome {
+            results: Vec::with_capacity(records.len()),
+            waiting: Vec::new(),
+        };
+
         let mut locked = BTreeMap::<i32, (Vec<usize>, Vec<Record>)>::new();
 
         for (index, (record, (partition, result))) in records.into_iter().zip(written).enumerate() {
@@ -221,15 +242,20 @@ impl Inner {
                 Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(self).run_locked(partition, queue, worker)),
                 Ok(None) => {}
                 Err(Full) => {
-                    indexes.iter().for_each(|&index| outcome.results[index] = Some(Err(overloaded())));
+                    indexes
+                        .iter()
+                        .for_each(|&index| outcome.results[index] = Some(Err(overloaded())));
                 }
             }
+
             outcome.waiting.push((indexes, results));
         }
+
         outcome
     }
 
-    /// Writes the batches of a locked partition until none is left. The partition counts as locked while `_queue` lives.
+    /// Writes the batches of a locked partition until none is left. The partition counts as locked while
+    /// `_queue` lives.
     async fn run_locked(
         self: Arc<Self>,
         partition: i32,
@@ -239,7 +265,9 @@ impl Inner {
         while let Some(jobs) = worker.next_batch(batch_size) {
             let mut results = self.write_locked(partition, &jobs).await.into_iter();
             for job in jobs {
-                let _ = job.response.send(results.by_ref().take(job.records.len()).collect());
+                let _ = job
+                    .response
+                    .send(results.by_ref().take(job.records.len()).collect());
             }
         }
     }
@@ -252,9 +280,15 @@ impl Inner {
         }
 
         let _permit = self.appends.lock_waits.acquire().await;
-        let rows = self.postgres.query("append", APPEND, &batch.values(&self.stream)).await;
+        let rows = self
+            .postgres
+            .query("append", APPEND, &batch.values(&self.stream))
+            .await;
 
-        match rows.map_err(stale_snapshot).and_then(|rows| batch.all_places(&rows)) {
+        match rows
+            .map_err(stale_snapshot)
+            .and_then(|rows| batch.all_places(&rows))
+        {
             Ok(places) => {
                 self.announce(places.len());
                 places.into_iter().map(Ok).collect()
@@ -282,14 +316,18 @@ impl Inner {
     }
 
     fn partition_of(&self, record: &Record) -> Option<i32> {
-        record.key().map(|key| part_of(key, self.partitions).cast_signed())
+        record
+            .key()
+            .map(|key| part_of(key, self.partitions).cast_signed())
     }
 
     /// The partition for the records of a batch that have no key: one for all, since each takes a lock.
     fn next_partition(&self, locked: &BTreeSet<i32>) -> i32 {
         let turn = self.appends.turn.fetch_add(1, Ordering::Relaxed) % self.partitions;
         let mut candidates = (turn..self.partitions).chain(0..turn).map(u32::cast_signed);
-        candidates.find(|partition| !locked.contains(partition)).unwrap_or(turn.cast_signed())
+        candidates
+            .find(|partition| !locked.contains(partition))
+            .unwrap_or(turn.cast_signed())
     }
 }
 
@@ -298,7 +336,8 @@ impl<'a> Batch<'a> {
         self.partitions.push(partition);
         self.keys.push(record.key().map(|key| &key[..]));
         self.payloads.push(record.payload());
-        self.headers.push(Some(headers::encode(record)).filter(|headers| !headers.is_empty()));
+        self.headers
+            .push(Some(headers::encode(record)).filter(|headers| !headers.is_empty()));
     }
 
     fn values(&self, stream: &'a i32) -> [Value<'_>; 5] {
@@ -311,11 +350,15 @@ impl<'a> Batch<'a> {
         ]
     }
 
-    /// The places of the records, from the first position in each partition. `None` for a partition that was left out.
+    /// The places of the records, from the first position in each partition. `None` for a partition that was
+    /// left out.
     fn places(&self, rows: &[Row]) -> Result<Vec<Option<Place>>> {
         let mut next = BTreeMap::new();
         for row in rows {
-            next.insert(column::<i32>("append", row, 0)?, number(column("append", row, 1)?));
+            next.insert(
+                column::<i32>("append", row, 0)?,
+                number(column("append", row, 1)?),
+            );
         }
 
         let places = self.partitions.iter().map(|partition| {
@@ -335,21 +378,33 @@ impl<'a> Batch<'a> {
 
 /// The number of waiting appends that fit into one transaction, and at least one.
 fn batch_size<T>(waiting: &VecDeque<Job<T>>) -> usize {
-    let (mut records, mut bytes) = (0, 0);
+    let mut records = 0;
+    let mut bytes = 0;
     let fits = |job: &&Job<T>| {
         let is_first = records == 0;
         records += job.records.len();
         bytes += job.records.iter().map(Record::size).sum::<usize>();
         is_first || records <= MAX_RECORDS && bytes <= MAX_BYTES
     };
+
     waiting.iter().take_while(fits).count()
 }
 
-/// A transaction that sees the tables as of its start finds the positions taken if another one has appended since. It may be repeated.
+/// A transaction that sees the tables as of its start finds the positions taken if another one has appended
+/// since. It may be repeated.
 fn stale_snapshot(error: Error) -> Error {
-    if error.kind() == ErrorKind::Conflict { error.with_retry(Retry::Safe) } else { error }
+    if error.kind() == ErrorKind::Conflict {
+        error.with_retry(Retry::Safe)
+    } else {
+        error
+    }
 }
 
 fn overloaded() -> Error {
-    Error::new(ErrorKind::Overloaded, BACKEND, "append", format!("{MAX_WAITING} appends wait"))
+    Error::new(
+        ErrorKind::Overloaded,
+        BACKEND,
+        "append",
+        format!("{MAX_WAITING} appends wait"),
+    )
 }

@@ -12,8 +12,9 @@ pub(super) const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time())
 
 /// Watches the server for one member.
 ///
-/// A replica that lags lacks the last records, and gives their positions to new ones. The stored progress has gone back with them, but the
-/// progress in memory has not. So a member reads and stores only on the server from which it has loaded its progress.
+/// A replica that lags lacks the last records, and gives their positions to new ones. The stored progress has
+/// gone back with them, but the progress in memory has not. So a member reads and stores only on the server
+/// from which it has loaded its progress.
 #[derive(Default)]
 pub(super) struct ServerWatch {
     server: Option<i64>,
@@ -29,9 +30,17 @@ impl ServerWatch {
 
     /// Returns whether the server has changed since the last call.
     pub(super) async fn has_changed(&mut self, stream: &Inner) -> Result<bool> {
-        let rows = stream.postgres.query("beat", &format!("SELECT {SERVER}"), &[]).await;
+        let rows = stream
+            .postgres
+            .query("beat", &format!("SELECT {SERVER}"), &[])
+            .await;
         let rows = rows.map_err(Error::of_read)?;
-        let server = column("beat", rows.first().ok_or_else(|| Error::unlike(BACKEND, "beat"))?, 0)?;
+
+        let server = column(
+            "beat",
+            rows.first().ok_or_else(|| Error::unlike(BACKEND, "beat"))?,
+            0,
+        )?;
 
         let has_changed = self.server.replace(server).is_some_and(|before| before != server);
         if has_changed {
@@ -39,6 +48,7 @@ impl ServerWatch {
             let error = Error::new(ErrorKind::Unavailable, BACKEND, "beat", text);
             *self.unreported.lock() = Some(error.with_retry(Retry::Safe));
         }
+
         Ok(has_changed)
     }
 

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::{Body, Record};
 
-/// Copies records into a single allocation, which is cheaper than one for each. The memory is freed once none of them is left.
+/// Copies records into a single allocation, which is cheaper than one for each. The memory is freed once none
+/// of them is left.
 #[derive(Debug, Default)]
 pub(crate) struct RecordBatch {
     bytes: Vec<u8>,
@@ -39,7 +40,12 @@ impl RecordBatch {
             (String::from_utf8_lossy(name).into_owned(), value.len())
         });
         let headers = headers.collect();
-        self.parts.push(RecordParts { key: key.len(), payload: payload.len(), headers });
+
+        self.parts.push(RecordParts {
+            key: key.len(),
+            payload: payload.len(),
+            headers,
+        });
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -48,22 +54,41 @@ impl RecordBatch {
 
     /// Returns the records in their order, and starts a new batch.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Record> {
-        let (all, mut at) = (Bytes::copy_from_slice(&self.bytes), 0);
+        let all = Bytes::copy_from_slice(&self.bytes);
+        let mut at = 0;
         self.bytes.clear();
+
         // One large record must not keep its memory reserved for all later batches.
         self.bytes.shrink_to(2 * FULL);
+
         let mut next = |length| {
             let part = all.slice(at..at + length);
             at += length;
             part
         };
-        let body = |RecordParts { key, payload, headers }| {
-            let mut body = Body { key: next(key), payload: next(payload), headers: Vec::new() };
-            headers.into_iter().for_each(|(name, length)| body.set(&name, next(length)));
+
+        let body = |RecordParts {
+                        key,
+                        payload,
+                        headers,
+                    }| {
+            let mut body = Body {
+                key: next(key),
+                payload: next(payload),
+                headers: Vec::new(),
+            };
+
+            headers
+                .into_iter()
+                .for_each(|(name, length)| body.set(&name, next(length)));
             body
         };
+
         let batch: Arc<[Body]> = self.parts.drain(..).map(body).collect();
-        (0..batch.len()).map(move |at| Record { batch: Arc::clone(&batch), at: at as u32 })
+        (0..batch.len()).map(move |at| Record {
+            batch: Arc::clone(&batch),
+            at: at as u32,
+        })
     }
 }
 
@@ -81,17 +106,22 @@ mod tests {
             b"paid",
             [(&b"type"[..], &b"text"[..]), (b"to", b""), (b"type", b"json")].into_iter(),
         );
+
         batch.add(b"", b"sent", iter::empty());
         let mut records: Vec<Record> = batch.finish().collect();
         let paid = Record::new("paid")
             .with_key("order-7")
             .with_header("type", "json")
             .with_header("to", Bytes::new());
+
         assert_eq!(records, [paid.clone(), Record::new("sent")]);
         assert_eq!((records[1].key(), batch.finish().count()), (None, 0));
 
         let changed = records.remove(1).with_key("order-8");
-        assert_eq!((&changed, &records[0]), (&Record::new("sent").with_key("order-8"), &paid));
+        assert_eq!(
+            (&changed, &records[0]),
+            (&Record::new("sent").with_key("order-8"), &paid)
+        );
     }
 
     #[test]

@@ -13,6 +13,7 @@ pub(crate) fn encode(record: &Record) -> Vec<u8> {
         bytes.extend(name.as_bytes());
         bytes.extend(&value[..]);
     }
+
     bytes
 }
 
@@ -20,12 +21,22 @@ pub(crate) fn encode(record: &Record) -> Vec<u8> {
 pub(crate) fn decode(mut record: Record, headers: &Bytes) -> Record {
     let mut at = 0;
     while let Some(lengths) = headers.get(at..at + 8) {
-        let length = |bytes: &[u8]| bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
-        let (name, value) = (at + 8 + length(&lengths[..4]), length(&lengths[4..]));
-        let (Some(text), true) = (headers.get(at + 8..name), name + value <= headers.len()) else { break };
+        let length = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .fold(0, |length, byte| length << 8 | usize::from(*byte))
+        };
+
+        let name = at + 8 + length(&lengths[..4]);
+        let value = length(&lengths[4..]);
+        let (Some(text), true) = (headers.get(at + 8..name), name + value <= headers.len()) else {
+            break;
+        };
+
         let Ok(text) = str::from_utf8(text) else { break };
         record = record.with_header(text, headers.slice(name..name + value));
         at = name + value;
     }
+
     record
 }

@@ -1,7 +1,8 @@
 //! The attempts of pending entries, in one hash for each partition and group.
 //!
-//! A field is the id of an entry, with its [`Attempts`] as the value. A field `released:CONSUMER` says that this consumer gave up the
-//! partition in good order: those of its pending entries that have no field never reached a handler.
+//! A field is the id of an entry, with its [`Attempts`] as the value. A field `released:CONSUMER` says that
+//! this consumer gave up the partition in good order: those of its pending entries that have no field never
+//! reached a handler.
 
 use std::collections::{HashMap, HashSet};
 
@@ -57,11 +58,15 @@ impl AttemptHash {
         !matches!(self.inherited, Inherited::Claimed)
     }
 
-    /// Reads the hash, and takes back an earlier release by `consumer`, which is about to receive entries again.
+    /// Reads the hash, and takes back an earlier release by `consumer`, which is about to receive entries
+    /// again.
     pub(super) fn load_commands(&self, consumer: &str) -> [Cmd; 2] {
         [
             cmd("HGETALL").arg(&self.key).clone(),
-            cmd("HDEL").arg(&self.key).arg(format!("{RELEASED}{consumer}")).clone(),
+            cmd("HDEL")
+                .arg(&self.key)
+                .arg(format!("{RELEASED}{consumer}"))
+                .clone(),
         ]
     }
 
@@ -69,28 +74,38 @@ impl AttemptHash {
     pub(super) fn load(&mut self, reply: &Value) -> Option<()> {
         let Value::Array(fields) = reply else { return None };
         let mut attempts = HashMap::new();
+
         let mut released = Vec::new();
 
         for pair in fields.chunks(2) {
-            let [field @ Value::BulkString(name), Value::BulkString(value)] = pair else { return None };
+            let [field @ Value::BulkString(name), Value::BulkString(value)] = pair else {
+                return None;
+            };
+
             match name.strip_prefix(RELEASED.as_bytes()) {
                 Some(consumer) => released.push(String::from_utf8_lossy(consumer).into_owned()),
                 // Without a value that this release can read, the server's count of deliveries applies.
                 None => attempts.extend(reply::position(field).zip(Attempts::from_bytes(value))),
             }
         }
+
         self.inherited = Inherited::Loaded { attempts, released };
         Some(())
     }
 
-    /// Takes over an entry that is pending for `consumer` after `deliveries` by the server's count. Returns its `tries`.
+    /// Takes over an entry that is pending for `consumer` after `deliveries` by the server's count. Returns
+    /// its `tries`.
     pub(super) fn inherit(&mut self, position: Position, consumer: &[u8], deliveries: u32) -> u32 {
         if let Inherited::Loaded { attempts, released } = &mut self.inherited {
-            // The server's count includes an attempt that was taken back. If it is greater still, release 0.1.0 has had the entry since.
-            if let Some(saved) = attempts.remove(&position).filter(|saved| saved.next_number() >= deliveries)
+            // The server's count includes an attempt that was taken back. If it is greater still, release
+            // 0.1.0 has had the entry since.
+            if let Some(saved) = attempts
+                .remove(&position)
+                .filter(|saved| saved.next_number() >= deliveries)
             {
                 self.current.insert(position, saved);
             }
+
             let is_released = released.iter().any(|name| name.as_bytes() == consumer);
             if is_released && deliveries <= 1 {
                 return self.tries(position);
@@ -103,11 +118,13 @@ impl AttemptHash {
         self.tries(position)
     }
 
-    /// Notes that all pending entries are claimed. The remaining fields belong to entries that are acknowledged.
+    /// Notes that all pending entries are claimed. The remaining fields belong to entries that are
+    /// acknowledged.
     pub(super) fn finish_takeover(&mut self) {
         if let Inherited::Loaded { attempts, released } = &self.inherited {
             self.obsolete.extend(attempts.keys().map(Position::to_string));
-            self.obsolete.extend(released.iter().map(|consumer| format!("{RELEASED}{consumer}")));
+            self.obsolete
+                .extend(released.iter().map(|consumer| format!("{RELEASED}{consumer}")));
         }
         self.inherited = Inherited::Claimed;
     }
@@ -158,6 +175,7 @@ impl AttemptHash {
         if self.obsolete.is_empty() {
             return None;
         }
+
         let mut command = cmd("HDEL");
         command.arg(&self.key).arg(&self.obsolete);
         self.obsolete.clear();
@@ -167,11 +185,13 @@ impl AttemptHash {
     fn set_fields(&self) -> Cmd {
         let mut command = cmd("HSET");
         command.arg(&self.key);
+
         for position in &self.unsaved {
             if let Some(attempts) = self.current.get(position) {
                 command.arg(position.to_string()).arg(attempts.to_bytes());
             }
         }
+
         command
     }
 }

@@ -16,23 +16,31 @@ impl Inner {
     pub(super) async fn groups(&self) -> Result<Vec<Group>> {
         let mut batch = Batch::with_capacity(2 * self.keys.len());
         for key in &self.keys {
-            batch.push(cmd("XLEN").arg(key)).push(cmd("XINFO").arg("GROUPS").arg(key));
+            batch
+                .push(cmd("XLEN").arg(key))
+                .push(cmd("XINFO").arg("GROUPS").arg(key));
         }
+
         let mut replies = self.send("groups", &batch).await?.into_iter();
         let mut waiting = BTreeMap::<String, i64>::new();
         while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
             // The Redis stream may not exist before there is a group.
-            let (Value::Int(length), Ok(groups)) = (length?, groups) else { continue };
+            let (Value::Int(length), Ok(groups)) = (length?, groups) else {
+                continue;
+            };
+
             for name in reply::names(&groups) {
                 let count = reply::waiting(&groups, &name).unwrap_or(length);
                 *waiting.entry(name).or_default() += count;
             }
         }
+
         let mut all = Vec::with_capacity(waiting.len());
         for (name, count) in waiting {
             let consumers = self.members(&name, "").await?;
             all.push(Group::new(name, u64::try_from(count).unwrap_or(0), consumers));
         }
+
         Ok(all)
     }
 
@@ -41,10 +49,12 @@ impl Inner {
         if self.members(name, "forget").await? > 0 {
             return Err(in_use(self.backend(), name));
         }
+
         let mut batch = Batch::with_capacity(self.keys.len());
         for key in &self.keys {
             batch.push(cmd("XGROUP").arg("DESTROY").arg(key).arg(name));
         }
+
         let mut was_there = false;
         for destroyed in self.send("remove_group", &batch).await? {
             match destroyed {
@@ -59,7 +69,11 @@ impl Inner {
         for key in self.attempts_keys(name) {
             batch.push(cmd("UNLINK").arg(key));
         }
-        self.send("remove_group", &batch).await?.into_iter().try_for_each(|removed| removed.map(drop))?;
+
+        self.send("remove_group", &batch)
+            .await?
+            .into_iter()
+            .try_for_each(|removed| removed.map(drop))?;
 
         if was_there {
             // The remaining groups may have no members that would trim the stream.
@@ -70,9 +84,16 @@ impl Inner {
 
     /// Returns an error if the server may evict or expire records.
     pub(super) async fn check_server(&self) -> Result<()> {
-        for (key, reply) in self.keys.iter().zip(self.each_partition("health", &self.eviction, "").await?) {
+        for (key, reply) in self
+            .keys
+            .iter()
+            .zip(self.each_partition("health", &self.eviction, "").await?)
+        {
             let Value::Array(parts) = reply else { continue };
-            let [Value::BulkString(policy), Value::Int(expiry)] = &parts[..] else { continue };
+            let [Value::BulkString(policy), Value::Int(expiry)] = &parts[..] else {
+                continue;
+            };
+
             let text = if policy.starts_with(b"allkeys") {
                 let policy = String::from_utf8_lossy(policy);
                 format!("the server may evict records: set its maxmemory-policy to noeviction, not {policy}")
@@ -81,14 +102,20 @@ impl Inner {
             } else {
                 continue;
             };
+
             return Err(Error::new(ErrorKind::Config, self.backend(), "health", text));
         }
+
         Ok(())
     }
 
     /// How many members of a group are alive.
     async fn members(&self, group: &str, wish: &str) -> Result<usize> {
-        match self.members.run(&self.redis, &[self.group_key(group)], &wish).await? {
+        match self
+            .members
+            .run(&self.redis, &[self.group_key(group)], &wish)
+            .await?
+        {
             Value::Int(count) => Ok(usize::try_from(count).unwrap_or(0)),
             _ => Err(Error::unlike(self.backend(), "groups")),
         }
@@ -96,7 +123,11 @@ impl Inner {
 
     /// Runs a script on each partition.
     async fn each_partition(&self, op: &'static str, script: &Script, argument: &str) -> Result<Vec<Value>> {
-        let calls: Vec<_> = self.keys.iter().map(|key| (vec![key.as_str()], argument)).collect();
+        let calls: Vec<_> = self
+            .keys
+            .iter()
+            .map(|key| (vec![key.as_str()], argument))
+            .collect();
         run_each(&self.redis, op, script, &calls).await
     }
 }

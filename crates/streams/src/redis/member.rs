@@ -25,7 +25,8 @@ pub(super) struct RedisMember {
     /// When it joined, by the server's clock.
     since: Option<u64>,
     assigned: Vec<AssignedPartition>,
-    /// Entries of other members that are being claimed. If the answer was lost, they may belong to this member already.
+    /// Entries of other members that are being claimed. If the answer was lost, they may belong to this
+    /// member already.
     claiming: Vec<Place>,
     /// Entries that arrived with a call that otherwise failed.
     spare: Fetched,
@@ -46,7 +47,8 @@ struct AssignedPartition {
     number: u32,
     /// Pending entries from this position on are still to be claimed; `None` once all are claimed.
     unclaimed: Option<Position>,
-    /// The last entry that was received. Later entries that are pending under this member's name were in a lost answer.
+    /// The last entry that was received. Later entries that are pending under this member's name were in a
+    /// lost answer.
     last: Option<Position>,
     attempts: AttemptHash,
 }
@@ -125,37 +127,74 @@ impl RedisMember {
     /// A command on a partition and the group.
     fn command(&self, name: &str, partition: u32) -> Cmd {
         let mut command = cmd(name);
-        command.arg(&self.shared.keys[partition as usize]).arg(&*self.group);
+        command
+            .arg(&self.shared.keys[partition as usize])
+            .arg(&*self.group);
         command
     }
 
     /// The partitions of the member, and when it joined.
     async fn share(&mut self, lease: Duration, given_up: &[u32]) -> Result<(Hold, u64)> {
-        let Inner { redis, share, keys, .. } = &*self.shared;
-        let fixed = [String::new(), self.name.clone(), lease.as_millis().to_string(), keys.len().to_string()];
-        let arguments: Vec<_> = fixed.into_iter().chain(given_up.iter().map(u32::to_string)).collect();
-        let held = share.run(redis, &[self.shared.group_key(&self.group)], &arguments).await?;
+        let Inner {
+            redis, share, keys, ..
+        } = &*self.shared;
+
+        let fixed = [
+            String::new(),
+            self.name.clone(),
+            lease.as_millis().to_string(),
+            keys.len().to_string(),
+        ];
+
+        let arguments: Vec<_> = fixed
+            .into_iter()
+            .chain(given_up.iter().map(u32::to_string))
+            .collect();
+        let held = share
+            .run(redis, &[self.shared.group_key(&self.group)], &arguments)
+            .await?;
         let numbers = kit::numbers(&held).unwrap_or_default();
+
         let unlike = || Error::unlike(redis.backend(), "beat");
-        let [since, count, rest @ ..] = &numbers[..] else { return Err(unlike()) };
+        let [since, count, rest @ ..] = &numbers[..] else {
+            return Err(unlike());
+        };
+
         let (partitions, leaving) = rest.split_at_checked(*count as usize).ok_or_else(unlike)?;
         let list = |numbers: &[u64]| numbers.iter().map(|number| *number as u32).collect();
-        Ok((Hold { partitions: list(partitions), leaving: list(leaving) }, *since))
+
+        Ok((
+            Hold {
+                partitions: list(partitions),
+                leaving: list(leaving),
+            },
+            *since,
+        ))
     }
 
-    /// Deletes what all groups have handled, and looks for entries that a previous owner has read after it lost the partition.
+    /// Deletes what all groups have handled, and looks for entries that a previous owner has read after it
+    /// lost the partition.
     async fn tidy(&mut self) -> Result<()> {
         self.next_tidy = Instant::now() + TIDY_EVERY;
         let shared = &*self.shared;
+
         let mut batch = Batch::with_capacity(2 * self.assigned.len());
         for held in &self.assigned {
             batch.push(&self.command("XPENDING", held.number));
-            batch.push(&shared.trim.by_hash(&[&shared.keys[held.number as usize]], &FORGOTTEN));
+            batch.push(
+                &shared
+                    .trim
+                    .by_hash(&[&shared.keys[held.number as usize]], &FORGOTTEN),
+            );
         }
+
         let mut replies = shared.send("beat", &batch).await?.into_iter();
         let mut unknown = Vec::new();
         for held in &mut self.assigned {
-            let (Some(pending), Some(trimmed)) = (replies.next(), replies.next()) else { break };
+            let (Some(pending), Some(trimmed)) = (replies.next(), replies.next()) else {
+                break;
+            };
+
             if let Ok(pending) = pending
                 && held.unclaimed.is_none()
             {
@@ -165,18 +204,25 @@ impl RedisMember {
                     held.look_again();
                 }
             }
+
             if trimmed.is_err_and(|error| is_unknown_script(&error)) {
                 unknown.push(held.number);
             }
         }
+
         for partition in unknown {
-            shared.trim.run(&shared.redis, &[&shared.keys[partition as usize]], &FORGOTTEN).await?;
+            shared
+                .trim
+                .run(&shared.redis, &[&shared.keys[partition as usize]], &FORGOTTEN)
+                .await?;
         }
+
         Ok(())
     }
 
-    /// Claims the pending entries of new partitions, oldest first: those that this member received before, and those of dead members. On a
-    /// cluster, partitions whose server does not answer are tried again later.
+    /// Claims the pending entries of new partitions, oldest first: those that this member received before,
+    /// and those of dead members. On a cluster, partitions whose server does not answer are tried again
+    /// later.
     async fn claim(&mut self, ask: &Ask) -> Result<()> {
         let (mut down, mut last) = self.load_attempts().await?;
         while self.spare.entries.len() < ask.room {
@@ -184,16 +230,21 @@ impl RedisMember {
                 let is_out = ask.leaving.contains(&held.number) || down.contains(&held.number);
                 held.unclaimed.is_some() && !is_out
             };
+
             let open: Vec<&AssignedPartition> = self.assigned.iter().filter(is_open).collect();
             if open.is_empty() {
                 break;
             }
+
             let mut batch = Batch::with_capacity(open.len());
             for held in &open {
                 let from = held.unclaimed.unwrap_or_default().to_string();
                 batch.push(self.command("XPENDING", held.number).arg(from).arg("+").arg(PAGE));
             }
-            let (mut wanted, mut cursors) = (Vec::new(), Vec::new());
+
+            let mut wanted = Vec::new();
+            let mut cursors = Vec::new();
+
             let open: Vec<u32> = open.iter().map(|held| held.number).collect();
             for (partition, reply) in open.into_iter().zip(self.shared.send("take", &batch).await?) {
                 let read = reply.and_then(|reply| reply::pending(&reply).ok_or_else(|| self.unlike()));
@@ -205,6 +256,7 @@ impl RedisMember {
                         continue;
                     }
                 };
+
                 let end = pending.last().filter(|_| pending.len() == PAGE);
                 cursors.push((partition, end.map(|(position, ..)| position.next())));
                 wanted.extend(pending.into_iter().filter_map(|(position, consumer, count)| {
@@ -212,6 +264,7 @@ impl RedisMember {
                     Some((place, self.tries(place, &consumer, count)?))
                 }));
             }
+
             let mut claims = Batch::with_capacity(2 * wanted.len());
             for (place, _) in &wanted {
                 let mut claim = self.command("XCLAIM", place.partition);
@@ -219,12 +272,20 @@ impl RedisMember {
                 let key = &self.shared.keys[place.partition as usize];
                 claims.push(cmd("XRANGE").arg(key).arg(id(*place)).arg(id(*place)));
             }
+
             self.claiming.extend(wanted.iter().map(|(place, _)| *place));
             let mut replies = self.shared.send("take", &claims).await?.into_iter();
+
             let mut claimed = Vec::with_capacity(wanted.len());
             for (place, tries) in wanted {
-                let (Some(owned), Some(range)) = (replies.next(), replies.next()) else { break };
-                let read = owned.and(range).and_then(|it| reply::range(it).ok_or_else(|| self.unlike()));
+                let (Some(owned), Some(range)) = (replies.next(), replies.next()) else {
+                    break;
+                };
+
+                let read = owned
+                    .and(range)
+                    .and_then(|it| reply::range(it).ok_or_else(|| self.unlike()));
+
                 match read {
                     Ok(mut entry) => {
                         let record = entry.pop().map(|(_, record)| record);
@@ -236,11 +297,13 @@ impl RedisMember {
                     }
                 }
             }
+
             self.claiming.retain(|place| down.contains(&place.partition));
             cursors.retain(|(partition, _)| !down.contains(partition));
             claimed.retain(|it| !down.contains(&it.place.partition));
             self.take_claimed(claimed, &cursors).await?;
         }
+
         match last {
             Some(error) if code(&error) == Some("NOGROUP") => self.begin_anew().await,
             Some(error) if self.assigned.iter().all(|held| down.contains(&held.number)) => Err(error),
@@ -248,22 +311,31 @@ impl RedisMember {
         }
     }
 
-    /// Creates the stream and the group again after another program has deleted them. Nothing is pending then.
+    /// Creates the stream and the group again after another program has deleted them. Nothing is pending
+    /// then.
     async fn begin_anew(&mut self) -> Result<()> {
         self.shared.make_group(&self.group).await?;
+
         for held in &mut self.assigned {
-            (held.unclaimed, held.last) = (None, Some(Position::default()));
+            held.unclaimed = None;
+            held.last = Some(Position::default());
             held.attempts.finish_takeover();
         }
+
         Ok(())
     }
 
-    /// Reads the attempts of new partitions. Returns the partitions for which that failed, and the last error.
+    /// Reads the attempts of new partitions. Returns the partitions for which that failed, and the last
+    /// error.
     async fn load_attempts(&mut self) -> Result<(Vec<u32>, Option<Error>)> {
         let mut batch = Batch::default();
         for held in self.assigned.iter().filter(|held| !held.attempts.is_loaded()) {
-            held.attempts.load_commands(&self.name).iter().for_each(|command| _ = batch.push(command));
+            held.attempts
+                .load_commands(&self.name)
+                .iter()
+                .for_each(|command| _ = batch.push(command));
         }
+
         let mut failed = Vec::new();
         let mut last = None;
         if batch.is_empty() {
@@ -273,7 +345,10 @@ impl RedisMember {
         let backend = self.shared.backend();
         let mut replies = self.shared.send("take", &batch).await?.into_iter();
         for held in self.assigned.iter_mut().filter(|held| !held.attempts.is_loaded()) {
-            let (Some(fields), Some(deleted)) = (replies.next(), replies.next()) else { break };
+            let (Some(fields), Some(deleted)) = (replies.next(), replies.next()) else {
+                break;
+            };
+
             let loaded = deleted.and(fields).map(|fields| held.attempts.load(&fields));
             if let Err(error) = loaded.and_then(|loaded| loaded.ok_or_else(|| Error::unlike(backend, "take")))
             {
@@ -281,6 +356,7 @@ impl RedisMember {
                 last = Some(error);
             }
         }
+
         Ok((failed, last))
     }
 
@@ -293,11 +369,17 @@ impl RedisMember {
             }
             batch.push(&held.attempts.release_command(&self.name));
         }
+
         if batch.is_empty() {
             return Ok(());
         }
+
         // If this fails, the entries count as after a crash.
-        self.shared.send("leave", &batch).await?.into_iter().try_for_each(|reply| reply.map(drop))
+        self.shared
+            .send("leave", &batch)
+            .await?
+            .into_iter()
+            .try_for_each(|reply| reply.map(drop))
     }
 
     /// The `tries` of a pending entry; `None` if it is being handled here.
@@ -309,6 +391,7 @@ impl RedisMember {
             // The answer to its claim was lost.
             return Some(held.attempts.tries(place.position));
         }
+
         if is_own && !held.attempts.is_taking_over() {
             // Beyond the last entry, the answer to a read was lost.
             return (held.last < Some(place.position)).then_some(0);
@@ -332,8 +415,10 @@ impl RedisMember {
                     gone.push(self.command("XACK", place.partition).arg(id(place)));
                 }
             }
+
             self.note_last(place);
         }
+
         for (partition, cursor) in cursors {
             if let Some(held) = self.assigned.iter_mut().find(|held| held.number == *partition) {
                 held.unclaimed = *cursor;
@@ -343,6 +428,7 @@ impl RedisMember {
                 }
             }
         }
+
         if !gone.is_empty() {
             self.shared.send("ack", &gone).await?;
         }
@@ -353,35 +439,60 @@ impl RedisMember {
     async fn send_commands(&mut self, ask: &Ask) -> Result<()> {
         let seen = self.shared.notifier.count();
         let reads = self.reads(ask, seen);
-        if reads.is_empty() && self.assigned.iter().all(|held| ask.leaving.contains(&held.number)) {
-            // The notification was for other members. If this one kept waiting for one, it would wake up again and again.
+        if reads.is_empty()
+            && self
+                .assigned
+                .iter()
+                .all(|held| ask.leaving.contains(&held.number))
+        {
+            // The notification was for other members. If this one kept waiting for one, it would wake up
+            // again and again.
             self.seen = seen;
         }
+
         let parts = self.parts(ask, &reads);
-        let (shared, mut in_flight) = (Arc::clone(&self.shared), FuturesOrdered::new());
+        let shared = Arc::clone(&self.shared);
+
+        let mut in_flight = FuturesOrdered::new();
         for CommandGroup { batch, .. } in parts.iter().filter(|part| !part.batch.is_empty()) {
             in_flight.push_back(shared.send("take", batch));
         }
+
         let before = self.spare.entries.len();
-        let mut found = Failures { count: 0, failed: 0, last: None, is_noted: true };
+        let mut found = Failures {
+            count: 0,
+            failed: 0,
+            last: None,
+            is_noted: true,
+        };
+
         // Parse the reply to a part while the server works on the next one.
         for CommandGroup { purposes, .. } in parts.iter().filter(|part| !part.batch.is_empty()) {
-            let Some(replies) = in_flight.next().await else { break };
-            let mut replies =
-                replies.map_err(|error| found.last = Some(error)).unwrap_or_default().into_iter();
+            let Some(replies) = in_flight.next().await else {
+                break;
+            };
+
+            let mut replies = replies
+                .map_err(|error| found.last = Some(error))
+                .unwrap_or_default()
+                .into_iter();
+
             for purpose in purposes {
                 found.count += 1;
                 let seen = replies.next().map(|reply| self.handle_reply(purpose, reply));
                 if matches!(seen, Some(Ok(()))) {
                     continue;
                 }
+
                 found.failed += 1;
+
                 match purpose {
                     Purpose::Acks(places) => self.spare.unsettled.extend(places),
                     Purpose::Note => found.is_noted = false,
                     // A full server still counts deliveries. If retries waited for room, none would be made.
                     Purpose::SaveAttempts(_) if matches!(&seen, Some(Err(error)) if is_full(error)) => {}
-                    // Retries must not start before they are stored. Other attempts go with the next exchange.
+                    // Retries must not start before they are stored. Other attempts go with the next
+                    // exchange.
                     Purpose::SaveAttempts(_) => found.is_noted &= ask.again.is_empty(),
                     Purpose::DeleteAttempts => {}
                     // The server may have delivered entries in the lost answer.
@@ -390,15 +501,24 @@ impl RedisMember {
                         held.into_iter().for_each(AssignedPartition::look_again);
                     }
                 }
+
                 found.last = seen.and_then(Result::err).or_else(|| found.last.take());
             }
         }
+
         if !reads.is_empty() {
             self.seen = seen;
             self.is_quiet = self.spare.entries.len() == before;
-            self.pause = if self.is_quiet { (self.pause * 2).min(LONGEST_PAUSE) } else { FIRST_PAUSE };
+
+            self.pause = if self.is_quiet {
+                (self.pause * 2).min(LONGEST_PAUSE)
+            } else {
+                FIRST_PAUSE
+            };
+
             self.next_look = Instant::now() + self.pause;
         }
+
         match found.last {
             Some(error) if code(&error) == Some("NOGROUP") => self.begin_anew().await,
             // On a cluster, the other partitions continue.
@@ -411,25 +531,40 @@ impl RedisMember {
     fn parts(&mut self, ask: &Ask, reads: &[(u32, usize)]) -> Vec<CommandGroup> {
         let room: usize = reads.iter().map(|(_, count)| count).sum();
         let count = if room >= MUCH { PARTS } else { 1 };
+
         let mut parts: Vec<CommandGroup> = (0..count).map(|_| CommandGroup::default()).collect();
         for (place, tries) in &ask.again {
             let mut note = self.command("XCLAIM", place.partition);
-            note.arg(&self.name).arg(0).arg(id(*place)).arg("RETRYCOUNT").arg(*tries).arg("JUSTID");
+            note.arg(&self.name)
+                .arg(0)
+                .arg(id(*place))
+                .arg("RETRYCOUNT")
+                .arg(*tries)
+                .arg("JUSTID");
+
             parts[0].push(&note, Purpose::Note);
         }
+
         let mut done = ask.done.clone();
         done.sort_unstable_by_key(|place| place.partition);
+
         let mut text = String::with_capacity(48);
-        for (index, same) in done.chunk_by(|one, other| one.partition == other.partition).enumerate() {
+        for (index, same) in done
+            .chunk_by(|one, other| one.partition == other.partition)
+            .enumerate()
+        {
             let mut ack = self.command("XACK", same[0].partition);
             for Place { position, .. } in same {
                 text.clear();
                 let _ = write!(text, "{position}");
                 ack.arg(&text);
             }
+
             parts[index % count].push(&ack, Purpose::Acks(same.to_vec()));
         }
+
         self.forget_attempts(&ask.done);
+
         for held in &mut self.assigned {
             if let Some(save) = held.attempts.save_command() {
                 parts[0].push(&save, Purpose::SaveAttempts(held.number));
@@ -438,12 +573,21 @@ impl RedisMember {
                 parts[count - 1].push(&delete, Purpose::DeleteAttempts);
             }
         }
+
         for (index, (partition, most)) in reads.iter().enumerate() {
             let mut read = cmd("XREADGROUP");
-            read.arg("GROUP").arg(&*self.group).arg(&self.name).arg("COUNT").arg(*most);
-            read.arg("STREAMS").arg(&self.shared.keys[*partition as usize]).arg(">");
+            read.arg("GROUP")
+                .arg(&*self.group)
+                .arg(&self.name)
+                .arg("COUNT")
+                .arg(*most);
+
+            read.arg("STREAMS")
+                .arg(&self.shared.keys[*partition as usize])
+                .arg(">");
             parts[index * count / reads.len()].push(&read, Purpose::Entries(*partition));
         }
+
         parts
     }
 
@@ -454,37 +598,62 @@ impl RedisMember {
             Purpose::Entries(partition) => {
                 let new = reply::read(reply).ok_or_else(|| self.unlike())?;
                 if let Some((position, _)) = new.last() {
-                    self.note_last(Place { partition: *partition, position: *position });
+                    self.note_last(Place {
+                        partition: *partition,
+                        position: *position,
+                    });
                 }
-                self.spare.entries.extend(new.into_iter().map(|(position, record)| Entry {
-                    place: Place { partition: *partition, position },
-                    record,
-                    tries: 0,
-                }));
+
+                self.spare
+                    .entries
+                    .extend(new.into_iter().map(|(position, record)| Entry {
+                        place: Place {
+                            partition: *partition,
+                            position,
+                        },
+                        record,
+                        tries: 0,
+                    }));
             }
             Purpose::SaveAttempts(partition) => {
-                find(&mut self.assigned, *partition).into_iter().for_each(|held| held.attempts.saved());
+                find(&mut self.assigned, *partition)
+                    .into_iter()
+                    .for_each(|held| held.attempts.saved());
             }
             Purpose::Acks(_) | Purpose::Note | Purpose::DeleteAttempts => {}
         }
+
         Ok(())
     }
 
-    /// How many entries to read from which partitions. Empty if the last look found nothing and there was no notification since.
+    /// How many entries to read from which partitions. Empty if the last look found nothing and there was no
+    /// notification since.
     fn reads(&mut self, ask: &Ask, seen: u64) -> Vec<(u32, usize)> {
         let room = ask.room.saturating_sub(self.spare.entries.len());
         if room == 0 || self.is_quiet && seen == self.seen && Instant::now() < self.next_look {
             return Vec::new();
         }
+
         let is_open =
             |held: &&AssignedPartition| held.unclaimed.is_none() && !ask.leaving.contains(&held.number);
-        let mut open: Vec<u32> = self.assigned.iter().filter(is_open).map(|held| held.number).collect();
+
+        let mut open: Vec<u32> = self
+            .assigned
+            .iter()
+            .filter(is_open)
+            .map(|held| held.number)
+            .collect();
+
         let count = open.len().max(1);
         // The first ones get the remainder.
         self.rotation = (self.rotation + 1) % count;
         open.rotate_left(self.rotation);
+
         let parts = (0..count).map(|place| (room + count - 1 - place) / count);
-        open.into_iter().zip(parts).filter(|(_, part)| *part > 0).collect()
+        open.into_iter()
+            .zip(parts)
+            .filter(|(_, part)| *part > 0)
+            .collect()
     }
 
     fn forget_attempts(&mut self, done: &[Place]) {
@@ -495,8 +664,12 @@ impl RedisMember {
     }
 
     fn note_last(&mut self, place: Place) {
-        let held = self.assigned.iter_mut().find(|held| held.number == place.partition);
-        held.into_iter().for_each(|held| held.last = held.last.max(Some(place.position)));
+        let held = self
+            .assigned
+            .iter_mut()
+            .find(|held| held.number == place.partition);
+        held.into_iter()
+            .for_each(|held| held.last = held.last.max(Some(place.position)));
     }
 
     fn unlike(&self) -> Error {
@@ -525,26 +698,34 @@ impl Member for RedisMember {
         Box::pin(async move {
             self.shared.open("beat")?;
             self.release(|partition| given_up.contains(&partition)).await?;
+
             let (mut hold, since) = self.share(self.lease, given_up).await?;
             if self.since.replace(since) != Some(since) && !self.assigned.is_empty() {
                 // Other members may have had the partitions. The next answer returns them as new ones.
                 hold = Hold::default();
             }
-            self.assigned.retain(|held| hold.partitions.contains(&held.number));
-            self.claiming.retain(|place| hold.partitions.contains(&place.partition));
+
+            self.assigned
+                .retain(|held| hold.partitions.contains(&held.number));
+            self.claiming
+                .retain(|place| hold.partitions.contains(&place.partition));
+
             for number in &hold.partitions {
                 if !self.assigned.iter().any(|held| held.number == *number) {
                     let unclaimed = Some(Position::default());
                     let attempts = AttemptHash::new(self.shared.attempts_key(&self.group, *number));
+
                     self.assigned.push(AssignedPartition {
                         number: *number,
                         unclaimed,
                         last: None,
                         attempts,
                     });
+
                     self.is_quiet = false;
                 }
             }
+
             if Instant::now() >= self.next_tidy {
                 self.tidy().await?;
             }
@@ -558,9 +739,14 @@ impl Member for RedisMember {
             self.claim(ask).await?;
             self.send_commands(ask).await?;
             self.shared.open("take")?;
+
             // Drop entries of partitions that another member owns by now.
-            let is_held =
-                |entry: &Entry| self.assigned.iter().any(|held| held.number == entry.place.partition);
+            let is_held = |entry: &Entry| {
+                self.assigned
+                    .iter()
+                    .any(|held| held.number == entry.place.partition)
+            };
+
             self.spare.entries.retain(is_held);
             Ok(mem::take(&mut self.spare))
         })
@@ -592,7 +778,11 @@ impl Member for RedisMember {
     }
 
     fn attempts(&self, place: Place) -> Option<Attempts> {
-        self.assigned.iter().find(|held| held.number == place.partition)?.attempts.get(place.position)
+        self.assigned
+            .iter()
+            .find(|held| held.number == place.partition)?
+            .attempts
+            .get(place.position)
     }
 }
 

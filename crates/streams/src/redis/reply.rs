@@ -7,7 +7,10 @@ use crate::{Position, Record};
 
 /// Parses `1700000000000-0`.
 pub(super) fn position(reply: &Value) -> Option<Position> {
-    let Value::BulkString(text) = reply else { return None };
+    let Value::BulkString(text) = reply else {
+        return None;
+    };
+
     let dash = text.iter().position(|byte| *byte == b'-')?;
     let number = |text: &[u8]| {
         text.iter().try_fold(0_u64, |sum, byte| {
@@ -15,6 +18,7 @@ pub(super) fn position(reply: &Value) -> Option<Position> {
             (digit < 10).then(|| sum.checked_mul(10)?.checked_add(u64::from(digit)))?
         })
     };
+
     Some(Position(number(&text[..dash])?, number(&text[dash + 1..])?))
 }
 
@@ -38,8 +42,14 @@ pub(super) fn range(reply: Value) -> Option<Vec<(Position, Record)>> {
 
 fn entry(entry: Value) -> Option<(Position, Record)> {
     let Value::Array(parts) = entry else { return None };
-    let [id, Value::Array(fields)]: [Value; 2] = parts.try_into().ok()? else { return None };
-    let (mut key, mut payload, mut headers) = (Bytes::new(), Bytes::new(), Vec::new());
+    let [id, Value::Array(fields)]: [Value; 2] = parts.try_into().ok()? else {
+        return None;
+    };
+
+    let mut key = Bytes::new();
+    let mut payload = Bytes::new();
+    let mut headers = Vec::new();
+
     let mut fields = fields.into_iter();
     while let (Some(Value::BulkString(name)), Some(Value::BulkString(value))) = (fields.next(), fields.next())
     {
@@ -53,8 +63,11 @@ fn entry(entry: Value) -> Option<(Position, Record)> {
             }
         }
     }
+
     let record = Record::keyed(key, payload);
-    let record = headers.into_iter().fold(record, |record, (name, value)| record.with_header(&name, value));
+    let record = headers
+        .into_iter()
+        .fold(record, |record, (name, value)| record.with_header(&name, value));
     Some((position(&id)?, record))
 }
 
@@ -63,16 +76,27 @@ pub(super) fn pending(reply: &Value) -> Option<Vec<(Position, Vec<u8>, u32)>> {
     let Value::Array(entries) = reply else { return None };
     let read = |entry: &Value| {
         let Value::Array(parts) = entry else { return None };
-        let [id, Value::BulkString(consumer), _, Value::Int(count)] = &parts[..] else { return None };
-        Some((position(id)?, consumer.clone(), u32::try_from(*count).unwrap_or(u32::MAX)))
+        let [id, Value::BulkString(consumer), _, Value::Int(count)] = &parts[..] else {
+            return None;
+        };
+
+        Some((
+            position(id)?,
+            consumer.clone(),
+            u32::try_from(*count).unwrap_or(u32::MAX),
+        ))
     };
+
     entries.iter().map(read).collect()
 }
 
 /// Whether consumers other than `own` have pending entries, from the summary of `XPENDING`.
 pub(super) fn has_others(reply: &Value, own: &[u8]) -> bool {
     let Value::Array(parts) = reply else { return false };
-    let Some(Value::Array(consumers)) = parts.get(3) else { return false };
+    let Some(Value::Array(consumers)) = parts.get(3) else {
+        return false;
+    };
+
     consumers.iter().any(|consumer| match consumer {
         Value::Array(parts) => !matches!(parts.first(), Some(Value::BulkString(name)) if name == own),
         _ => false,
@@ -85,8 +109,8 @@ pub(super) fn last_pending(reply: &Value) -> Option<Position> {
     position(parts.get(2)?)
 }
 
-/// How many entries the group has not acknowledged or not received, from a reply to `XINFO GROUPS`. `None` if there is no such group, or
-/// the server does not know.
+/// How many entries the group has not acknowledged or not received, from a reply to `XINFO GROUPS`. `None` if
+/// there is no such group, or the server does not know.
 pub(super) fn waiting(reply: &Value, group: &str) -> Option<i64> {
     let fields = groups(reply).find(|fields| name(fields).as_deref() == Some(group))?;
     match (field(fields, "pending")?, field(fields, "lag")?) {
@@ -101,10 +125,19 @@ pub(super) fn names(reply: &Value) -> Vec<String> {
 }
 
 fn groups(reply: &Value) -> impl Iterator<Item = &[Value]> {
-    let groups = if let Value::Array(groups) = reply { &groups[..] } else { &[] };
-    groups
-        .iter()
-        .filter_map(|fields| if let Value::Array(fields) = fields { Some(&fields[..]) } else { None })
+    let groups = if let Value::Array(groups) = reply {
+        &groups[..]
+    } else {
+        &[]
+    };
+
+    groups.iter().filter_map(|fields| {
+        if let Value::Array(fields) = fields {
+            Some(&fields[..])
+        } else {
+            None
+        }
+    })
 }
 
 fn name(fields: &[Value]) -> Option<String> {
@@ -117,5 +150,8 @@ fn name(fields: &[Value]) -> Option<String> {
 /// Servers return different sets of fields, so they are found by name.
 fn field<'a>(fields: &'a [Value], wanted: &str) -> Option<&'a Value> {
     let is_it = |name: &Value| matches!(name, Value::BulkString(name) if name == wanted.as_bytes());
-    fields.chunks_exact(2).find(|pair| is_it(&pair[0])).map(|pair| &pair[1])
+    fields
+        .chunks_exact(2)
+        .find(|pair| is_it(&pair[0]))
+        .map(|pair| &pair[1])
 }

@@ -25,8 +25,8 @@ const MOST: usize = 16_384;
 /// Maximum number of batches in flight; two if other consumers have their turn before that.
 pub(super) const AHEAD: usize = 4;
 const FAR: Duration = Duration::from_millis(60);
-/// A stretch is longer than its departures by this much, because the first one may be slightly late. The unused part serves the next
-/// entries.
+/// A stretch is longer than its departures by this much, because the first one may be slightly late. The
+/// unused part serves the next entries.
 const SLACK: Duration = Duration::from_micros(100);
 /// On a busy machine, threads wake up so late that a short stretch may be over by then.
 const MOST_SLACK: Duration = Duration::from_millis(20);
@@ -41,7 +41,8 @@ pub(super) struct Feeder<P> {
     batch: usize,
     orders: Sender<PacerCommand>,
     reports: Receiver<Report>,
-    /// Batches that the thread holds. The channels have room for all messages about them, so neither side blocks the other.
+    /// Batches that the thread holds. The channels have room for all messages about them, so neither side
+    /// blocks the other.
     batches: usize,
     /// Entries without leased time; negative if there is more time than entries.
     uncovered: i64,
@@ -82,8 +83,10 @@ impl<P: Permits> Feeder<P> {
             if is_stopping && self.batches == 0 {
                 return;
             }
+
             let is_far = self.end.since(self.clock.now()) > FAR;
             let has_room = !is_stopping && self.batches < if is_far { 2 } else { AHEAD };
+
             let goes_on = select! {
                 biased;
                 report = self.reports.recv() => match report {
@@ -100,6 +103,7 @@ impl<P: Permits> Feeder<P> {
                 },
                 () = sleep(LOOK) => true,
             };
+
             if !goes_on {
                 return;
             }
@@ -108,11 +112,16 @@ impl<P: Permits> Feeder<P> {
 
     async fn handle_report(&mut self, report: Report) -> bool {
         match report {
-            Report::Departed { done, kept, uncovered } => {
+            Report::Departed {
+                done,
+                kept,
+                uncovered,
+            } => {
                 self.batches -= 1;
                 self.uncovered = uncovered;
                 self.slack = (self.slack / 2).max(SLACK);
                 self.consumer.ack_all(&done);
+
                 // From now on, these entries are being handled outside of the shaper.
                 self.consumer.pass_on(&kept);
                 true
@@ -130,14 +139,18 @@ impl<P: Permits> Feeder<P> {
         self.uncovered += entries.len() as i64;
         let mut stretch = None;
         if let Ok(count @ 1..) = u32::try_from(self.uncovered) {
-            let Some(leased) =
-                self.lease(self.interval.saturating_mul(count).saturating_add(self.slack)).await
+            let Some(leased) = self
+                .lease(self.interval.saturating_mul(count).saturating_add(self.slack))
+                .await
             else {
                 return false;
             };
-            (self.uncovered, self.end) = (0, leased.1);
+
+            self.uncovered = 0;
+            self.end = leased.1;
             stretch = Some(leased);
         }
+
         self.orders.send(PacerCommand { stretch, entries }).await.is_ok()
     }
 

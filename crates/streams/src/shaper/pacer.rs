@@ -23,9 +23,13 @@ pub(super) struct PacerCommand {
 
 /// A message from the thread.
 pub(super) enum Report {
-    /// All entries of a batch have departed. `done` are to be acknowledged, `kept` are handled elsewhere. `uncovered` waiting entries lack
-    /// time; negative if time is left over.
-    Departed { done: Vec<Delivery>, kept: Vec<Delivery>, uncovered: i64 },
+    /// All entries of a batch have departed. `done` are to be acknowledged, `kept` are handled elsewhere.
+    /// `uncovered` waiting entries lack time; negative if time is left over.
+    Departed {
+        done: Vec<Delivery>,
+        kept: Vec<Delivery>,
+        uncovered: i64,
+    },
     /// The leased time is used up, and this many entries wait.
     Short(i64),
 }
@@ -50,7 +54,8 @@ pub(super) struct Pacer {
     ended: Vec<PacedBatch>,
     /// More time was requested.
     is_short: bool,
-    /// How long before a departure the thread stops sleeping, in nanoseconds: as long as recent wake-ups were late.
+    /// How long before a departure the thread stops sleeping, in nanoseconds: as long as recent wake-ups were
+    /// late.
     spin: u64,
 }
 
@@ -120,10 +125,15 @@ impl Pacer {
         while let Ok(order) = self.orders.try_recv() {
             self.accept(order);
         }
-        // The receiver of a report may be scheduled on this processor. If there are enough entries for all the time before another
-        // consumer's turn, the report can wait until this thread sleeps.
+
+        // The receiver of a report may be scheduled on this processor. If there are enough entries for all
+        // the time before another consumer's turn, the report can wait until this thread sleeps.
         let room = self.slots.room_until_others(self.clock.now().as_nanos());
-        if room.is_some_and(|room| self.waiting as u64 >= room) { Some(()) } else { self.report_ended() }
+        if room.is_some_and(|room| self.waiting as u64 >= room) {
+            Some(())
+        } else {
+            self.report_ended()
+        }
     }
 
     /// Reports the completed batches.
@@ -131,6 +141,7 @@ impl Pacer {
         if self.ended.is_empty() {
             return Some(());
         }
+
         let uncovered = match self.waiting {
             // Unused time is over before further entries arrive.
             0 => 0,
@@ -139,9 +150,16 @@ impl Pacer {
                 waiting as i64 - i64::try_from(room).unwrap_or(i64::MAX)
             }
         };
-        mem::take(&mut self.ended).into_iter().try_for_each(|PacedBatch { done, kept, .. }| {
-            self.report(Report::Departed { done, kept, uncovered })
-        })
+
+        mem::take(&mut self.ended)
+            .into_iter()
+            .try_for_each(|PacedBatch { done, kept, .. }| {
+                self.report(Report::Departed {
+                    done,
+                    kept,
+                    uncovered,
+                })
+            })
     }
 
     /// Waits until an entry may depart, and returns the time.
@@ -165,26 +183,33 @@ impl Pacer {
             if self.shared.is_over.load(Ordering::Relaxed) {
                 return None;
             }
+
             if at - now > self.spin {
                 self.report_ended()?;
                 let until = now + (at - now - self.spin).min(LOOK);
                 thread::sleep(Duration::from_nanos(until - now));
                 now = self.clock.now().as_nanos();
+
                 let late = now.saturating_sub(until);
-                self.spin = (self.spin - self.spin / 16).max(late + late / 4).clamp(LEAST_SPIN, MOST_SPIN);
+                self.spin = (self.spin - self.spin / 16)
+                    .max(late + late / 4)
+                    .clamp(LEAST_SPIN, MOST_SPIN);
                 continue;
             }
+
             while now < at {
                 std::hint::spin_loop();
                 now = self.clock.now().as_nanos();
             }
         }
+
         Some(now)
     }
 
     /// Requests time for waiting entries: earlier ones were late and have used more than planned.
     fn wait_for_time(&mut self) -> Option<()> {
         self.report_ended()?;
+
         let order = match self.orders.try_recv() {
             Ok(order) => order,
             Err(_) => {
@@ -195,6 +220,7 @@ impl Pacer {
                 self.orders.blocking_recv()?
             }
         };
+
         self.accept(order);
         Some(())
     }
@@ -203,13 +229,20 @@ impl Pacer {
         if let Some((start, end)) = stretch {
             self.slots.grant((start.as_nanos(), end.as_nanos()));
         }
+
         if entries.is_empty() {
             self.is_short = false;
             return;
         }
+
         self.waiting += entries.len();
         let done = Vec::with_capacity(entries.len());
-        self.batches.push_back(PacedBatch { left: entries.into_iter(), done, kept: Vec::new() });
+
+        self.batches.push_back(PacedBatch {
+            left: entries.into_iter(),
+            done,
+            kept: Vec::new(),
+        });
     }
 
     /// Sends a report. The channel has room for all batches, so this rarely blocks.

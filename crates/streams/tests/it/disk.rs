@@ -16,12 +16,15 @@ use testkit::Scratch;
 #[tokio::test]
 async fn a_stream_is_as_it_was_when_it_is_opened_again() {
     let scratch = Scratch::new().unwrap();
-    let records: Vec<_> =
-        (0..200).map(|number| Record::new(number.to_string()).with_header("a", "b")).collect();
+    let records: Vec<_> = (0..200)
+        .map(|number| Record::new(number.to_string()).with_header("a", "b"))
+        .collect();
+
     let mut handled = 0;
     for round in 0..4 {
         let disk = Disk::open(scratch.path()).await.unwrap();
         let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
+
         if round == 0 {
             let places = stream.append(records.clone()).await;
             assert!(
@@ -31,8 +34,10 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
                     .all(|(n, it)| *it.as_ref().unwrap() == Place::numbered(0, n as u64))
             );
         }
+
         assert_eq!(stream.waiting("g").await.unwrap(), 200 - handled as u64);
         let consumer = Consumer::join(&stream, "g", Options::new()).await.unwrap();
+
         while handled < 50 * (round + 1) {
             let taken = consumer.take(50 * (round + 1) - handled).await.unwrap();
             for delivery in &taken {
@@ -40,6 +45,7 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
             }
             handled += consumer.ack_all(&taken);
         }
+
         consumer.flush().await.unwrap();
         // Every other consumer crashes.
         if round % 2 == 0 {
@@ -47,8 +53,10 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
         } else {
             consumer.close().await.unwrap();
         }
+
         disk.close().await;
     }
+
     // Handled records are deleted, and their positions are not reused.
     let disk = Disk::open(scratch.path()).await.unwrap();
     let stream = DiskStream::open(disk, "s").await.unwrap();
@@ -61,15 +69,18 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
 async fn a_record_that_ends_its_process_runs_out_of_attempts() {
     let scratch = Scratch::new().unwrap();
     let dead = streams::Memory::new("dead");
+
     for life in 1..=4 {
         let disk = Disk::open(scratch.path()).await.unwrap();
         let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
+
         if life == 1 {
             stream.append_one(Record::new("poison")).await.unwrap();
         }
 
         let options = Options::new().attempts(3).dead_letters(dead.clone());
         let consumer = Consumer::join(&stream, "g", options).await.unwrap();
+
         if life <= 3 {
             assert_eq!(consumer.take(1).await.unwrap()[0].attempt(), life);
             consumer.abandon();
@@ -91,11 +102,13 @@ async fn a_ledger_tells_in_which_order_messages_were_handled() {
     let ids = [(7, 1), (u64::MAX, 2), (7, 2)].map(|(publisher, sequence)| Id { publisher, sequence });
     let disk = Disk::open(scratch.path()).await.unwrap();
     let ledger = DiskLedger::open(disk, "inbox").await.unwrap();
+
     for id in ids {
         assert!(!ledger.contains(id).await.unwrap());
         ledger.insert(id).await.unwrap();
         assert!(ledger.contains(id).await.unwrap());
     }
+
     assert!(ledger.insert(ids[0]).await.is_err(), "a row is written once");
     let mut told = Vec::new();
     ledger.each(&mut |id| told.push(id)).await.unwrap();
@@ -108,7 +121,9 @@ const FOLDER: &str = "STREAMS_TEST_FOLDER";
 /// The child process of the test below, which starts itself again. It keeps a stream open until it is killed.
 #[expect(clippy::print_stdout, reason = "the parent reads these lines")]
 async fn another_process(folder: &str) {
-    let _stream = DiskStream::open(Disk::open(folder).await.unwrap(), "s").await.unwrap();
+    let _stream = DiskStream::open(Disk::open(folder).await.unwrap(), "s")
+        .await
+        .unwrap();
     println!("opened");
     std::future::pending::<()>().await;
 }
@@ -121,28 +136,45 @@ async fn a_stream_belongs_to_one_process_at_a_time() {
 
     let scratch = Scratch::new().unwrap();
     let mut other = Command::new(std::env::current_exe().unwrap())
-        .args(["disk::a_stream_belongs_to_one_process_at_a_time", "--exact", "--nocapture"])
+        .args([
+            "disk::a_stream_belongs_to_one_process_at_a_time",
+            "--exact",
+            "--nocapture",
+        ])
         .env(FOLDER, scratch.path())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
+
     let mut lines = BufReader::new(other.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().ends_with("opened")));
+
     let disk = Disk::open(scratch.path()).await.unwrap();
     DiskStream::open(disk.clone(), "another").await.unwrap();
     tokio::time::pause();
+
     let refused = DiskStream::open(disk.clone(), "s").await.unwrap_err();
     tokio::time::resume();
     assert_eq!(refused.kind(), streams::ErrorKind::Unavailable);
-    assert!(refused.to_string().contains(&format!("the process {}", other.id())), "{refused}");
+
+    assert!(
+        refused
+            .to_string()
+            .contains(&format!("the process {}", other.id())),
+        "{refused}"
+    );
+
     let (opened, killed) = tokio::join!(DiskStream::open(disk.clone(), "s"), async { other.kill() });
     killed.and_then(|()| other.wait()).unwrap();
+
     // Handles within one process share the stream.
-    let (first, second) = (opened.unwrap(), DiskStream::open(disk, "s").await.unwrap());
+    let first = opened.unwrap();
+    let second = DiskStream::open(disk, "s").await.unwrap();
     for (stream, place) in [&first, &second, &first].into_iter().zip(0..) {
         let appended = stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
         assert_eq!(appended, Place::numbered(0, place));
     }
+
     assert_eq!(second.waiting("g").await.unwrap(), 3);
 }
 
@@ -154,10 +186,19 @@ async fn places_are_not_given_again_after_the_last_group_was_removed() {
         let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
         let place = stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
         assert_eq!(place, Place::numbered(0, round));
+
         let consumer = Consumer::join(&stream, "g", Options::new()).await.unwrap();
         consumer.ack_all(&consumer.take(1).await.unwrap());
         consumer.close().await.unwrap();
-        assert_eq!((stream.waiting("g").await.unwrap(), stream.waiting("new").await.unwrap()), (0, 0));
+
+        assert_eq!(
+            (
+                stream.waiting("g").await.unwrap(),
+                stream.waiting("new").await.unwrap()
+            ),
+            (0, 0)
+        );
+
         assert!(stream.remove_group("g").await.unwrap());
         assert_eq!(stream.groups().await.unwrap(), []);
         disk.close().await;
@@ -168,11 +209,15 @@ async fn places_are_not_given_again_after_the_last_group_was_removed() {
 #[tokio::test]
 async fn a_standby_process_takes_over() {
     let scratch = Scratch::new().unwrap();
-    let stream = DiskStream::open(Disk::open(scratch.path()).await.unwrap(), "s").await.unwrap();
+    let stream = DiskStream::open(Disk::open(scratch.path()).await.unwrap(), "s")
+        .await
+        .unwrap();
     stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
+
     let options = || Options::new().lease(Duration::from_millis(200));
     let first = Consumer::join(&stream, "g", options()).await.unwrap();
     assert_eq!(first.take(1).await.unwrap()[0].attempt(), 1);
+
     let second = Consumer::join(&stream, "g", options()).await.unwrap();
     first.abandon();
     assert_eq!(second.take(1).await.unwrap()[0].attempt(), 2);

@@ -27,10 +27,12 @@ impl Target for Shop {
         if self.is_away.load(Ordering::Acquire) {
             return Err(Error::new(ErrorKind::Unavailable, "shop", "deliver", "closed"));
         }
+
         let text = String::from_utf8_lossy(record.payload()).into_owned();
         if text == "bad" {
             return Err(Error::new(ErrorKind::Invalid, "shop", "deliver", "not sold here"));
         }
+
         assert_eq!(record.headers().len(), 0, "hints look like messages");
         self.got.lock().unwrap().push(text);
         Ok(())
@@ -63,33 +65,51 @@ async fn drained(handoff: &Handoff<Shop>) {
 
 #[tokio::test]
 async fn messages_of_a_key_keep_their_order_through_an_outage() {
-    let (shop, hints) = (Shop::default(), Memory::new("hints"));
+    let shop = Shop::default();
+    let hints = Memory::new("hints");
     let handoff = build(Handoff::builder(), &shop, &hints).await;
+
     for number in 0..300 {
         shop.close((100..200).contains(&number));
-        let sent = handoff.send(message(&format!("k{}", number % 3), &number.to_string())).await.unwrap();
+        let sent = handoff
+            .send(message(&format!("k{}", number % 3), &number.to_string()))
+            .await
+            .unwrap();
+
         assert!(number >= 100 || sent == Sent::Delivered);
         assert!(!(100..200).contains(&number) || sent == Sent::Hinted);
     }
+
     drained(&handoff).await;
     assert_eq!(handoff.send(message("k0", "300")).await.unwrap(), Sent::Delivered);
+
     let got: Vec<usize> = shop.got().iter().map(|text| text.parse().unwrap()).collect();
     for key in 0..3 {
         let of_key: Vec<_> = got.iter().copied().filter(|number| number % 3 == key).collect();
-        assert!(of_key.is_sorted() && of_key.len() == 100 + usize::from(key == 0), "{of_key:?}");
+        assert!(
+            of_key.is_sorted() && of_key.len() == 100 + usize::from(key == 0),
+            "{of_key:?}"
+        );
     }
+
     let stats = handoff.stats();
-    assert_eq!((stats.delivered + stats.replayed, stats.hinted, stats.bytes), (301, stats.replayed, 0));
+    assert_eq!(
+        (stats.delivered + stats.replayed, stats.hinted, stats.bytes),
+        (301, stats.replayed, 0)
+    );
 }
 
 #[tokio::test]
 async fn what_an_earlier_run_left_comes_first() {
-    let (shop, hints) = (Shop::default(), Memory::new("hints"));
+    let shop = Shop::default();
+    let hints = Memory::new("hints");
     shop.close(true);
+
     let first = build(Handoff::builder(), &shop, &hints).await;
     for text in ["1", "2"] {
         assert_eq!(first.send(message("k", text)).await.unwrap(), Sent::Hinted);
     }
+
     drop(first);
     let second = build(Handoff::builder(), &shop, &hints).await;
     assert_eq!(second.waiting(), 2);
@@ -102,15 +122,27 @@ async fn what_an_earlier_run_left_comes_first() {
 #[tokio::test]
 async fn hints_are_bounded_in_bytes_and_in_time_also_after_a_restart() {
     const HOUR: Duration = Duration::from_secs(3_600);
-    let (shop, hints, clock) = (Shop::default(), Memory::new("hints"), Arc::new(ManualClock::new()));
+
+    let shop = Shop::default();
+    let hints = Memory::new("hints");
+    let clock = Arc::new(ManualClock::new());
     clock.advance(10 * HOUR);
-    let builder = || Handoff::builder().bytes(100).window(HOUR).clock(Arc::clone(&clock));
+
+    let builder = || {
+        Handoff::builder()
+            .bytes(100)
+            .window(HOUR)
+            .clock(Arc::clone(&clock))
+    };
+
     shop.close(true);
     let handoff = build(builder(), &shop, &hints).await;
     let payload = "x".repeat(40);
+
     for _ in 0..2 {
         handoff.send(message("k", &payload)).await.unwrap();
     }
+
     let full = handoff.send(message("k", &payload)).await.unwrap_err();
     assert_eq!((full.kind(), full.retry()), (ErrorKind::Overloaded, Retry::Safe));
     clock.advance(HOUR / 2);
@@ -120,36 +152,50 @@ async fn hints_are_bounded_in_bytes_and_in_time_also_after_a_restart() {
     // The window began with the first hint. The next process finds its time when it tries to deliver it.
     let next = build(builder().bytes(1 << 30), &shop, &hints).await;
     clock.advance(HOUR);
+
     let late = async {
         while next.send(message("k", "late")).await.is_ok() {
             tokio::task::yield_now().await;
         }
         next.send(message("k", "late")).await.unwrap_err()
     };
-    let late = timeout(Duration::from_secs(30), late).await.expect("the window ends");
+
+    let late = timeout(Duration::from_secs(30), late)
+        .await
+        .expect("the window ends");
     assert_eq!(late.kind(), ErrorKind::Unavailable, "{late}");
 }
 
 #[tokio::test]
 async fn hints_that_are_too_old_or_refused_are_counted_and_hold_up_nothing() {
     const MINUTE: Duration = Duration::from_secs(60);
-    let (shop, hints, clock) = (Shop::default(), Memory::new("hints"), Arc::new(ManualClock::new()));
+
+    let shop = Shop::default();
+    let hints = Memory::new("hints");
+    let clock = Arc::new(ManualClock::new());
     clock.advance(MINUTE);
+
     let builder = |expiry| Handoff::builder().expiry(expiry).clock(Arc::clone(&clock));
     let handoff = build(builder(10 * MINUTE), &shop, &hints).await;
-    assert_eq!(handoff.send(message("k", "bad")).await.unwrap_err().kind(), ErrorKind::Invalid);
+    assert_eq!(
+        handoff.send(message("k", "bad")).await.unwrap_err().kind(),
+        ErrorKind::Invalid
+    );
     shop.close(true);
     handoff.send(message("k", "old")).await.unwrap();
     clock.advance(6 * MINUTE);
+
     for text in ["bad", "new"] {
         handoff.send(message("k", text)).await.unwrap();
     }
+
     drop(handoff);
     // The shorter expiry applies, at the time of delivery.
     let next = build(builder(5 * MINUTE), &shop, &hints).await;
     shop.close(false);
     drained(&next).await;
     assert_eq!(shop.got(), ["new"]);
+
     let stats = next.stats();
     assert_eq!((stats.expired, stats.refused, stats.replayed), (1, 1, 1));
     assert_eq!(hints.waiting("handoff").await.unwrap(), 0);

@@ -15,44 +15,88 @@ use streams::{
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn each_message_is_handled_once_however_often_and_at_once_it_comes() {
     const MESSAGES: u64 = 2_000;
+
     let plan = Plan::for_bits(100, 2.0).unwrap();
     let inbox = Arc::new(Inbox::open(plan, Sequences::default()).await.unwrap());
     let handled = Arc::new(AtomicU64::new(0));
+
     let senders = (0..4).map(|_| {
-        let (inbox, handled) = (Arc::clone(&inbox), Arc::clone(&handled));
+        let inbox = Arc::clone(&inbox);
+        let handled = Arc::clone(&handled);
+
         tokio::spawn(async move {
             for number in 0..MESSAGES {
-                let id = Id { publisher: number % 7, sequence: number / 7 + 1 };
+                let id = Id {
+                    publisher: number % 7,
+                    sequence: number / 7 + 1,
+                };
+
                 let handle = async {
                     handled.fetch_add(1, Ordering::Relaxed);
                     tokio::task::yield_now().await;
                     Ok(())
                 };
+
                 inbox.once(id, handle).await.unwrap();
             }
         })
     });
+
     for sender in senders.collect::<Vec<_>>() {
         sender.await.unwrap();
     }
+
     assert_eq!(handled.load(Ordering::Relaxed), MESSAGES);
     let seen = inbox.seen();
     assert_eq!((seen.fresh, seen.repeated), (MESSAGES, 3 * MESSAGES));
-    assert!(seen.filter.rate() > 0.5, "the filter was to be mistaken: {seen:?}");
+    assert!(
+        seen.filter.rate() > 0.5,
+        "the filter was to be mistaken: {seen:?}"
+    );
 }
 
 #[tokio::test]
 async fn what_was_handled_before_is_known() {
     let known = Sequences::default();
-    let id = Id { publisher: 1, sequence: 5 };
+    let id = Id {
+        publisher: 1,
+        sequence: 5,
+    };
+
     known.insert(id).await.unwrap();
-    let inbox = Inbox::open(Plan::for_rate(100, 0.001).unwrap(), known).await.unwrap();
+    let inbox = Inbox::open(Plan::for_rate(100, 0.001).unwrap(), known)
+        .await
+        .unwrap();
     assert_eq!(inbox.once(id, async { Ok(()) }).await.unwrap(), None);
+
     let failed = inbox.once(Id { sequence: 6, ..id }, async {
-        Err::<(), _>(streams::Error::new(ErrorKind::Timeout, "test", "handle", "no answer"))
+        Err::<(), _>(streams::Error::new(
+            ErrorKind::Timeout,
+            "test",
+            "handle",
+            "no answer",
+        ))
     });
+
     assert_eq!(failed.await.unwrap_err().kind(), ErrorKind::Timeout);
-    assert_eq!(inbox.once(Id { sequence: 6, ..id }, async { Ok(()) }).await.unwrap(), Some(()));
-    let far = inbox.once(Id { sequence: u64::MAX, ..id }, async { Ok(()) }).await;
+
+    assert_eq!(
+        inbox
+            .once(Id { sequence: 6, ..id }, async { Ok(()) })
+            .await
+            .unwrap(),
+        Some(())
+    );
+
+    let far = inbox
+        .once(
+            Id {
+                sequence: u64::MAX,
+                ..id
+            },
+            async { Ok(()) },
+        )
+        .await;
+
     assert_eq!(far.unwrap_err().kind(), ErrorKind::Invalid);
 }

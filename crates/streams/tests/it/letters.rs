@@ -30,11 +30,18 @@ impl streams::DynStream for Letters {
             for record in records {
                 if record.payload() == "large" {
                     self.refusals.add_permits(1);
-                    places.push(Err(Error::new(ErrorKind::Invalid, "test", "append", "it is too large")));
+
+                    places.push(Err(Error::new(
+                        ErrorKind::Invalid,
+                        "test",
+                        "append",
+                        "it is too large",
+                    )));
                 } else {
                     places.extend(Stream::append(&self.letters, vec![record]).await);
                 }
             }
+
             places
         })
     }
@@ -63,19 +70,37 @@ async fn a_letter_that_is_refused_has_no_effect_on_others() {
     for appended in orders.append(records.into()).await {
         appended.unwrap();
     }
-    let letters = Letters { letters: Memory::new("dead"), refusals: Arc::new(Semaphore::new(0)) };
+
+    let letters = Letters {
+        letters: Memory::new("dead"),
+        refusals: Arc::new(Semaphore::new(0)),
+    };
     let dead: Arc<dyn streams::DynStream> = Arc::new(letters.clone());
     let consumer = Consumer::join(&orders, "billing", Options::new().attempts(1).dead_letters(dead)).await;
     let consumer = consumer.unwrap();
     let taken = consumer.take(4).await.unwrap();
+
     // Like errors that quote the input which could not be parsed.
     let reason = "ü".repeat(600_000);
-    assert_eq!(taken.iter().filter(|order| consumer.fail(order, &reason)).count(), 4);
+    assert_eq!(
+        taken.iter().filter(|order| consumer.fail(order, &reason)).count(),
+        4
+    );
     drop(letters.refusals.acquire_many(3).await.unwrap());
-    assert_eq!((letters.letters.waiting("people").await.unwrap(), consumer.stats().dead), (3, 3));
+
+    assert_eq!(
+        (
+            letters.letters.waiting("people").await.unwrap(),
+            consumer.stats().dead
+        ),
+        (3, 3)
+    );
+
     assert_eq!(orders.waiting("billing").await.unwrap(), 1);
 
-    let people = Consumer::join(&letters.letters, "people", Options::new()).await.unwrap();
+    let people = Consumer::join(&letters.letters, "people", Options::new())
+        .await
+        .unwrap();
     let letter = people.take(1).await.unwrap().remove(0);
     assert_eq!(Origin::of(letter.record()).unwrap().reason, "ü".repeat(500));
 }

@@ -21,7 +21,12 @@ async fn a_group_that_is_not_used_any_more_is_named_before_appends_are_refused()
     use streams::{Consumer, ErrorKind, Memory, Options, Record, Stream};
 
     let orders = Memory::sized("orders", 4, 1_000);
-    let append = async || orders.append((0..500).map(|n| Record::new(n.to_string())).collect()).await;
+    let append = async || {
+        orders
+            .append((0..500).map(|n| Record::new(n.to_string())).collect())
+            .await
+    };
+
     let handle = async |group| {
         let consumer = Consumer::join(&orders, group, Options::new()).await.unwrap();
         let mut left = orders.waiting(group).await.unwrap();
@@ -30,19 +35,35 @@ async fn a_group_that_is_not_used_any_more_is_named_before_appends_are_refused()
         }
         consumer.close().await.unwrap();
     };
+
     append().await;
     let error = orders.health().await.unwrap_err();
-    assert!(error.to_string().contains("500 records are kept, and no group reads them"), "{error}");
+
+    assert!(
+        error
+            .to_string()
+            .contains("500 records are kept, and no group reads them"),
+        "{error}"
+    );
+
     handle("billing").await;
     orders.health().await.unwrap();
     append().await;
     handle("invoices").await;
+
     let error = orders.health().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Overloaded);
     assert!(error.to_string().contains("the group billing"), "{error}");
     assert!(orders.remove_group("billing").await.unwrap());
     orders.health().await.unwrap();
-    assert!(append().await.into_iter().chain(append().await).all(|appended| appended.is_ok()));
+
+    assert!(
+        append()
+            .await
+            .into_iter()
+            .chain(append().await)
+            .all(|appended| appended.is_ok())
+    );
 }
 
 /// Services call these from tasks and handlers, also with a backend that is chosen at run time.
@@ -53,16 +74,20 @@ fn futures_can_be_sent_to_other_threads() {
     use streams::{Consumer, Memory, Options, Record, Stream, redrive};
 
     fn check<T: Send>(_: impl FnOnce(Arc<dyn streams::DynStream>) -> T) {}
+
     check(|stream| async move {
         stream.append(vec![Record::new("x")]).await;
         Stream::waiting(&stream, "g").await
     });
+
     check(|stream| async move {
         let consumer = Consumer::join(&stream, "g", Options::new().dead_letters(Memory::new("d"))).await?;
         consumer.take(1).await?;
         consumer.flush().await?;
         redrive(&Memory::new("d"), &stream).await?;
-        streams::DeadLetters::new(&stream, &stream).list(1, |letter| letter.origin.attempts > 1).await?;
+        streams::DeadLetters::new(&stream, &stream)
+            .list(1, |letter| letter.origin.attempts > 1)
+            .await?;
         streams::relay(&stream, "relay", &Memory::new("d"), std::future::ready(())).await?;
         consumer.close().await
     });
@@ -70,6 +95,8 @@ fn futures_can_be_sent_to_other_threads() {
 
 #[test]
 fn the_readme_shows_the_webhook_sender_as_it_is() {
-    let (_, program) = include_str!("../../examples/webhooks.rs").split_once("\n\n").unwrap();
+    let (_, program) = include_str!("../../examples/webhooks.rs")
+        .split_once("\n\n")
+        .unwrap();
     assert!(include_str!("../../README.md").contains(program));
 }

@@ -1,4 +1,5 @@
-//! Seeded histories of hinted handoff and of shapers. Those of consumers run on every backend, in the test program `servers`.
+//! Seeded histories of hinted handoff and of shapers. Those of consumers run on every backend, in the test
+//! program `servers`.
 
 use streams::Record;
 use testkit::operations::Item;

@@ -33,15 +33,23 @@ impl Stream for Unreliable {
         let lost = |_| {
             Err(Error::new(ErrorKind::Timeout, "test", "append", "no answer").with_retry(Retry::Ambiguous))
         };
+
         let refused =
             |_| Err(Error::new(ErrorKind::Overloaded, "test", "append", "busy").with_retry(Retry::Safe));
+
         let call = self.1.fetch_add(1, Relaxed);
         if call % 5 == 1 {
             return records.into_iter().map(refused).collect();
         }
+
         let appended = self.0.append(records).await;
         sleep(Duration::from_millis(20)).await;
-        if call % 5 == 3 { appended.into_iter().map(lost).collect() } else { appended }
+
+        if call % 5 == 3 {
+            appended.into_iter().map(lost).collect()
+        } else {
+            appended
+        }
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
@@ -65,9 +73,12 @@ impl Stream for Unreliable {
 async fn copies_are_complete_in_order_and_marked_where_they_may_be_repetitions() {
     const KEYS: usize = 30;
     const EACH: usize = 20;
-    let (outbox, topic) = (Memory::new("outbox"), Memory::new("topic"));
+
+    let outbox = Memory::new("outbox");
+    let topic = Memory::new("topic");
     let record = |number: usize| Record::new(number.to_string()).with_key(format!("k{}", number % KEYS));
     outbox.append((0..KEYS * EACH).map(record).collect()).await;
+
     let target = Unreliable(topic.clone(), Arc::default());
     // Processes that are killed. The next one takes over after 5 s.
     for life in 0..6 {
@@ -77,21 +88,27 @@ async fn copies_are_complete_in_order_and_marked_where_they_may_be_repetitions()
             () = time => {}
         }
     }
+
     // Two at once, one of which is stopped early.
     let (stop, stopped) = oneshot::channel::<()>();
     let early = relay(&outbox, "relay", &target, sleep(Duration::from_millis(5_100)));
     let late = relay(&outbox, "relay", &target, stopped);
+
     let wait = async {
         while outbox.waiting("relay").await.unwrap() > 0 {
             sleep(Duration::from_millis(10)).await;
         }
         drop(stop);
     };
+
     let (early, late, ()) = tokio::join!(early, late, wait);
     early.and(late).unwrap();
 
-    let (mut ids, mut order, mut repeated) = (BTreeMap::new(), BTreeMap::<_, Vec<usize>>::new(), 0);
+    let mut ids = BTreeMap::new();
+    let mut order = BTreeMap::<_, Vec<usize>>::new();
+    let mut repeated = 0;
     let consumer = Consumer::join(&topic, "g", Options::new()).await.unwrap();
+
     while topic.waiting("g").await.unwrap() > 0 {
         for copy in consumer.take(1_000).await.unwrap() {
             let number: usize = str::from_utf8(copy.payload()).unwrap().parse().unwrap();
@@ -102,11 +119,21 @@ async fn copies_are_complete_in_order_and_marked_where_they_may_be_repetitions()
                 assert_eq!(copy.header("relay-redelivered"), Some(&b"true"[..]), "{copy:?}");
                 repeated += 1;
             }
+
             consumer.ack(&copy);
         }
+
         consumer.flush().await.unwrap();
     }
+
     assert_eq!(ids.into_values().collect::<BTreeSet<_>>().len(), KEYS * EACH);
-    assert!(order.values().all(|numbers| numbers.len() == EACH && numbers.is_sorted()), "{order:?}");
+
+    assert!(
+        order
+            .values()
+            .all(|numbers| numbers.len() == EACH && numbers.is_sorted()),
+        "{order:?}"
+    );
+
     assert!(repeated > 0, "no answer was lost");
 }

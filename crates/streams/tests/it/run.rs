@@ -28,18 +28,29 @@ fn order(key: &str) -> Record {
 
 #[tokio::test(start_paused = true)]
 async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
-    let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
+    let orders = Memory::new("orders");
+    let dead = Memory::new("dead");
+
     for key in ["good", "flaky", "bad", "panic", "slow"] {
         orders.append_one(order(key)).await.unwrap();
     }
-    let options = Options::new().attempts(3).handling(Duration::from_secs(2)).dead_letters(dead.clone());
+
+    let options = Options::new()
+        .attempts(3)
+        .handling(Duration::from_secs(2))
+        .dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
-    let (attempts, done) = (Mutex::new(HashMap::<String, u32>::new()), Notify::new());
+    let attempts = Mutex::new(HashMap::<String, u32>::new());
+    let done = Notify::new();
+
     let handle = |delivery: Delivery| {
-        let (attempts, done) = (&attempts, &done);
+        let attempts = &attempts;
+        let done = &done;
+
         async move {
             let key = String::from_utf8_lossy(delivery.key().unwrap()).into_owned();
             *attempts.lock().entry(key.clone()).or_default() += 1;
+
             match &*key {
                 "bad" => return Err("no such customer"),
                 "flaky" if delivery.attempt() == 1 => return Err("busy"),
@@ -47,26 +58,48 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
                 "slow" => pending().await,
                 _ => {}
             }
+
             done.notify_one();
             Ok(())
         }
     };
+
     let stop = async {
         while dead.waiting("g").await.unwrap() < 3 || orders.waiting("g").await.unwrap() > 0 {
             tokio::task::yield_now().await;
             tokio::time::advance(Duration::from_millis(10)).await;
         }
     };
+
     consumer.run_until(stop, handle).await.unwrap();
     let expected = [("good", 1), ("flaky", 2), ("bad", 3), ("panic", 3), ("slow", 3)];
-    assert_eq!(*attempts.lock(), expected.map(|(key, count)| (key.to_owned(), count)).into());
-    let letters = Consumer::join(&dead, "g", Options::new()).await.unwrap().take(3).await.unwrap();
+    assert_eq!(
+        *attempts.lock(),
+        expected.map(|(key, count)| (key.to_owned(), count)).into()
+    );
+
+    let letters = Consumer::join(&dead, "g", Options::new())
+        .await
+        .unwrap()
+        .take(3)
+        .await
+        .unwrap();
+
     let reasons: HashMap<_, _> = letters
         .iter()
-        .map(|letter| (letter.key().unwrap().to_vec(), Origin::of(letter.record()).unwrap().reason))
+        .map(|letter| {
+            (
+                letter.key().unwrap().to_vec(),
+                Origin::of(letter.record()).unwrap().reason,
+            )
+        })
         .collect();
+
     assert_eq!(reasons[&b"bad"[..]], "no such customer");
-    assert_eq!(reasons[&b"panic"[..]], "the handler panicked: a fault of the handler");
+    assert_eq!(
+        reasons[&b"panic"[..]],
+        "the handler panicked: a fault of the handler"
+    );
 }
 
 /// A deployment repeats nothing: what has begun is finished, and nothing else begins.
@@ -76,16 +109,26 @@ async fn a_consumer_that_stops_finishes_what_it_handles() {
     for n in 0..10 {
         orders.append_one(order(&n.to_string())).await.unwrap();
     }
-    let consumer = Consumer::join(&orders, "g", Options::new().parallel(3)).await.unwrap();
+
+    let consumer = Consumer::join(&orders, "g", Options::new().parallel(3))
+        .await
+        .unwrap();
+
     // The three that are handled at the same time, and the caller, who stops the consumer.
-    let (begun, resume, count) = (Barrier::new(4), Barrier::new(4), AtomicU32::new(0));
-    let (begun, resume, count) = (&begun, &resume, &count);
+    let begun = Barrier::new(4);
+    let resume = Barrier::new(4);
+    let count = AtomicU32::new(0);
+    let begun = &begun;
+    let resume = &resume;
+    let count = &count;
+
     let run = consumer.run_until(begun.wait(), |_| async move {
         count.fetch_add(1, Relaxed);
         begun.wait().await;
         resume.wait().await;
         Ok::<_, &str>(())
     });
+
     let (ended, _) = tokio::join!(run, resume.wait());
     ended.unwrap();
     assert_eq!((count.load(Relaxed), orders.waiting("g").await.unwrap()), (3, 7));
@@ -100,25 +143,41 @@ async fn one_record_is_appended_anywhere() {
         async move {
             orders.append_one(order("a")).await?;
             let consumer = Consumer::join(&orders, "g", Options::new()).await?;
+
             let stop = async {
                 while Stream::waiting(&orders, "g").await.is_ok_and(|left| left > 0) {
                     tokio::task::yield_now().await;
                 }
             };
+
             consumer.run_until(stop, |_| async { Ok::<_, String>(()) }).await
         }
     });
+
     task.await.unwrap().unwrap();
     Stream::close(&orders).await.unwrap();
+
     // Also without an import of `Stream`.
-    assert!(<dyn streams::DynStream>::append_one(&*orders, order("b")).await.is_err());
-    assert_eq!(orders.append_one(order("b")).await.unwrap_err().kind(), ErrorKind::Closed);
+    assert!(
+        <dyn streams::DynStream>::append_one(&*orders, order("b"))
+            .await
+            .is_err()
+    );
+
+    assert_eq!(
+        orders.append_one(order("b")).await.unwrap_err().kind(),
+        ErrorKind::Closed
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn errors_say_never_and_later_also_inside_other_errors() {
-    let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
-    orders.append(["gone", "busy", "down", "quote"].map(order).into()).await;
+    let orders = Memory::new("orders");
+    let dead = Memory::new("dead");
+    orders
+        .append(["gone", "busy", "down", "quote"].map(order).into())
+        .await;
+
     let options = Options::new().attempts(2).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
     let start = Instant::now();
@@ -127,7 +186,13 @@ async fn errors_say_never_and_later_also_inside_other_errors() {
     let handle = async |delivery: Delivery| -> anyhow::Result<()> {
         let key = String::from_utf8_lossy(delivery.payload()).into_owned();
         let second = start.elapsed().as_secs();
-        calls.lock().entry(key.clone()).or_default().push((second, delivery.attempt()));
+
+        calls
+            .lock()
+            .entry(key.clone())
+            .or_default()
+            .push((second, delivery.attempt()));
+
         match &*key {
             "gone" => Err(anyhow::Error::new(Error::never("410")).context("the endpoint")),
             "busy" if second < 90 => Err(Error::later("429").with_retry_after(Duration::from_secs(30)))?,
@@ -136,13 +201,20 @@ async fn errors_say_never_and_later_also_inside_other_errors() {
             _ => Ok(()),
         }
     };
+
     consumer.run_until(pass(100), handle).await.unwrap();
 
     let calls = calls.into_inner();
     assert_eq!(calls["gone"], [(0, 1)]);
     assert_eq!(calls["busy"], [(0, 1), (30, 1), (60, 1), (90, 1)]);
-    assert_eq!((calls["down"].len(), calls["quote"].len(), consumer.stats().dead), (2, 2, 3));
-    let gone = DeadLetters::new(&dead, &orders).list(9, |letter| letter.record.payload() == "gone").await;
+    assert_eq!(
+        (calls["down"].len(), calls["quote"].len(), consumer.stats().dead),
+        (2, 2, 3)
+    );
+
+    let gone = DeadLetters::new(&dead, &orders)
+        .list(9, |letter| letter.record.payload() == "gone")
+        .await;
     assert_eq!(gone.unwrap()[0].origin.reason, "the endpoint: 410 (invalid)");
 }
 
@@ -151,27 +223,46 @@ async fn a_rejected_record_is_kept_if_there_are_no_dead_letters() {
     let orders = Memory::new("orders");
     orders.append_one(order("a")).await.unwrap();
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
-    consumer.run_until(pass(1), async |_| Err(Error::never("no"))).await.unwrap();
-    assert_eq!((consumer.stats().failed, orders.waiting("g").await.unwrap()), (4, 1));
+    consumer
+        .run_until(pass(1), async |_| Err(Error::never("no")))
+        .await
+        .unwrap();
+    assert_eq!(
+        (consumer.stats().failed, orders.waiting("g").await.unwrap()),
+        (4, 1)
+    );
 }
 
 /// Some endpoints are down, and their calls take longer than their pauses. So a retry is due at any time.
 #[tokio::test(start_paused = true)]
 async fn retries_and_new_records_take_turns() {
     let orders = Memory::new("orders");
-    orders.append((0..10).map(|number| Record::new("down").with_key(number.to_string())).collect()).await;
+    orders
+        .append(
+            (0..10)
+                .map(|number| Record::new("down").with_key(number.to_string()))
+                .collect(),
+        )
+        .await;
+
     let options = Options::new().pauses(Duration::from_secs(1), Duration::from_secs(1));
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
     let handle = async |delivery: Delivery| {
         pass(1).await;
-        if delivery.payload() == "down" { Err("no answer") } else { Ok(()) }
+        if delivery.payload() == "down" {
+            Err("no answer")
+        } else {
+            Ok(())
+        }
     };
+
     let stop = async {
         pass(20).await;
         orders.append((0..100).map(|_| Record::new("up")).collect()).await;
         pass(100).await;
     };
+
     consumer.run_until(stop, handle).await.unwrap();
 
     let stats = consumer.stats();
@@ -194,7 +285,14 @@ async fn the_longest_delay_outlasts_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() {
     let orders = Memory::new("orders");
-    orders.append(["paid", "shipped"].map(|text| Record::new(text).with_key("7")).into()).await;
+    orders
+        .append(
+            ["paid", "shipped"]
+                .map(|text| Record::new(text).with_key("7"))
+                .into(),
+        )
+        .await;
+
     let options = Options::new().handling(Duration::from_secs(40)).parallel(4);
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
     let writes = Mutex::new(Vec::new());
@@ -203,9 +301,13 @@ async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() 
         if delivery.payload() == "paid" && delivery.attempt() == 1 {
             pass(49).await;
         }
-        writes.lock().push((delivery.payload().clone(), delivery.attempt()));
+
+        writes
+            .lock()
+            .push((delivery.payload().clone(), delivery.attempt()));
         Ok::<_, Error>(())
     };
+
     consumer.run_until(pass(60), handle).await.unwrap();
     assert_eq!(writes.into_inner(), [("paid".into(), 2), ("shipped".into(), 1)]);
 }
@@ -215,6 +317,7 @@ async fn a_handler_may_extend_its_time_and_a_dropped_loop_returns_its_record() {
     let orders = Memory::new("orders");
     orders.append_one(order("a")).await.unwrap();
     let options = Options::new().handling(Duration::from_secs(2));
+
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
     let run = consumer.run(async |delivery: Delivery| {
@@ -223,17 +326,31 @@ async fn a_handler_may_extend_its_time_and_a_dropped_loop_returns_its_record() {
         }
         Err("it was taken away")
     });
+
     assert!(timeout(Duration::from_secs(20), run).await.is_err());
     assert_eq!(consumer.stats().delivered, 1);
-    let again = timeout(Duration::from_secs(20), consumer.take(1)).await.unwrap().unwrap();
+
+    let again = timeout(Duration::from_secs(20), consumer.take(1))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(again[0].attempt(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn parallel_handlers_never_share_a_key() {
     let orders = Memory::new("orders");
-    orders.append((0..4).map(|number| Record::new(vec![number]).with_key("k")).collect()).await;
-    let consumer = Consumer::join(&orders, "g", Options::new().together(4).parallel(4)).await.unwrap();
+    orders
+        .append(
+            (0..4)
+                .map(|number| Record::new(vec![number]).with_key("k"))
+                .collect(),
+        )
+        .await;
+
+    let consumer = Consumer::join(&orders, "g", Options::new().together(4).parallel(4))
+        .await
+        .unwrap();
     let order = Mutex::new(Vec::new());
 
     let handle = async |delivery: Delivery| {
@@ -242,6 +359,7 @@ async fn parallel_handlers_never_share_a_key() {
         order.lock().push(number);
         Ok::<_, Error>(())
     };
+
     consumer.run_until(pass(30), handle).await.unwrap();
     assert_eq!(order.into_inner(), [0, 1, 2, 3]);
 }
@@ -250,7 +368,10 @@ async fn parallel_handlers_never_share_a_key() {
 #[tokio::test]
 async fn handlers_that_never_wait_let_the_consumer_do_its_work() {
     let orders = Memory::new("orders");
-    orders.append((0..1_000).map(|number| order(&number.to_string())).collect()).await;
+    orders
+        .append((0..1_000).map(|number| order(&number.to_string())).collect())
+        .await;
+
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
     let last = Notify::new();
 
@@ -260,6 +381,7 @@ async fn handlers_that_never_wait_let_the_consumer_do_its_work() {
         }
         Ok::<_, Error>(())
     };
+
     let stop = async {
         last.notified().await;
         assert!(orders.waiting("g").await.unwrap() < 500);
@@ -271,10 +393,12 @@ async fn handlers_that_never_wait_let_the_consumer_do_its_work() {
 async fn an_idle_loop_says_that_its_stream_was_closed() {
     let orders = Memory::new("orders");
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+
     let close = async {
         pass(1).await;
         orders.close().await.unwrap();
     };
+
     let (ended, ()) = tokio::join!(consumer.run(async |_| Ok::<_, Error>(())), close);
     assert_eq!(ended.unwrap_err().kind(), ErrorKind::Closed);
 }
@@ -283,8 +407,13 @@ async fn an_idle_loop_says_that_its_stream_was_closed() {
 #[tokio::test(start_paused = true)]
 async fn a_handover_that_is_called_off_skips_no_record() {
     let orders = Memory::sized("orders", 2, 100);
-    orders.append((0..20).map(|number| Record::new(number.to_string())).collect()).await;
-    let first = Consumer::join(&orders, "g", Options::new().drain(Duration::from_secs(20))).await.unwrap();
+    orders
+        .append((0..20).map(|number| Record::new(number.to_string())).collect())
+        .await;
+
+    let first = Consumer::join(&orders, "g", Options::new().drain(Duration::from_secs(20)))
+        .await
+        .unwrap();
     let held = first.take(12).await.unwrap();
 
     let second = Consumer::join(&orders, "g", Options::new()).await.unwrap();
@@ -293,23 +422,42 @@ async fn a_handover_that_is_called_off_skips_no_record() {
     pass(3).await;
 
     assert_eq!(first.ack_all(&held), 12);
-    first.run_until(pass(20), async |_| Ok::<_, Error>(())).await.unwrap();
-    assert_eq!((orders.waiting("g").await.unwrap(), first.stats().delivered), (0, 20));
+    first
+        .run_until(pass(20), async |_| Ok::<_, Error>(()))
+        .await
+        .unwrap();
+    assert_eq!(
+        (orders.waiting("g").await.unwrap(), first.stats().delivered),
+        (0, 20)
+    );
 }
 
 #[cfg(feature = "json")]
 #[tokio::test(start_paused = true)]
 async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
-    let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
-    orders.append(vec![Record::from_json(&("ann", 7)).unwrap(), Record::new("[7]")]).await;
-    let consumer = Consumer::join(&orders, "g", Options::new().dead_letters(dead)).await.unwrap();
+    let orders = Memory::new("orders");
+    let dead = Memory::new("dead");
+    orders
+        .append(vec![Record::from_json(&("ann", 7)).unwrap(), Record::new("[7]")])
+        .await;
+
+    let consumer = Consumer::join(&orders, "g", Options::new().dead_letters(dead))
+        .await
+        .unwrap();
 
     let handle = async |delivery: Delivery| {
         assert_eq!(delivery.json::<(&str, u32)>()?, ("ann", 7));
         Ok::<_, Error>(())
     };
+
     consumer.run_until(pass(60), handle).await.unwrap();
     let stats = consumer.stats();
     assert_eq!((stats.acked, stats.failed, stats.dead), (1, 1, 1));
-    assert_eq!(Record::from_json(&HashMap::from([((1, 2), 3)])).unwrap_err().kind(), ErrorKind::Invalid);
+
+    assert_eq!(
+        Record::from_json(&HashMap::from([((1, 2), 3)]))
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Invalid
+    );
 }

@@ -31,13 +31,18 @@ async fn start_with(
 ) -> (Shaper, Departures) {
     let departures = Departures::default();
     let noted = Arc::clone(&departures);
+
     let sink = move |entry: &Delivery, at| {
         let key = entry.key().map(|key| text(key)).unwrap_or_default();
         noted.lock().unwrap().push((at, key, text(entry.payload())));
         are_done
     };
+
     let consumer = Consumer::join(stream, "g", options).await.unwrap();
-    (Shaper::start(consumer, permits, interval, sink).unwrap(), departures)
+    (
+        Shaper::start(consumer, permits, interval, sink).unwrap(),
+        departures,
+    )
 }
 
 async fn append(stream: &Memory, key: &str, count: usize) {
@@ -51,22 +56,38 @@ fn eventually(what: &str, condition: impl FnMut() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn departures_of_all_consumers_keep_their_distance() {
-    let (stream, permits, interval) = (Memory::new("s"), LocalPermits::default(), Duration::from_micros(500));
+    let stream = Memory::new("s");
+    let permits = LocalPermits::default();
+    let interval = Duration::from_micros(500);
+
     for key in 0..40 {
         append(&stream, &format!("k{key}"), 10).await;
     }
+
     let mut shapers = Vec::new();
     for _ in 0..3 {
         shapers.push(start(&stream, permits.clone(), interval).await);
     }
-    let count = || shapers.iter().map(|(_, departures)| departures.lock().unwrap().len()).sum::<usize>();
+
+    let count = || {
+        shapers
+            .iter()
+            .map(|(_, departures)| departures.lock().unwrap().len())
+            .sum::<usize>()
+    };
+
     eventually("all depart", || count() == 400);
     let mut times: Vec<Time> = shapers
         .iter()
         .flat_map(|(_, all)| all.lock().unwrap().iter().map(|it| it.0).collect::<Vec<_>>())
         .collect();
+
     times.sort_unstable();
-    assert!(times.windows(2).all(|pair| pair[1].since(pair[0]) >= interval), "{times:?}");
+    assert!(
+        times.windows(2).all(|pair| pair[1].since(pair[0]) >= interval),
+        "{times:?}"
+    );
+
     for (shaper, _) in shapers {
         shaper.stop().await.unwrap();
     }
@@ -81,8 +102,12 @@ async fn a_slow_rate_lets_entries_go_too() {
     let interval = Duration::from_millis(120);
     let (shaper, departures) = start(&stream, LocalPermits::default(), interval).await;
     eventually("all depart", || departures.lock().unwrap().len() == 3);
+
     let times: Vec<Time> = departures.lock().unwrap().iter().map(|it| it.0).collect();
-    assert!(times.windows(2).all(|pair| pair[1].since(pair[0]) >= interval), "{times:?}");
+    assert!(
+        times.windows(2).all(|pair| pair[1].since(pair[0]) >= interval),
+        "{times:?}"
+    );
     shaper.stop().await.unwrap();
 }
 
@@ -90,17 +115,33 @@ async fn a_slow_rate_lets_entries_go_too() {
 async fn a_key_with_many_entries_delays_no_other() {
     let stream = Memory::new("s");
     append(&stream, "flood", 3_000).await;
+
     for key in 0..50 {
         append(&stream, &format!("k{key}"), 3).await;
     }
+
     let (shaper, departures) = start(&stream, LocalPermits::default(), Duration::from_micros(50)).await;
-    let others = || departures.lock().unwrap().iter().filter(|it| it.1 != "flood").count();
+    let others = || {
+        departures
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|it| it.1 != "flood")
+            .count()
+    };
+
     eventually("all others depart", || others() == 150);
     let departures = departures.lock().unwrap().clone();
     let last = departures.iter().rposition(|it| it.1 != "flood").unwrap();
     let flood = departures[..last].iter().filter(|it| it.1 == "flood").count();
     assert!(flood < 100, "{flood} of the flood went before the others");
-    let of_one: Vec<_> = departures.iter().filter(|it| it.1 == "k7").map(|it| it.2.clone()).collect();
+
+    let of_one: Vec<_> = departures
+        .iter()
+        .filter(|it| it.1 == "k7")
+        .map(|it| it.2.clone())
+        .collect();
+
     assert_eq!(of_one, ["0", "1", "2"]);
     drop(shaper);
 }
@@ -108,14 +149,20 @@ async fn a_key_with_many_entries_delays_no_other() {
 /// A consumer whose entries wait for long is not treated as dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_waits_longer_than_it_may_be_handled_departs_once() {
-    let (stream, interval) = (Memory::new("s"), Duration::from_millis(100));
+    let stream = Memory::new("s");
+    let interval = Duration::from_millis(100);
+
     for key in 0..6 {
         append(&stream, &format!("k{key}"), 1).await;
     }
-    let options = Options::new().handling(Duration::from_millis(20)).pauses(Duration::ZERO, Duration::ZERO);
+
+    let options = Options::new()
+        .handling(Duration::from_millis(20))
+        .pauses(Duration::ZERO, Duration::ZERO);
     let (shaper, departures) = start_with(&stream, LocalPermits::default(), interval, options, true).await;
     eventually("all depart", || departures.lock().unwrap().len() >= 6);
     shaper.stop().await.unwrap();
+
     let mut keys: Vec<String> = departures.lock().unwrap().iter().map(|it| it.1.clone()).collect();
     keys.sort_unstable();
     assert_eq!(keys, ["k0", "k1", "k2", "k3", "k4", "k5"]);
@@ -125,17 +172,24 @@ async fn what_waits_longer_than_it_may_be_handled_departs_once() {
 async fn an_unacknowledged_departure_is_repeated() {
     let stream = Memory::new("s");
     append(&stream, "k", 2).await;
-    let options = Options::new().handling(Duration::from_millis(50)).pauses(Duration::ZERO, Duration::ZERO);
+    let options = Options::new()
+        .handling(Duration::from_millis(50))
+        .pauses(Duration::ZERO, Duration::ZERO);
     let permits = LocalPermits::default();
     let (shaper, departures) = start_with(&stream, permits, Duration::from_micros(100), options, false).await;
+
     eventually("it comes again", || departures.lock().unwrap().len() >= 2);
-    assert!(departures.lock().unwrap()[..2].iter().all(|it| it.2 == "0"), "the next of its key has to wait");
+    assert!(
+        departures.lock().unwrap()[..2].iter().all(|it| it.2 == "0"),
+        "the next of its key has to wait"
+    );
     drop(shaper);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_key_departs_in_order_also_without_waiting_for_acknowledgements() {
     const COUNT: usize = 5_000;
+
     let stream = Memory::new("s");
     append(&stream, "k", COUNT).await;
     let options = Options::new().together(1_000);
@@ -143,7 +197,14 @@ async fn a_single_key_departs_in_order_also_without_waiting_for_acknowledgements
     let (shaper, departures) = start_with(&stream, permits, Duration::from_micros(20), options, true).await;
     eventually("all depart", || departures.lock().unwrap().len() >= COUNT);
     shaper.stop().await.unwrap();
-    let numbers: Vec<usize> = departures.lock().unwrap().iter().map(|it| it.2.parse().unwrap()).collect();
+
+    let numbers: Vec<usize> = departures
+        .lock()
+        .unwrap()
+        .iter()
+        .map(|it| it.2.parse().unwrap())
+        .collect();
+
     assert!(numbers.iter().copied().eq(0..COUNT), "{numbers:?}");
     assert_eq!(stream.waiting("g").await.unwrap(), 0);
 }

@@ -7,13 +7,20 @@ use streams::{Consumer, Memory, Options, Record, Stream, metrics};
 
 /// Fails an entry, and does not answer its second attempt, after which it is a dead letter.
 async fn fail_twice() {
-    let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
+    let orders = Memory::new("orders");
+    let dead = Memory::new("dead");
     orders.append(vec![Record::new("paid")]).await;
-    let options = Options::new().attempts(2).handling(Duration::from_secs(1)).dead_letters(dead.clone());
+
+    let options = Options::new()
+        .attempts(2)
+        .handling(Duration::from_secs(1))
+        .dead_letters(dead.clone());
     let billing = Consumer::join(&orders, "billing", options).await.unwrap();
     assert_eq!(orders.waiting("billing").await.unwrap(), 1);
+
     let taken = billing.take(1).await.unwrap();
     assert!(billing.fail(&taken[0], "no money"));
+
     let _held = billing.take(1).await.unwrap();
     let people = Consumer::join(&dead, "people", Options::new()).await.unwrap();
     people.take(1).await.unwrap();
@@ -25,22 +32,39 @@ async fn failed_attempts_are_warnings_and_dead_letters_are_errors() {
     let path = folder.path().join("log");
     let file = Arc::new(fs::File::create(&path).unwrap());
     let subscriber = || tracing_subscriber::fmt().with_ansi(false);
+
     // With a single subscriber, threads without one would decide for all whether an event is created.
     let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
     // All tasks run on this thread.
     let _guard = tracing::subscriber::set_default(subscriber().with_writer(file).finish());
     fail_twice().await;
+
     let log = fs::read_to_string(path).unwrap();
-    let lines: Vec<_> = log.lines().filter(|line| line.contains(" patterns.streams: ")).collect();
+    let lines: Vec<_> = log
+        .lines()
+        .filter(|line| line.contains(" patterns.streams: "))
+        .collect();
+
     let expected = [
         (" WARN ", "attempt=1 reason=\"no money\""),
-        (" WARN ", "attempt=2 reason=\"no answer within the time for handling it\""),
-        (" ERROR ", "attempt=2 reason=\"no answer within the time for handling it\""),
+        (
+            " WARN ",
+            "attempt=2 reason=\"no answer within the time for handling it\"",
+        ),
+        (
+            " ERROR ",
+            "attempt=2 reason=\"no answer within the time for handling it\"",
+        ),
     ];
+
     assert_eq!(lines.len(), expected.len(), "{log}");
+
     for (line, (level, rest)) in lines.iter().zip(expected) {
         assert!(line.contains(level) && line.contains(rest), "{line}");
-        assert!(line.contains("stream=\"orders\" group=\"billing\" place=0/"), "{line}");
+        assert!(
+            line.contains("stream=\"orders\" group=\"billing\" place=0/"),
+            "{line}"
+        );
     }
 }
 
@@ -48,19 +72,30 @@ async fn failed_attempts_are_warnings_and_dead_letters_are_errors() {
 fn entries_are_counted_by_stream_and_group() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap();
+
     metrics::with_local_recorder(&recorder, || runtime.block_on(fail_twice()));
     let snapshot = snapshotter.snapshot().into_vec();
-    let orders =
-        snapshot.iter().filter(|(key, ..)| key.key().labels().any(|label| label.value() == "orders"));
+    let orders = snapshot
+        .iter()
+        .filter(|(key, ..)| key.key().labels().any(|label| label.value() == "orders"));
+
     let values: BTreeMap<String, &DebugValue> = orders
         .map(|(key, _, _, value)| {
             let labels = key.key().labels().skip(1).map(metrics::Label::value);
             (labels.collect::<Vec<_>>().join(" "), value)
         })
         .collect();
-    let (none, one, two) = (DebugValue::Counter(0), DebugValue::Counter(1), DebugValue::Counter(2));
+
+    let none = DebugValue::Counter(0);
+    let one = DebugValue::Counter(1);
+    let two = DebugValue::Counter(2);
+
     // An increase is computed from two values, so counters begin with zero.
     let expected = [
         ("ack acked orders billing", &none),
@@ -72,7 +107,11 @@ fn entries_are_counted_by_stream_and_group() {
         ("take delivered orders billing", &two),
         ("take lost orders billing", &none),
     ];
-    assert_eq!(values, expected.map(|(labels, value)| (labels.to_owned(), value)).into());
+
+    assert_eq!(
+        values,
+        expected.map(|(labels, value)| (labels.to_owned(), value)).into()
+    );
 }
 
 #[test]
@@ -82,7 +121,15 @@ fn a_record_that_was_refused_is_not_counted_as_appended() {
     let orders = Memory::sized("orders", 1, 2);
     let append = orders.append(vec![Record::new("paid"); 3]);
     let places = metrics::with_local_recorder(&recorder, || runtime.block_on(append));
-    assert_eq!(places.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false]);
+
+    assert_eq!(
+        places.iter().map(Result::is_ok).collect::<Vec<_>>(),
+        [true, true, false]
+    );
+
     let snapshot = recorder.snapshotter().snapshot().into_vec();
-    assert_eq!(snapshot.iter().map(|(.., value)| value).collect::<Vec<_>>(), [&DebugValue::Counter(2)]);
+    assert_eq!(
+        snapshot.iter().map(|(.., value)| value).collect::<Vec<_>>(),
+        [&DebugValue::Counter(2)]
+    );
 }

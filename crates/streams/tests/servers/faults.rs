@@ -15,6 +15,7 @@ type Case = (&'static str, fn(String) -> BoxFuture<'static, Result<(), Failed>>)
 pub(crate) fn trials() -> Trials {
     let setup = || Setup::asynchronous(async |case: &Case, at: &str| case.1(at.to_owned()).await);
     let suite = |cases: &[Case]| Suite::new(cases.to_vec(), |case| case.0);
+
     // These cases take the longest, so they start first.
     suite(&kafka::OWN)
         .on(Backend::Kafka, setup().at(KafkaServer::find()))

@@ -1,6 +1,7 @@
 //! Killed consumers lose no entries, and entries that cannot be handled do not block others.
 //!
-//! The consumers are processes of this program, which end by SIGKILL. `STREAMS_KILLS` is their number; the default is 2.
+//! The consumers are processes of this program, which end by SIGKILL. `STREAMS_KILLS` is their number; the
+//! default is 2.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,11 @@ const POISON: usize = 97;
 const PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) fn trials() -> Trials {
-    let kills = env::var("STREAMS_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(2);
+    let kills = env::var("STREAMS_KILLS")
+        .ok()
+        .and_then(|kills| kills.parse().ok())
+        .unwrap_or(2);
+
     let setup = |backend: Backend, is_compiled: bool, feature: &str| {
         if is_compiled {
             Setup::asynchronous(async move |_: &usize, url: &str| kill(backend, url, kills).await)
@@ -35,19 +40,30 @@ pub(crate) fn trials() -> Trials {
             Setup::not_compiled(feature)
         }
     };
+
     let redis = |backend| setup(backend, cfg!(feature = "redis"), "redis");
     let kafka = |backend| setup(backend, cfg!(feature = "kafka"), "kafka");
-    Suite::new(vec![kills], |_| "killed_consumers_lose_nothing_and_poison_holds_up_no_other_record")
-        .on(Backend::Memory, setup(Backend::Memory, true, ""))
-        .on(Backend::Disk, setup(Backend::Disk, cfg!(feature = "disk"), "disk"))
-        .on(Backend::Redis, redis(Backend::Redis))
-        .on(Backend::Valkey, redis(Backend::Valkey))
-        .on(Backend::RedisCluster, redis(Backend::RedisCluster))
-        .on(Backend::Kafka, kafka(Backend::Kafka))
-        .on(Backend::KafkaCluster, kafka(Backend::KafkaCluster))
-        .on(Backend::Postgres, setup(Backend::Postgres, cfg!(feature = "postgres"), "postgres"))
-        .deadline(Duration::from_secs(60 + 15 * kills as u64) + PATIENCE)
-        .into()
+
+    Suite::new(
+        vec![kills],
+        |_| "killed_consumers_lose_nothing_and_poison_holds_up_no_other_record",
+    )
+    .on(Backend::Memory, setup(Backend::Memory, true, ""))
+    .on(
+        Backend::Disk,
+        setup(Backend::Disk, cfg!(feature = "disk"), "disk"),
+    )
+    .on(Backend::Redis, redis(Backend::Redis))
+    .on(Backend::Valkey, redis(Backend::Valkey))
+    .on(Backend::RedisCluster, redis(Backend::RedisCluster))
+    .on(Backend::Kafka, kafka(Backend::Kafka))
+    .on(Backend::KafkaCluster, kafka(Backend::KafkaCluster))
+    .on(
+        Backend::Postgres,
+        setup(Backend::Postgres, cfg!(feature = "postgres"), "postgres"),
+    )
+    .deadline(Duration::from_secs(60 + 15 * kills as u64) + PATIENCE)
+    .into()
 }
 
 /// The handled entries, in order.
@@ -55,7 +71,12 @@ type Handled = Arc<Mutex<Vec<(usize, usize)>>>;
 
 async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
     let scratch = testkit::Scratch::new()?;
-    let url = if backend == Backend::Disk { scratch.path().display().to_string() } else { url.to_owned() };
+    let url = if backend == Backend::Disk {
+        scratch.path().display().to_string()
+    } else {
+        url.to_owned()
+    };
+
     let name = testkit::unique("kills");
     let total = (kills + 1) * PER_KILL;
     let (stream, dead) = open::open(backend, &url, &name).await?;
@@ -63,9 +84,11 @@ async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
         let payload = format!("{} {number}", number % KEYS);
         Record::new(payload).with_key(format!("k{}", number % KEYS))
     });
+
     for appended in stream.append(records.collect()).await {
         appended?;
     }
+
     let (stream, dead) = if backend == Backend::Disk {
         // A folder belongs to one process at a time, and now the consumers need it.
         drop((stream, dead));
@@ -73,48 +96,82 @@ async fn kill(backend: Backend, url: &str, kills: usize) -> Result<(), Failed> {
     } else {
         (stream, dead)
     };
+
     let handled = Handled::default();
     let count = || handled.lock().unwrap_or_else(PoisonError::into_inner).len();
+
     // The in-memory stream belongs to this process.
     let is_own = matches!(backend, Backend::Memory | Backend::Disk);
     let start = |_| Life::start(backend, &url, &name, &stream, &dead, &handled);
-    let mut lives: Vec<Life> = (0..if is_own { 1 } else { 2 }).map(start).collect::<Result<_, _>>()?;
+    let mut lives: Vec<Life> = (0..if is_own { 1 } else { 2 })
+        .map(start)
+        .collect::<Result<_, _>>()?;
+
     for round in 0..kills {
         let wanted = (round + 1) * PER_KILL * 3 / 4;
         wait("entries are handled", || count() >= wanted);
         lives.remove(0).kill();
         lives.push(start(0)?);
     }
+
     let poison: BTreeSet<usize> = (0..total).filter(|number| number % POISON == 0).collect();
     let seen = || {
-        handled.lock().unwrap_or_else(PoisonError::into_inner).iter().map(|it| it.1).collect::<BTreeSet<_>>()
+        handled
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .map(|it| it.1)
+            .collect::<BTreeSet<_>>()
     };
+
     wait("everything is handled", || seen().len() >= total - poison.len());
     // The next consumer moves the remaining ones to the dead letters.
     let dead = if backend == Backend::Disk {
         lives.drain(..).for_each(Life::kill);
         let (stream, dead) = open::open(backend, &url, &name).await?;
-        lives.push(Life::start(Backend::Memory, &url, &name, &stream, &dead, &handled)?);
+
+        lives.push(Life::start(
+            Backend::Memory,
+            &url,
+            &name,
+            &stream,
+            &dead,
+            &handled,
+        )?);
+
         dead
     } else {
         dead
     };
+
     let doctor = Consumer::join(&dead, "doctor", Options::new()).await?;
     let mut buried = BTreeSet::new();
     while buried.len() < poison.len() {
         let letters = tokio::time::timeout(PATIENCE, doctor.take(100)).await??;
-        buried.extend(letters.iter().filter_map(|letter| Some(read(letter.payload())?.1)));
+        buried.extend(
+            letters
+                .iter()
+                .filter_map(|letter| Some(read(letter.payload())?.1)),
+        );
+
         doctor.ack_all(&letters);
     }
-    assert_eq!(buried, poison, "poison, and nothing else, goes to the dead letters");
+
+    assert_eq!(
+        buried, poison,
+        "poison, and nothing else, goes to the dead letters"
+    );
     assert_eq!(seen().len(), total - poison.len());
+
     // Apart from repetitions, the entries of a key were handled in order.
-    let (mut known, mut firsts) = (BTreeSet::new(), BTreeMap::<usize, Vec<usize>>::new());
+    let mut known = BTreeSet::new();
+    let mut firsts = BTreeMap::<usize, Vec<usize>>::new();
     for (key, number) in &*handled.lock().unwrap_or_else(PoisonError::into_inner) {
         if known.insert(*number) {
             firsts.entry(*key).or_default().push(*number);
         }
     }
+
     assert!(firsts.values().all(|numbers| numbers.is_sorted()), "{firsts:?}");
     drop((doctor, lives));
     open::remove(backend, &url, &name).await
@@ -141,30 +198,42 @@ impl Life {
     ) -> Result<Self, Failed> {
         let handled = Arc::clone(handled);
         if backend == Backend::Memory {
-            let (stream, dead) = (Arc::clone(stream), Arc::clone(dead));
+            let stream = Arc::clone(stream);
+            let dead = Arc::clone(dead);
             let (kill, killed) = oneshot::channel();
+
             tokio::spawn(async move {
-                let Ok(consumer) = Consumer::join(&stream, "g", options(dead)).await else { return };
+                let Ok(consumer) = Consumer::join(&stream, "g", options(dead)).await else {
+                    return;
+                };
+
                 let note = |it| handled.lock().unwrap_or_else(PoisonError::into_inner).push(it);
                 tokio::select! {
                     _ = consume(&consumer, note) => {}
                     _ = killed => consumer.abandon(),
                 }
             });
+
             return Ok(Self::Task(Some(kill)));
         }
+
         let task = format!("{backend} {url} {name}");
         let mut child = Command::new(env::current_exe()?)
             .env(WORKER, task)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()?;
+
         let lines = child.stdout.take().map(BufReader::new);
         let reader = thread::spawn(move || {
             for line in lines.into_iter().flat_map(BufRead::lines).map_while(Result::ok) {
-                handled.lock().unwrap_or_else(PoisonError::into_inner).extend(read(line.as_bytes()));
+                handled
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .extend(read(line.as_bytes()));
             }
         });
+
         Ok(Self::Process(child, Some(reader)))
     }
 
@@ -220,19 +289,29 @@ pub(crate) fn child() -> Option<ExitCode> {
 }
 
 fn work(task: &str) -> ExitCode {
-    let [backend, url, name] = task.split(' ').collect::<Vec<_>>()[..] else { return ExitCode::FAILURE };
+    let [backend, url, name] = task.split(' ').collect::<Vec<_>>()[..] else {
+        return ExitCode::FAILURE;
+    };
+
     let work = async {
         let backend = backend.parse::<Backend>()?;
         let (stream, dead) = open::open(backend, url, name).await?;
         let consumer = Consumer::join(&stream, "g", options(dead)).await?;
+
         let note = |(key, number)| {
             // The reader may have ended.
             let _ = writeln!(std::io::stdout(), "{key} {number}");
         };
+
         consume(&consumer, note).await?;
         Ok::<(), Failed>(())
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
+
     match runtime.map(|runtime| runtime.block_on(work)) {
         Ok(Ok(())) => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,

@@ -17,6 +17,7 @@ fn main() -> ExitCode {
     if let Some(code) = kills::child() {
         return code;
     }
+
     let mut trials = Trials::default();
     #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
     trials.add("faults", faults::trials());

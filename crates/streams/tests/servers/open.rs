@@ -12,17 +12,31 @@ pub(crate) fn trials() -> Trials {
         (Server::Kafka, cfg!(feature = "kafka")),
         (Server::Postgres, cfg!(feature = "postgres")),
     ];
-    on_storages("a_stream_is_where_the_text_says", &storages, async |text: &str| delivers(text).await)
-        .and(on_storages("names_separate", &storages, async |text: &str| names(text).await))
-        .into()
+
+    on_storages(
+        "a_stream_is_where_the_text_says",
+        &storages,
+        async |text: &str| delivers(text).await,
+    )
+    .and(on_storages("names_separate", &storages, async |text: &str| {
+        names(text).await
+    }))
+    .into()
 }
 
 async fn delivers(text: &str) -> Result<(), Failed> {
-    let (backend, name) = (Backend::open(text).await?, unique("open"));
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
     let publisher = streams::open(&backend, &name).await?;
-    publisher.append(vec![Record::new("3 books").with_key("ann")]).await.remove(0)?;
+    publisher
+        .append(vec![Record::new("3 books").with_key("ann")])
+        .await
+        .remove(0)?;
+
     let payload = tokio::spawn({
-        let (backend, name) = (backend.clone(), name.clone());
+        let backend = backend.clone();
+        let name = name.clone();
+
         async move {
             let orders = streams::open(&backend, &name).await?;
             let printer = Consumer::join(&orders, "printers", Options::new()).await?;
@@ -32,11 +46,21 @@ async fn delivers(text: &str) -> Result<(), Failed> {
             Ok::<_, streams::Error>(order.payload().to_vec())
         }
     });
+
     assert_eq!(payload.await??, b"3 books");
-    assert_eq!(publisher.waiting("printers").await?, 0, "the same name is the same stream");
+
+    assert_eq!(
+        publisher.waiting("printers").await?,
+        0,
+        "the same name is the same stream"
+    );
 
     let other = format!("{name}.other");
-    assert_eq!(streams::open(&backend, &other).await?.waiting("printers").await?, 0);
+    assert_eq!(
+        streams::open(&backend, &other).await?.waiting("printers").await?,
+        0
+    );
+
     match &backend.storages()[0] {
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => has_handled(&streams::DiskStream::open(disk.clone(), &name).await?).await?,
@@ -45,24 +69,36 @@ async fn delivers(text: &str) -> Result<(), Failed> {
             let stream = streams::RedisStream::open(redis.clone(), &name).await?;
             has_handled(&stream).await?;
             stream.remove().await?;
-            streams::RedisStream::open(redis.clone(), &other).await?.remove().await?;
+            streams::RedisStream::open(redis.clone(), &other)
+                .await?
+                .remove()
+                .await?;
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
             let stream = streams::KafkaStream::builder().open(kafka.clone(), &name).await?;
             has_handled(&stream).await?;
             stream.remove().await?;
-            streams::KafkaStream::builder().open(kafka.clone(), &other).await?.remove().await?;
+
+            streams::KafkaStream::builder()
+                .open(kafka.clone(), &other)
+                .await?
+                .remove()
+                .await?;
         }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
             let stream = streams::PostgresStream::open(postgres.clone(), &name).await?;
             has_handled(&stream).await?;
             stream.remove().await?;
-            streams::PostgresStream::open(postgres.clone(), &other).await?.remove().await?;
+            streams::PostgresStream::open(postgres.clone(), &other)
+                .await?
+                .remove()
+                .await?;
         }
         _ => {}
     }
+
     Ok(())
 }
 
@@ -77,28 +113,43 @@ async fn names(text: &str) -> Result<(), Failed> {
         stream.append_one(Record::new("visit")).await?;
         Ok(traces)
     };
+
     names_separate(&backend, &unique("names"), visit).await;
 
     #[cfg(feature = "kafka")]
     if let Storage::Kafka(kafka) = &Backend::open(text).await?.storages()[0] {
         for name in &opened {
-            streams::KafkaStream::builder().open(kafka.clone(), name).await?.remove().await?;
+            streams::KafkaStream::builder()
+                .open(kafka.clone(), name)
+                .await?
+                .remove()
+                .await?;
         }
     }
+
     #[cfg(feature = "redis")]
     if text.starts_with("redis") {
         // The same two names in the other order.
-        let (backend, orders) = (Backend::open(text).await?, unique("names"));
+        let backend = Backend::open(text).await?;
+        let orders = unique("names");
         streams::open(&backend, &format!("{orders}:0")).await?;
-        let refused = streams::open(&backend, &orders).await.err().map(|error| error.kind());
+
+        let refused = streams::open(&backend, &orders)
+            .await
+            .err()
+            .map(|error| error.kind());
         assert_eq!(refused, Some(streams::ErrorKind::Conflict));
     }
+
     Ok(())
 }
 
 /// Whether the stream that the constructor of the storage opens has the group.
 async fn has_handled(stream: &impl Stream) -> Result<(), Failed> {
     let groups = stream.groups().await?;
-    assert_eq!(groups.iter().map(|group| &*group.name).collect::<Vec<_>>(), ["printers"]);
+    assert_eq!(
+        groups.iter().map(|group| &*group.name).collect::<Vec<_>>(),
+        ["printers"]
+    );
     Ok(())
 }

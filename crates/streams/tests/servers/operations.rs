@@ -18,7 +18,8 @@ type Run = fn(&str) -> Result<(), Failed>;
 
 pub(crate) fn trials() -> Trials {
     let suite = |name: &'static str| Suite::new(vec![name], |name| name);
-    let (has_redis, has_kafka) = (cfg!(feature = "redis"), cfg!(feature = "kafka"));
+    let has_redis = cfg!(feature = "redis");
+    let has_kafka = cfg!(feature = "kafka");
     let has_postgres = cfg!(feature = "postgres");
 
     let stops = suite("stops_and_kills_keep_all_guarantees")
@@ -29,12 +30,18 @@ pub(crate) fn trials() -> Trials {
         .on(Backend::RedisCluster, setup(has_redis, "redis", on_shared_server))
         .on(Backend::Kafka, setup(has_kafka, "kafka", on_shared_server))
         .on(Backend::KafkaCluster, setup(has_kafka, "kafka", on_shared_server))
-        .on(Backend::Postgres, setup(has_postgres, "postgres", on_shared_server));
+        .on(
+            Backend::Postgres,
+            setup(has_postgres, "postgres", on_shared_server),
+        );
 
     let redis = |backend| setup(has_redis, "redis", on_private_redis).at(RedisServer::find(backend));
     // A broker takes half a minute to start twice.
     let is_long = |_: &&str| Histories::requested().map(drop).ok_or("the variable HISTORIES");
-    let kafka = setup(has_kafka, "kafka", on_private_kafka).at(KafkaServer::find()).gated_by(is_long);
+    let kafka = setup(has_kafka, "kafka", on_private_kafka)
+        .at(KafkaServer::find())
+        .gated_by(is_long);
+
     let outages = suite("restarts_and_lost_replies_keep_all_guarantees")
         .on(Backend::Redis, redis(Backend::Redis))
         .on(Backend::Valkey, redis(Backend::Valkey))
@@ -44,14 +51,24 @@ pub(crate) fn trials() -> Trials {
             setup(has_postgres, "postgres", on_private_postgres).at(PostgresServer::find()),
         );
 
-    let failovers = suite("failovers_keep_all_guarantees")
-        .on(Backend::Postgres, setup(has_postgres, "postgres", with_standby).at(PostgresServer::find()));
+    let failovers = suite("failovers_keep_all_guarantees").on(
+        Backend::Postgres,
+        setup(has_postgres, "postgres", with_standby).at(PostgresServer::find()),
+    );
 
-    stops.and(outages).and(failovers).deadline(Histories::deadline()).into()
+    stops
+        .and(outages)
+        .and(failovers)
+        .deadline(Histories::deadline())
+        .into()
 }
 
 fn setup(is_compiled: bool, feature: &str, run: Run) -> Setup<&'static str> {
-    if is_compiled { Setup::compiled(move |_, at| run(at)) } else { Setup::not_compiled(feature) }
+    if is_compiled {
+        Setup::compiled(move |_, at| run(at))
+    } else {
+        Setup::not_compiled(feature)
+    }
 }
 
 fn in_memory(url: &str) -> Result<(), Failed> {

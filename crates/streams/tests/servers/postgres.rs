@@ -1,4 +1,5 @@
-//! What the conformance suite does not cover: records in transactions of the service, and failures of the server.
+//! What the conformance suite does not cover: records in transactions of the service, and failures of the
+//! server.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -35,9 +36,11 @@ pub(crate) fn trials() -> Trials {
         "appends_in_opposite_orders_do_not_deadlock",
         "pending_records_count_and_come_before_later_ones",
     ];
+
     let shared = Setup::asynchronous(async |case: &&str, url: &str| {
         let postgres = Postgres::connect(&Config::parse(url)?).await?;
         let stream = PostgresStream::sized(postgres.clone(), &unique("streams"), 4).await?;
+
         match *case {
             "an_outbox_has_what_was_committed" => an_outbox(&postgres, &stream).await?,
             "no_record_of_a_slow_writer_is_skipped" => no_record_is_skipped(&postgres, &stream).await?,
@@ -60,8 +63,10 @@ pub(crate) fn trials() -> Trials {
             }
             _ => room_is_used_again(url).await?,
         }
+
         Ok(stream.remove().await?)
     });
+
     let own = Setup::asynchronous(async |case: &&str, program: &str| match *case {
         "records_survive_kills_of_the_server" => records_survive_kills(program).await,
         "records_of_a_new_primary_are_delivered" => {
@@ -69,11 +74,13 @@ pub(crate) fn trials() -> Trials {
         }
         _ => operations::tables_of_0_1_0_are_migrated_while_it_runs(program).await,
     });
+
     let own_cases = vec![
         "records_survive_kills_of_the_server",
         "records_of_a_new_primary_are_delivered",
         "tables_of_0_1_0_are_migrated_while_it_runs",
     ];
+
     Suite::new(cases, |case| case)
         .on(Backend::Postgres, shared)
         .and(Suite::new(own_cases, |case| case).on(Backend::Postgres, own.at(PostgresServer::find())))
@@ -84,20 +91,27 @@ async fn join(stream: &PostgresStream) -> Result<Consumer, Failed> {
     Ok(Consumer::join(stream, "g", Options::new().lease(Duration::from_secs(2))).await?)
 }
 
-/// Handles records until there are `count` different ones, and returns the payloads of each key in the order in which they first came.
+/// Handles records until there are `count` different ones, and returns the payloads of each key in the order
+/// in which they first came.
 async fn handle(consumer: &Consumer, count: usize) -> Result<BTreeMap<Vec<u8>, Vec<u64>>, Failed> {
-    let (mut seen, mut left) = (BTreeMap::<_, Vec<u64>>::new(), count);
+    let mut seen = BTreeMap::<_, Vec<u64>>::new();
+    let mut left = count;
     while left > 0 {
         for delivery in consumer.take(100).await? {
-            let numbers = seen.entry(delivery.key().map(|key| key.to_vec()).unwrap_or_default()).or_default();
+            let numbers = seen
+                .entry(delivery.key().map(|key| key.to_vec()).unwrap_or_default())
+                .or_default();
+
             let number = str::from_utf8(delivery.payload())?.parse()?;
             if !numbers.contains(&number) {
                 numbers.push(number);
                 left -= 1;
             }
+
             consumer.ack(&delivery);
         }
     }
+
     Ok(seen)
 }
 
@@ -110,14 +124,24 @@ async fn an_outbox(postgres: &Postgres, stream: &PostgresStream) -> Result<(), F
     for number in 0..4 {
         let mut connection = postgres.connection().await?;
         let tx = connection.transaction().await?;
-        stream.append_in(&tx, &[record(1, number), record(2, number)]).await?;
+        stream
+            .append_in(&tx, &[record(1, number), record(2, number)])
+            .await?;
+
         if number % 2 == 0 {
             tx.commit().await?;
         } else {
             tx.rollback().await?;
         }
     }
-    assert!(handle(&consumer, 4).await?.values().all(|numbers| *numbers == [0, 2]));
+
+    assert!(
+        handle(&consumer, 4)
+            .await?
+            .values()
+            .all(|numbers| *numbers == [0, 2])
+    );
+
     assert_eq!(stream.waiting("another").await?, 4);
     Ok(consumer.close().await?)
 }
@@ -125,27 +149,51 @@ async fn an_outbox(postgres: &Postgres, stream: &PostgresStream) -> Result<(), F
 async fn no_record_is_skipped(postgres: &Postgres, stream: &PostgresStream) -> Result<(), Failed> {
     const WRITERS: u64 = 12;
     const EACH: u64 = 30;
+
     let consumer = join(stream).await?;
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (postgres, stream) = (postgres.clone(), stream.clone());
+        let postgres = postgres.clone();
+        let stream = stream.clone();
+
         writers.spawn(async move {
             for number in 0..EACH {
                 let mut connection = postgres.connection().await?;
-                let tx = connection.transaction().await.map_err(|error| postgres_error("begin", error))?;
+                let tx = connection
+                    .transaction()
+                    .await
+                    .map_err(|error| postgres_error("begin", error))?;
+
                 // The transaction gets its id before it appends, and others commit meanwhile.
-                postgres.query_in(&tx, "id", "SELECT pg_current_xact_id()::text", &[]).await?;
+                postgres
+                    .query_in(&tx, "id", "SELECT pg_current_xact_id()::text", &[])
+                    .await?;
                 tokio::task::yield_now().await;
                 stream.append_in(&tx, &[record(writer, number)]).await?;
                 tokio::task::yield_now().await;
-                tx.commit().await.map_err(|error| postgres_error("commit", error))?;
+                tx.commit()
+                    .await
+                    .map_err(|error| postgres_error("commit", error))?;
             }
+
             Ok::<_, streams::Error>(())
         });
     }
+
     let handled = handle(&consumer, (WRITERS * EACH) as usize).await?;
-    assert!(handled.values().all(|numbers| numbers.iter().copied().eq(0..EACH)), "{handled:?}");
-    writers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    assert!(
+        handled
+            .values()
+            .all(|numbers| numbers.iter().copied().eq(0..EACH)),
+        "{handled:?}"
+    );
+
+    writers
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
+
     Ok(consumer.close().await?)
 }
 
@@ -153,20 +201,34 @@ async fn other_drivers(postgres: &Postgres, stream: &PostgresStream) -> Result<(
     // The statement for sqlx.
     let shown = |text: &&str| text.starts_with("SELECT patterns.stream_append1");
     let append = include_str!("../../README.md").split('"').find(shown).unwrap();
+
     for (key, number) in [(Some(&b"k1"[..]), &b"0"[..]), (None, b"1"), (Some(b"k1"), b"2")] {
-        let values: [Value<'_>; 3] =
-            [(&stream.name(), Type::TEXT), (&key, Type::BYTEA), (&number, Type::BYTEA)];
+        let values: [Value<'_>; 3] = [
+            (&stream.name(), Type::TEXT),
+            (&key, Type::BYTEA),
+            (&number, Type::BYTEA),
+        ];
         postgres.query("append", append, &values).await?;
     }
+
     stream.append_one(record(1, 3)).await?;
     let consumer = join(stream).await?;
     let handled = handle(&consumer, 4).await?;
+
     assert_eq!(
         handled[&b"k1"[..]],
         [0, 2, 3],
         "the function and the crate have the same partition for a key"
     );
-    let missing = postgres.query("append", "SELECT patterns.stream_append1('no such', NULL, 'x')", &[]).await;
+
+    let missing = postgres
+        .query(
+            "append",
+            "SELECT patterns.stream_append1('no such', NULL, 'x')",
+            &[],
+        )
+        .await;
+
     assert_eq!(missing.unwrap_err().retry(), Retry::Never);
     Ok(consumer.close().await?)
 }
@@ -174,18 +236,28 @@ async fn other_drivers(postgres: &Postgres, stream: &PostgresStream) -> Result<(
 async fn handled_records_leave_no_rows(postgres: &Postgres, stream: &PostgresStream) -> Result<(), Failed> {
     let consumer = join(stream).await?;
     for round in 0..5 {
-        stream.append((0..1_000).map(|number| record(number % 50, round * 1_000 + number)).collect()).await;
+        stream
+            .append(
+                (0..1_000)
+                    .map(|number| record(number % 50, round * 1_000 + number))
+                    .collect(),
+            )
+            .await;
+
         handle(&consumer, 1_000).await?;
     }
+
     consumer.flush().await?;
     let count = format!(
         "SELECT count(*) FROM patterns.stream_records1 r JOIN patterns.streams1 s USING (stream) WHERE name = '{}'",
         stream.name()
     );
+
     // The last record of each of 4 partitions stays.
     while column::<i64>("count", &postgres.query("count", &count, &[]).await?[0], 0)? > 4 {
         tokio::task::yield_now().await;
     }
+
     stream.append_one(record(1, 9)).await?;
     assert_eq!(handle(&consumer, 1).await?[&b"k1"[..]], [9]);
     Ok(consumer.close().await?)
@@ -201,30 +273,42 @@ async fn room_is_used_again(url: &str) -> Result<(), Failed> {
         "INSERT INTO {schema}.stream_records1 SELECT 0, 0, number, NULL, 'paid', NULL FROM generate_series(1, 60000) number;
          DELETE FROM {schema}.stream_records1; SELECT pg_stat_force_next_flush()"
     );
+
     postgres.connection().await?.batch_execute(&handled).await?;
     let consumer = join(&stream).await?;
     let count = format!(
         "SELECT vacuum_count FROM pg_stat_user_tables WHERE schemaname = '{schema}' AND vacuum_count > 0"
     );
+
     while postgres.query("count", &count, &[]).await?.is_empty() {
         tokio::task::yield_now().await;
     }
+
     consumer.close().await?;
-    Ok(postgres.connection().await?.batch_execute(&format!("DROP SCHEMA {schema} CASCADE")).await?)
+
+    Ok(postgres
+        .connection()
+        .await?
+        .batch_execute(&format!("DROP SCHEMA {schema} CASCADE"))
+        .await?)
 }
 
 async fn records_survive_kills(program: &str) -> Result<(), Failed> {
     const WRITERS: u64 = 8;
     const EACH: u64 = 60;
+
     let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
     let postgres = Postgres::connect(&Config::parse(&server.url())?).await?;
     let stream = PostgresStream::open(postgres, "orders").await?;
     let consumer = join(&stream).await?;
     let reader = tokio::spawn(async move { handle(&consumer, (WRITERS * EACH) as usize).await });
     let written = Arc::new(AtomicU64::new(0));
+
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (stream, written) = (stream.clone(), Arc::clone(&written));
+        let stream = stream.clone();
+        let written = Arc::clone(&written);
+
         writers.spawn(async move {
             for number in 0..EACH {
                 // After a lost answer, the record may be there twice.
@@ -235,14 +319,23 @@ async fn records_survive_kills(program: &str) -> Result<(), Failed> {
             }
         });
     }
+
     for kill in 1..=3 {
         while written.load(Ordering::Relaxed) < kill * WRITERS * EACH / 5 {
             tokio::task::yield_now().await;
         }
         tokio::task::block_in_place(|| server.restart())?;
     }
+
     writers.join_all().await;
     let handled = reader.await??;
-    assert!(handled.values().all(|numbers| numbers.iter().copied().eq(0..EACH)), "{handled:?}");
+
+    assert!(
+        handled
+            .values()
+            .all(|numbers| numbers.iter().copied().eq(0..EACH)),
+        "{handled:?}"
+    );
+
     Ok(())
 }

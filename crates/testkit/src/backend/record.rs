@@ -9,23 +9,31 @@ use super::Backend;
 /// Loopback connects in microseconds; the rest is a reserve for a loaded machine.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Checks that `scripts/backends` started this backend, that the same process still runs, and that it listens.
+/// Checks that `scripts/backends` started this backend, that the same process still runs, and that it
+/// listens.
 pub(super) fn check(home: &Path, backend: Backend) -> Result<(), String> {
     let up = format!("scripts/backends up {backend}");
     let record = home.join("run").join(format!("{backend}.json"));
     let Ok(text) = fs::read_to_string(&record) else {
         return Err(format!("not running: {up}"));
     };
+
     let record: Value =
         serde_json::from_str(&text).map_err(|error| format!("{} is damaged: {error}", record.display()))?;
     if record["ready"] != true {
         return Err(format!("not ready yet: {up}"));
     }
+
     if let Some(dead) = dead_server(&record) {
         return Err(format!("{dead} died: {up}"));
     }
+
     let listens = |address| TcpStream::connect_timeout(&address, CONNECT_DEADLINE).is_ok();
-    if backend.addresses().any(listens) { Ok(()) } else { Err(format!("not listening: {up}")) }
+    if backend.addresses().any(listens) {
+        Ok(())
+    } else {
+        Err(format!("not listening: {up}"))
+    }
 }
 
 /// The name of a recorded server that has died. Containers have no recorded process.
@@ -35,19 +43,29 @@ fn dead_server(record: &Value) -> Option<&str> {
         (Some(pid), Some(recorded)) => identity(pid).is_some_and(|now| now != recorded),
         _ => true,
     };
-    servers.iter().find(|(_, server)| dead(server)).map(|(name, _)| name.as_str())
+
+    servers
+        .iter()
+        .find(|(_, server)| dead(server))
+        .map(|(name, _)| name.as_str())
 }
 
-/// Distinguishes a process from a later one with the same pid, by boot and start time. The result is empty if the
-/// process is dead, and `None` on systems without `/proc`.
+/// Distinguishes a process from a later one with the same pid, by boot and start time. The result is empty if
+/// the process is dead, and `None` on systems without `/proc`.
 fn identity(pid: u64) -> Option<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let start = fs::read_to_string(format!("/proc/{pid}/stat")).ok().and_then(|stat| {
-        // The second field, the name, may hold spaces and parentheses.
-        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-        let state = fields.next()?;
-        fields.nth(18).filter(|_| !["Z", "X"].contains(&state)).map(str::to_owned)
-    });
+    let start = fs::read_to_string(format!("/proc/{pid}/stat"))
+        .ok()
+        .and_then(|stat| {
+            // The second field, the name, may hold spaces and parentheses.
+            let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+            let state = fields.next()?;
+            fields
+                .nth(18)
+                .filter(|_| !["Z", "X"].contains(&state))
+                .map(str::to_owned)
+        });
+
     Some(start.map_or_else(String::new, |start| format!("{}/{start}", boot.trim())))
 }
 
@@ -67,9 +85,11 @@ mod tests {
     fn a_server_is_ours_only_while_the_recorded_process_lives() {
         let error = check(Path::new("/nonexistent"), Backend::Redis).unwrap_err();
         assert_eq!(error, "not running: scripts/backends up redis");
+
         let error = check_record(r#"{"docker": false, "ready": false, "servers": {}}"#).unwrap_err();
         assert!(error.starts_with("not ready yet"), "{error}");
         assert!(check_record("{").unwrap_err().contains("is damaged"));
+
         if cfg!(target_os = "linux") {
             // This process, but from another boot.
             let pid = std::process::id();
@@ -81,7 +101,9 @@ mod tests {
 
     #[test]
     fn a_process_is_told_from_a_dead_one() {
-        let Some(own) = identity(std::process::id().into()) else { return };
+        let Some(own) = identity(std::process::id().into()) else {
+            return;
+        };
         assert!(own.contains('/'), "{own}");
         assert_eq!(identity(u64::from(u32::MAX)).unwrap(), "");
     }

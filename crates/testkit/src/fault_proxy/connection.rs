@@ -1,5 +1,5 @@
-//! One connection through the proxy. Each direction has a thread that reads and one that writes, with a bounded queue
-//! between them, so a delay shifts the bytes without reducing the throughput.
+//! One connection through the proxy. Each direction has a thread that reads and one that writes, with a
+//! bounded queue between them, so a delay shifts the bytes without reducing the throughput.
 
 use std::{
     io,
@@ -25,7 +25,8 @@ const CHUNK: usize = 16 * 1_024;
 /// How long a writer blocks on a full socket before it checks whether the connection was cut.
 const WRITE_SLICE: Duration = Duration::from_millis(50);
 
-/// Both sockets close when the last thread drops its reference; after [`cut`](Self::cut), they close with a reset.
+/// Both sockets close when the last thread drops its reference; after [`cut`](Self::cut), they close with a
+/// reset.
 #[derive(Debug)]
 pub(super) struct ProxiedConnection {
     client: TcpStream,
@@ -44,20 +45,28 @@ struct Chunk {
 impl ProxiedConnection {
     pub(super) fn new(client: TcpStream) -> Self {
         let broken = [AtomicBool::new(false), AtomicBool::new(false)];
-        Self { client, server: OnceLock::new(), cut: AtomicBool::new(false), broken }
+        Self {
+            client,
+            server: OnceLock::new(),
+            cut: AtomicBool::new(false),
+            broken,
+        }
     }
 
-    /// Connects to the server and starts the threads. If `onward` is false, it only drops the bytes of the client.
+    /// Connects to the server and starts the threads. If `onward` is false, it only drops the bytes of the
+    /// client.
     pub(super) fn start(self: &Arc<Self>, shared: &Arc<Inner>, onward: bool) -> io::Result<()> {
         if !onward {
             self.broken[Direction::ToServer as usize].store(true, Ordering::SeqCst);
             return self.pump(shared, Direction::ToServer);
         }
+
         let server = TcpStream::connect_timeout(&shared.upstream, CONNECT_DEADLINE)?;
         for socket in [&self.client, self.server.get_or_init(|| server)] {
             socket.set_nodelay(true)?;
             socket.set_write_timeout(Some(WRITE_SLICE))?;
         }
+
         self.pump(shared, Direction::ToServer)?;
         self.pump(shared, Direction::ToClient)
     }
@@ -84,11 +93,14 @@ impl ProxiedConnection {
 
     fn pump(self: &Arc<Self>, shared: &Arc<Inner>, direction: Direction) -> io::Result<()> {
         let (sender, receiver) = sync_channel(QUEUE);
-        let (link, reader) = (Arc::clone(self), Arc::clone(shared));
+        let link = Arc::clone(self);
+        let reader = Arc::clone(shared);
         thread::Builder::new()
             .name("fault-proxy-read".into())
             .spawn(move || link.read(direction, &reader, &sender))?;
-        let (link, shared) = (Arc::clone(self), Arc::clone(shared));
+
+        let link = Arc::clone(self);
+        let shared = Arc::clone(shared);
         thread::Builder::new()
             .name("fault-proxy-write".into())
             .spawn(move || link.write(direction, &shared, &receiver))?;
@@ -104,7 +116,10 @@ impl ProxiedConnection {
     }
 
     fn read(&self, direction: Direction, shared: &Inner, queue: &SyncSender<Chunk>) {
-        let (Some(mut from), _) = self.ends(direction) else { return };
+        let (Some(mut from), _) = self.ends(direction) else {
+            return;
+        };
+
         let mut buffer = vec![0; CHUNK];
         loop {
             let n = match from.read(&mut buffer) {
@@ -112,8 +127,14 @@ impl ProxiedConnection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(_) => return shared.change(|_| self.cut()),
             };
+
             if self.is_cut()
-                || queue.send(Chunk { at: now(), bytes: buffer[..n].to_vec() }).is_err()
+                || queue
+                    .send(Chunk {
+                        at: now(),
+                        bytes: buffer[..n].to_vec(),
+                    })
+                    .is_err()
                 || n == 0
             {
                 return;
@@ -124,16 +145,19 @@ impl ProxiedConnection {
     fn write(&self, direction: Direction, shared: &Inner, queue: &Receiver<Chunk>) {
         let (_, to) = self.ends(direction);
         let broken = &self.broken[direction as usize];
+
         for Chunk { at, bytes } in queue {
             let flow = self.wait_for_turn(direction, shared, at);
             if self.is_cut() {
                 return;
             }
+
             if flow == Flow::Drop || broken.load(Ordering::SeqCst) {
                 broken.store(true, Ordering::SeqCst);
                 shared.dropped.fetch_add(bytes.len() as u64, Ordering::SeqCst);
                 continue;
             }
+
             let Some(to) = to else { return };
             if bytes.is_empty() {
                 let _ = to.shutdown(Shutdown::Write);
@@ -154,9 +178,11 @@ impl ProxiedConnection {
                 Flow::Delay(delay) if !self.is_cut() => delay.saturating_sub(at.elapsed()),
                 _ => return flow,
             };
+
             if left.is_zero() {
                 return flow;
             }
+
             let waited = shared.changed.wait_timeout(state, left);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -173,6 +199,7 @@ impl ProxiedConnection {
                 },
             }
         }
+
         Ok(())
     }
 }

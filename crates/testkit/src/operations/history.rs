@@ -50,7 +50,8 @@ pub struct Profile {
     pub hangs: bool,
     /// How long a computing call blocks its thread; zero for none.
     pub compute_time: Duration,
-    /// The faults of the server. On the paused clock, every third history has them. In real time all have, since they need a private server.
+    /// The faults of the server. On the paused clock, every third history has them. In real time all have,
+    /// since they need a private server.
     pub faults: Vec<Fault>,
 }
 
@@ -145,23 +146,39 @@ impl History {
     /// The history of a seed. Every third one has clean stops alone; the others have kills, too.
     #[must_use]
     pub fn generate(seed: u64, profile: &Profile) -> Self {
-        let history =
-            Self { seed, time: profile.time, operations: Vec::new(), items: Vec::new(), scripts: Vec::new() };
+        let history = Self {
+            seed,
+            time: profile.time,
+            operations: Vec::new(),
+            items: Vec::new(),
+            scripts: Vec::new(),
+        };
+
         let has_kills = seed % 3 != 1;
-        let mut generator = Generator { random: SplitMix64(seed), profile, history, has_kills, running: 0 };
+        let mut generator = Generator {
+            random: SplitMix64(seed),
+            profile,
+            history,
+            has_kills,
+            running: 0,
+        };
 
         let has_faults = seed.is_multiple_of(3) || profile.time == Time::Real;
         let faults = if has_faults { &profile.faults[..] } else { &[] };
-        let mut faults: Vec<_> =
-            faults.iter().map(|fault| (generator.random.below(OPERATIONS), *fault)).collect();
+        let mut faults: Vec<_> = faults
+            .iter()
+            .map(|fault| (generator.random.below(OPERATIONS), *fault))
+            .collect();
 
         generator.start();
+
         for step in 0..OPERATIONS {
             generator.operation();
             for (_, fault) in faults.extract_if(.., |(at, _)| *at == step) {
                 generator.outage(fault);
             }
         }
+
         if generator.running == 0 {
             generator.start();
         }
@@ -183,12 +200,17 @@ impl History {
     /// Whether the server has faults.
     #[must_use]
     pub fn has_faults(&self) -> bool {
-        self.operations.iter().any(|operation| matches!(operation, Operation::Inject(_)))
+        self.operations
+            .iter()
+            .any(|operation| matches!(operation, Operation::Inject(_)))
     }
 }
 
 impl Call {
-    pub(super) const DONE: Self = Self { work: Work::None, outcome: Outcome::Done };
+    pub(super) const DONE: Self = Self {
+        work: Work::None,
+        outcome: Outcome::Done,
+    };
 }
 
 struct Generator<'a> {
@@ -221,9 +243,11 @@ impl Generator<'_> {
         if self.running == 0 {
             self.start();
         }
+
         self.append();
 
         self.push(Operation::Inject(fault));
+
         for _ in 0..=self.random.below(4) {
             match self.random.below(8) {
                 0..3 if self.running > 0 => self.append(),
@@ -235,6 +259,7 @@ impl Generator<'_> {
                 }
             }
         }
+
         self.push(Operation::Heal(fault));
     }
 
@@ -268,7 +293,10 @@ impl Generator<'_> {
     }
 
     fn append_backlog(&mut self) {
-        let call = Call { work: self.computation(), outcome: Outcome::Done };
+        let call = Call {
+            work: self.computation(),
+            outcome: Outcome::Done,
+        };
         self.append_items(vec![vec![call]; BACKLOG]);
     }
 
@@ -283,27 +311,44 @@ impl Generator<'_> {
             let key = Some(self.random.below(KEYS + 1)).filter(|key| *key < KEYS);
             self.history.items.push(Item { id, key });
         }
+
         self.history.scripts.extend(scripts);
         self.push(Operation::Append(ids));
     }
 
     fn script(&mut self) -> Vec<Call> {
-        let failures =
-            if self.profile.failures { self.random.of(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 5]) } else { 0 };
+        let failures = if self.profile.failures {
+            self.random.of(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 5])
+        } else {
+            0
+        };
+
         let mut script: Vec<_> = (0..failures).map(|_| self.failure()).collect();
 
-        script.push(Call { work: self.work(), outcome: Outcome::Done });
+        script.push(Call {
+            work: self.work(),
+            outcome: Outcome::Done,
+        });
         script
     }
 
     fn failure(&mut self) -> Call {
         let outcome = match self.random.below(10) {
-            0 if self.profile.hangs => return Call { work: Work::Hang, outcome: Outcome::Failed },
+            0 if self.profile.hangs => {
+                return Call {
+                    work: Work::Hang,
+                    outcome: Outcome::Failed,
+                };
+            }
             1 if self.profile.refusals => Outcome::Refused,
             2 | 3 if self.profile.refusals => Outcome::Deferred(self.duration(self.profile.time.unit() * 4)),
             _ => Outcome::Failed,
         };
-        Call { work: self.work(), outcome }
+
+        Call {
+            work: self.work(),
+            outcome,
+        }
     }
 
     fn work(&mut self) -> Work {
@@ -318,7 +363,11 @@ impl Generator<'_> {
 
     fn computation(&self) -> Work {
         let time = self.profile.compute_time;
-        if time.is_zero() { Work::None } else { Work::Compute(time) }
+        if time.is_zero() {
+            Work::None
+        } else {
+            Work::Compute(time)
+        }
     }
 
     /// Whole milliseconds up to `max`.

@@ -1,7 +1,8 @@
 //! Checks the events of a history against the guarantees of a service.
 //!
-//! A crash may lose what a process has not stored yet, so each one lets the counts of the items before it be off by one. A fault of the
-//! server does so at its beginning and at its end. Without either, every count is exact.
+//! A crash may lose what a process has not stored yet, so each one lets the counts of the items before it be
+//! off by one. A fault of the server does so at its beginning and at its end. Without either, every count is
+//! exact.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +39,9 @@ pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time:
     let mut model = Model {
         guarantees,
         time,
-        has_faults: events.iter().any(|(_, event)| matches!(event, Event::Injected(_))),
+        has_faults: events
+            .iter()
+            .any(|(_, event)| matches!(event, Event::Injected(_))),
         has_crashed: false,
         accepted: accepted(events).collect(),
         items: BTreeMap::new(),
@@ -49,6 +52,7 @@ pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time:
             .apply(*at, event)
             .map_err(|reason| format!("{reason}, at {:.3} {event:?}", at.as_secs_f64()))?;
     }
+
     check_complete(events)
 }
 
@@ -56,19 +60,30 @@ pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time:
 pub(super) fn check_complete(events: &[(Duration, Event)]) -> Result<(), String> {
     let mut missing: BTreeSet<usize> = accepted(events).collect();
     for (_, event) in events {
-        if let Event::Returned { id, outcome: Some(Outcome::Done), .. }
+        if let Event::Returned {
+            id,
+            outcome: Some(Outcome::Done),
+            ..
+        }
         | Event::Found(DeadLetter { id, .. }) = event
         {
             missing.remove(id);
         }
     }
 
-    if missing.is_empty() { Ok(()) } else { Err(format!("lost: the items {missing:?} were never handled")) }
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("lost: the items {missing:?} were never handled"))
+    }
 }
 
 fn accepted(events: &[(Duration, Event)]) -> impl Iterator<Item = usize> {
     events.iter().filter_map(|(_, event)| match event {
-        Event::Answered { id, receipt: Receipt::Accepted } => Some(*id),
+        Event::Answered {
+            id,
+            receipt: Receipt::Accepted,
+        } => Some(*id),
         _ => None,
     })
 }
@@ -93,7 +108,8 @@ struct ItemState {
     failures: u32,
     /// By how much counts may be off.
     slack: u32,
-    /// Whether a process crashed before the submission. Its successor may suspect that it had fetched the item, and skip one number.
+    /// Whether a process crashed before the submission. Its successor may suspect that it had fetched the
+    /// item, and skip one number.
     is_suspect: bool,
     /// The processes with a call in progress.
     callers: Vec<usize>,
@@ -130,7 +146,11 @@ impl Model<'_> {
             Event::Stopped { error: Some(_), .. } if !self.has_faults => {
                 return Err("unclean stop: nothing was wrong with the server".to_owned());
             }
-            Event::Killed { process } | Event::Stopped { process, error: Some(_) } => self.crash(at, process),
+            Event::Killed { process }
+            | Event::Stopped {
+                process,
+                error: Some(_),
+            } => self.crash(at, process),
             Event::Stopped { process, error: None } => {
                 if self.items.values().any(|item| item.callers.contains(&process)) && !self.has_faults {
                     return Err("unclean stop: a call is still in progress".to_owned());
@@ -139,11 +159,16 @@ impl Model<'_> {
             Event::Injected(_) | Event::Healed(_) => self.items.values_mut().for_each(|item| item.slack += 1),
             Event::Answered { .. } | Event::Started { .. } | Event::Stopping { .. } => {}
         }
+
         Ok(())
     }
 
     fn check_order(&self, id: usize) -> Result<(), String> {
-        let key = self.items.get(&id).and_then(|item| item.key).filter(|_| self.guarantees.is_ordered);
+        let key = self
+            .items
+            .get(&id)
+            .and_then(|item| item.key)
+            .filter(|_| self.guarantees.is_ordered);
 
         for (&other, item) in &self.items {
             let is_related = other == id || key.is_some() && item.key == key;
@@ -153,14 +178,22 @@ impl Model<'_> {
 
             let is_earlier = is_related && other < id && self.accepted.contains(&other);
             if is_earlier && !item.is_done && !item.may_be_dead(self.guarantees, self.time) {
-                return Err(format!("out of order: item {other} of the same key is not handled"));
+                return Err(format!(
+                    "out of order: item {other} of the same key is not handled"
+                ));
             }
         }
+
         Ok(())
     }
 
     fn call(&mut self, at: Duration, id: usize, process: usize, attempt: Option<u32>) -> Result<(), String> {
-        let Self { guarantees, has_faults, .. } = *self;
+        let Self {
+            guarantees,
+            has_faults,
+            ..
+        } = *self;
+
         let item = self.item(id)?;
         item.attempts += 1;
         item.last_attempt = attempt.unwrap_or(item.attempts);
@@ -174,14 +207,20 @@ impl Model<'_> {
         if is_counted && !item.agrees_with(item.last_attempt) {
             return Err(format!("wrong attempt: this is call {}", item.attempts));
         }
-        if is_counted && guarantees.max_attempts.is_some_and(|max| item.attempts > max + item.slack) {
+
+        if is_counted
+            && guarantees
+                .max_attempts
+                .is_some_and(|max| item.attempts > max + item.slack)
+        {
             return Err(format!("too many attempts: this is call {}", item.attempts));
         }
 
         match item.retry.take() {
-            Some(retry) if at + CLOCK_TOLERANCE < retry.due && !has_faults => {
-                Err(format!("early retry: it is due at {:.3}", retry.due.as_secs_f64()))
-            }
+            Some(retry) if at + CLOCK_TOLERANCE < retry.due && !has_faults => Err(format!(
+                "early retry: it is due at {:.3}",
+                retry.due.as_secs_f64()
+            )),
             _ => Ok(()),
         }
     }
@@ -203,15 +242,22 @@ impl Model<'_> {
             Some(Outcome::Failed) => {
                 item.failures += 1;
                 let counted = item.failures.saturating_sub(item.slack).min(item.last_attempt);
-                item.retry = Some(Retry { failed_at: at, due: at + guarantees.pause(counted) });
+                item.retry = Some(Retry {
+                    failed_at: at,
+                    due: at + guarantees.pause(counted),
+                });
             }
             Some(Outcome::Deferred(pause)) => {
                 item.attempts -= 1;
-                item.retry = Some(Retry { failed_at: at, due: at + pause });
+                item.retry = Some(Retry {
+                    failed_at: at,
+                    due: at + pause,
+                });
             }
             // The pause began when the time was over, which may be before the call was dropped.
             None => item.failures += 1,
         }
+
         Ok(())
     }
 
@@ -222,10 +268,15 @@ impl Model<'_> {
         if !item.may_be_dead(guarantees, time) {
             return Err(format!("early dead letter: there were {} calls", item.attempts));
         }
+
         if (item.is_done || item.is_dead) && item.slack == 0 {
             return Err("needless dead letter: the item was handled or dead already".to_owned());
         }
-        if letter.attempts.is_some_and(|attempts| !item.agrees_with(attempts)) {
+
+        if letter
+            .attempts
+            .is_some_and(|attempts| !item.agrees_with(attempts))
+        {
             return Err(format!("wrong attempt: there were {} calls", item.attempts));
         }
 
@@ -241,12 +292,15 @@ impl Model<'_> {
         for item in self.items.values_mut() {
             item.slack += 1;
             item.callers.retain(|caller| *caller != process);
-            item.retry.take_if(|retry| !keeps_pauses || at < retry.failed_at + STORE_TIME);
+            item.retry
+                .take_if(|retry| !keeps_pauses || at < retry.failed_at + STORE_TIME);
         }
     }
 
     fn item(&mut self, id: usize) -> Result<&mut ItemState, String> {
-        self.items.get_mut(&id).ok_or_else(|| "unknown item: it was never submitted".to_owned())
+        self.items
+            .get_mut(&id)
+            .ok_or_else(|| "unknown item: it was never submitted".to_owned())
     }
 }
 
@@ -257,14 +311,17 @@ impl ItemState {
         (self.attempts.saturating_sub(self.slack)..=max).contains(&stated)
     }
 
-    /// Whether the service may have given it up. A handler has to have seen it, unless a second crash may have come between the write of its
-    /// last attempt and the call. On the paused clock, no time passes between the two.
+    /// Whether the service may have given it up. A handler has to have seen it, unless a second crash may
+    /// have come between the write of its last attempt and the call. On the paused clock, no time passes
+    /// between the two.
     fn may_be_dead(&self, guarantees: &Guarantees, time: Time) -> bool {
         // A suspicion alone ends no item.
         let crashes = self.slack + u32::from(self.is_suspect && self.slack > 0);
         let may_be_seen = self.last_attempt > 0 || time == Time::Real && crashes >= 2;
         let is_exhausted = |max| may_be_seen && self.attempts + crashes >= max;
-        guarantees.max_attempts.is_some_and(|max| self.is_refused || is_exhausted(max))
+        guarantees
+            .max_attempts
+            .is_some_and(|max| self.is_refused || is_exhausted(max))
     }
 }
 
@@ -289,13 +346,23 @@ mod tests {
         is_durable: true,
     };
 
-    /// The verdict on two items of one key. `a1` calls the first with attempt 1; `a+` and `a-` end the call; `a!` is its dead letter; `kill`
-    /// and `stop` end the process; `.` is five seconds.
+    /// The verdict on two items of one key. `a1` calls the first with attempt 1; `a+` and `a-` end the call;
+    /// `a!` is its dead letter; `kill` and `stop` end the process; `.` is five seconds.
     fn verdict(text: &str) -> String {
-        let (mut events, mut at, mut process) = (Vec::new(), Duration::ZERO, 0);
+        let mut events = Vec::new();
+        let mut at = Duration::ZERO;
+        let mut process = 0;
+
         for id in 0..2 {
             events.push((at, Event::Submitted(Item { id, key: Some(0) })));
-            events.push((at, Event::Answered { id, receipt: Receipt::Accepted }));
+
+            events.push((
+                at,
+                Event::Answered {
+                    id,
+                    receipt: Receipt::Accepted,
+                },
+            ));
         }
 
         for word in text.split(' ') {
@@ -307,11 +374,24 @@ mod tests {
                 }
                 ("kill", _) => Event::Killed { process },
                 ("stop", _) => Event::Stopped { process, error: None },
-                (_, "+") => Event::Returned { id, process, outcome: Some(Outcome::Done) },
-                (_, "-") => Event::Returned { id, process, outcome: Some(Outcome::Failed) },
+                (_, "+") => Event::Returned {
+                    id,
+                    process,
+                    outcome: Some(Outcome::Done),
+                },
+                (_, "-") => Event::Returned {
+                    id,
+                    process,
+                    outcome: Some(Outcome::Failed),
+                },
                 (_, "!") => Event::Found(DeadLetter { id, attempts: None }),
-                (_, attempt) => Event::Called { id, process, attempt: attempt.parse().ok() },
+                (_, attempt) => Event::Called {
+                    id,
+                    process,
+                    attempt: attempt.parse().ok(),
+                },
             };
+
             process += usize::from(matches!(word, "kill" | "stop"));
             events.push((at, event));
         }

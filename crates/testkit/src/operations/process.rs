@@ -15,7 +15,8 @@ use super::{
     trace::{Event, Trace},
 };
 
-/// A process of the service. Once it has ended, its calls and requests hang, so tasks that outlive it have no effect.
+/// A process of the service. Once it has ended, its calls and requests hang, so tasks that outlive it have no
+/// effect.
 #[derive(Clone, Debug)]
 pub struct Process {
     number: usize,
@@ -36,12 +37,20 @@ impl Process {
         Self { number, trace }
     }
 
-    /// The handler: does what the history says for this call of item `id`. `attempt` is the number that the pattern states, from 1.
+    /// The handler: does what the history says for this call of item `id`. `attempt` is the number that the
+    /// pattern states, from 1.
     ///
     /// A dropped call is recorded as a failure.
     pub async fn handle(&self, id: usize, attempt: Option<u32>) -> Outcome {
-        let Some(call) = self.begin(id, attempt) else { return pending().await };
-        let mut guard = CallGuard { process: self, id, outcome: None };
+        let Some(call) = self.begin(id, attempt) else {
+            return pending().await;
+        };
+
+        let mut guard = CallGuard {
+            process: self,
+            id,
+            outcome: None,
+        };
 
         match call.work {
             Work::None => {}
@@ -59,11 +68,17 @@ impl Process {
     #[must_use]
     pub fn handle_now(&self, id: usize, attempt: Option<u32>) -> bool {
         let is_running = self.begin(id, attempt).is_some();
-        drop(CallGuard { process: self, id, outcome: Some(Outcome::Done) });
+        drop(CallGuard {
+            process: self,
+            id,
+            outcome: Some(Outcome::Done),
+        });
+
         is_running
     }
 
-    /// Runs a call of a storage in memory as a request to a server: it takes time in both directions, and meets the current fault.
+    /// Runs a call of a storage in memory as a request to a server: it takes time in both directions, and
+    /// meets the current fault.
     ///
     /// # Errors
     ///
@@ -93,7 +108,12 @@ impl Process {
             return None;
         }
 
-        state.record(Event::Called { id, process: self.number, attempt });
+        state.record(Event::Called {
+            id,
+            process: self.number,
+            attempt,
+        });
+
         Some(state.next_call(id))
     }
 
@@ -131,7 +151,11 @@ impl Drop for CallGuard<'_> {
         let process = self.process.number;
         let mut state = self.process.trace.lock();
         if !state.ended.contains(&process) {
-            state.record(Event::Returned { id: self.id, process, outcome: self.outcome });
+            state.record(Event::Returned {
+                id: self.id,
+                process,
+                outcome: self.outcome,
+            });
         }
     }
 }

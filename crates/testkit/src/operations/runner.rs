@@ -23,7 +23,13 @@ pub(super) struct Runner<'a, S: Service> {
 
 impl<'a, S: Service> Runner<'a, S> {
     pub(super) fn new(service: S, history: &'a History, trace: &'a Trace) -> Self {
-        Self { service, history, trace, running: Vec::new(), started: 0 }
+        Self {
+            service,
+            history,
+            trace,
+            running: Vec::new(),
+            started: 0,
+        }
     }
 
     pub(super) async fn run(mut self) -> Result<(), Failed> {
@@ -36,8 +42,11 @@ impl<'a, S: Service> Runner<'a, S> {
 
         let idle = self.wait_until_idle().await;
         while idle.is_ok() && !self.running.is_empty() {
-            timeout(patience, self.stop(0)).await.map_err(|_| "the last stop does not return")?;
+            timeout(patience, self.stop(0))
+                .await
+                .map_err(|_| "the last stop does not return")?;
         }
+
         self.find_dead_letters().await;
 
         // A broken guarantee says more than work that is left.
@@ -67,11 +76,14 @@ impl<'a, S: Service> Runner<'a, S> {
                 self.trace.record(Event::Healed(fault));
             }
         }
+
         Ok(())
     }
 
     async fn append(&mut self, items: &[Item]) {
-        items.iter().for_each(|item| self.trace.record(Event::Submitted(*item)));
+        items
+            .iter()
+            .for_each(|item| self.trace.record(Event::Submitted(*item)));
 
         let instance = self.running.last().map(|(_, instance)| instance);
         let receipts = self.service.append(instance, items).await;
@@ -87,7 +99,10 @@ impl<'a, S: Service> Runner<'a, S> {
         self.started += 1;
         self.trace.record(Event::Started { process });
 
-        let instance = self.service.start(Process::new(process, self.trace.clone())).await?;
+        let instance = self
+            .service
+            .start(Process::new(process, self.trace.clone()))
+            .await?;
         self.running.push((process, instance));
         Ok(())
     }
@@ -97,7 +112,9 @@ impl<'a, S: Service> Runner<'a, S> {
         self.trace.record(Event::Stopping { process });
 
         let stopped = self.service.stop(instance).await;
-        let error = stopped.err().map(|failed| failed.message().unwrap_or_default().to_owned());
+        let error = stopped
+            .err()
+            .map(|failed| failed.message().unwrap_or_default().to_owned());
         self.trace.record(Event::Stopped { process, error });
     }
 
@@ -110,6 +127,7 @@ impl<'a, S: Service> Runner<'a, S> {
             for (_, instance) in &self.running {
                 timeout(patience, self.service.tend(instance)).await??;
             }
+
             self.find_dead_letters().await;
 
             let complete = model::check_complete(&self.trace.lock().events);

@@ -86,7 +86,12 @@ pub(super) struct State {
 
 impl Trace {
     pub(super) fn new(history: &History) -> Self {
-        let scripts = history.scripts.iter().map(|script| script.iter().rev().copied().collect()).collect();
+        let scripts = history
+            .scripts
+            .iter()
+            .map(|script| script.iter().rev().copied().collect())
+            .collect();
+
         Self(Arc::new(Mutex::new(State {
             time: history.time,
             events: Vec::new(),
@@ -115,6 +120,7 @@ impl State {
             Event::Healed(_) => self.fault = None,
             _ => {}
         }
+
         self.events.push((self.origin.elapsed(), event));
     }
 

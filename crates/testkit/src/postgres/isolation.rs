@@ -29,18 +29,22 @@ impl Isolation {
 
     /// Makes this level the default of the sessions of `url`, as `ALTER DATABASE` does for all sessions.
     ///
-    /// Returns `None` for the stricter levels if `POSTGRES_TEST_URL` names the server: it may be a pooler, which refuses `options`.
+    /// Returns `None` for the stricter levels if `POSTGRES_TEST_URL` names the server: it may be a pooler,
+    /// which refuses `options`.
     #[must_use]
     pub fn apply(self, url: &str) -> Option<String> {
         if self == Self::ReadCommitted {
             return Some(url.to_owned());
         }
+
         if env::var(Backend::Postgres.url_variable()).is_ok_and(|url| !url.is_empty()) {
             return None;
         }
 
         let level = self.name().replace('_', "%5C%20");
         let separator = if url.contains('?') { '&' } else { '?' };
-        Some(format!("{url}{separator}options=-c%20default_transaction_isolation%3D{level}"))
+        Some(format!(
+            "{url}{separator}options=-c%20default_transaction_isolation%3D{level}"
+        ))
     }
 }

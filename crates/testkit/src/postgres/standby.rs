@@ -12,9 +12,11 @@ use super::{PostgresServer, run, tool};
 /// How long a standby may take to reach a state.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// A streaming replica of a [`PostgresServer`]. It is such a server itself, and read-only until it is promoted.
+/// A streaming replica of a [`PostgresServer`]. It is such a server itself, and read-only until it is
+/// promoted.
 ///
-/// Replication is asynchronous. To make it synchronous, set `synchronous_standby_names = '*'` on the primary by `ALTER SYSTEM`.
+/// Replication is asynchronous. To make it synchronous, set `synchronous_standby_names = '*'` on the primary
+/// by `ALTER SYSTEM`.
 ///
 /// ```no_run
 /// # fn f(program: &str) -> std::io::Result<()> {
@@ -51,7 +53,10 @@ impl PostgresServer {
             fs::write(directory.join("standby.signal"), "")
         })?;
 
-        let standby = PostgresStandby { server, primary: self.addr() };
+        let standby = PostgresStandby {
+            server,
+            primary: self.addr(),
+        };
         standby.sql("ALTER SYSTEM SET wal_retrieve_retry_interval = '50ms'")?;
         standby.reconnect()?;
         Ok(standby)
@@ -62,7 +67,11 @@ impl PostgresStandby {
     /// The URL with both hosts, the primary first.
     #[must_use]
     pub fn failover_url(&self) -> String {
-        format!("postgres://postgres:s3cret@{},{}/postgres", self.primary, self.addr())
+        format!(
+            "postgres://postgres:s3cret@{},{}/postgres",
+            self.primary,
+            self.addr()
+        )
     }
 
     /// Waits until the standby has applied everything that `primary` has committed.
@@ -91,7 +100,11 @@ impl PostgresStandby {
     ///
     /// Returns an error if a server is down.
     pub fn reconnect(&self) -> io::Result<()> {
-        self.follow(&format!("host={} port={} user=postgres", self.primary.ip(), self.primary.port()))?;
+        self.follow(&format!(
+            "host={} port={} user=postgres",
+            self.primary.ip(),
+            self.primary.port()
+        ))?;
         self.wait_until("EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')")
     }
 
@@ -113,7 +126,9 @@ impl PostgresStandby {
     fn wait_until(&self, condition: &str) -> io::Result<()> {
         poll(DEADLINE, || match self.sql(&format!("SELECT {condition}")) {
             Ok(answer) if answer == "t" => Ok(Ok(())),
-            Ok(_) => Err(io::Error::other(format!("still false after {DEADLINE:?}: {condition}"))),
+            Ok(_) => Err(io::Error::other(format!(
+                "still false after {DEADLINE:?}: {condition}"
+            ))),
             Err(error) => Ok(Err(error)),
         })?
     }

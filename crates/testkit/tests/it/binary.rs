@@ -10,7 +10,10 @@ const IGNORES: &str = "TESTKIT_IGNORES_INTERRUPTS";
 #[test]
 fn flags_in_quotes_are_one() {
     let ended = SHELL.run(r#"-c 'echo "$@"; echo $# >&2; exit 3' sh  a 'b  c'"#);
-    assert_eq!((ended.code, ended.stdout.as_str(), ended.stderr.as_str()), (Some(3), "a b  c\n", "2\n"));
+    assert_eq!(
+        (ended.code, ended.stdout.as_str(), ended.stderr.as_str()),
+        (Some(3), "a b  c\n", "2\n")
+    );
 }
 
 #[test]
@@ -32,14 +35,19 @@ fn an_interrupt_is_heeded_where_the_test_ignores_it() {
         assert_eq!((ended.code, ended.stdout.as_str()), (None, ""));
         return;
     }
+
     // Ignore SIGINT, as in a background job of a shell.
     let again = Command::new("/bin/sh")
         .args(["-c", r#"trap "" INT; exec "$0" "$@""#])
         .arg(env::current_exe().unwrap())
-        .args(["--exact", "binary::an_interrupt_is_heeded_where_the_test_ignores_it"])
+        .args([
+            "--exact",
+            "binary::an_interrupt_is_heeded_where_the_test_ignores_it",
+        ])
         .env(IGNORES, "1")
         .output()
         .unwrap();
+
     let said = String::from_utf8_lossy(&again.stdout);
     assert!(again.status.success() && said.contains("1 passed"), "{said}");
 }

@@ -19,11 +19,13 @@ const SILENCE: Duration = Duration::from_millis(100);
 fn echo() -> FaultProxy {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
+
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             thread::spawn(move || std::io::copy(&mut &stream, &mut &stream));
         }
     });
+
     FaultProxy::start(addr).unwrap()
 }
 
@@ -49,12 +51,18 @@ impl Client {
     fn gets_nothing(&mut self) {
         self.0.set_read_timeout(Some(SILENCE)).unwrap();
         let error = self.0.read(&mut [0]).unwrap_err();
-        assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{error}");
+        assert!(
+            matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
+            "{error}"
+        );
         self.0.set_read_timeout(Some(LONG)).unwrap();
     }
 
     fn is_reset(&mut self) {
-        assert_eq!(self.0.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+        assert_eq!(
+            self.0.read(&mut [0]).unwrap_err().kind(),
+            ErrorKind::ConnectionReset
+        );
     }
 }
 
@@ -65,7 +73,13 @@ fn bytes_and_ends_pass_and_are_counted() {
     client.send("hello");
     client.gets("hello");
     client.0.shutdown(std::net::Shutdown::Write).unwrap();
-    assert_eq!(client.0.read(&mut [0]).unwrap(), 0, "the end of the stream comes back");
+
+    assert_eq!(
+        client.0.read(&mut [0]).unwrap(),
+        0,
+        "the end of the stream comes back"
+    );
+
     let traffic = proxy.traffic();
     assert_eq!((traffic.connections, traffic.dropped), (1, 0));
     assert_eq!((traffic.to_server, traffic.to_client), (5, 5));
@@ -75,10 +89,13 @@ fn bytes_and_ends_pass_and_are_counted() {
 fn much_passes_unchanged_in_both_directions_at_once() {
     let proxy = echo();
     let mut client = Client::of(proxy.addr());
-    let sent: Vec<u8> = (0..4_000_000_u32).map(|n| n.to_le_bytes()[n as usize % 3]).collect();
+    let sent: Vec<u8> = (0..4_000_000_u32)
+        .map(|n| n.to_le_bytes()[n as usize % 3])
+        .collect();
     let mut writer = client.0.try_clone().unwrap();
     let copy = sent.clone();
     let writing = thread::spawn(move || writer.write_all(&copy));
+
     let mut got = vec![0; sent.len()];
     client.0.read_exact(&mut got).unwrap();
     writing.join().unwrap().unwrap();
@@ -91,15 +108,20 @@ fn a_delay_shifts_bytes_without_slowing_them_and_ends_when_healed() {
     let proxy = echo();
     let mut client = Client::of(proxy.addr());
     proxy.delay(ToClient, Duration::from_millis(100));
+
     let start = Instant::now();
     for n in 0..10 {
         client.send(&n.to_string());
         eventually(LONG, "the request is passed on", || proxy.traffic().to_server > n);
     }
+
     client.gets("0123456789");
     let took = start.elapsed();
     assert!(took >= Duration::from_millis(100), "{took:?}");
-    assert!(took < Duration::from_millis(900), "ten delays were added up: {took:?}");
+    assert!(
+        took < Duration::from_millis(900),
+        "ten delays were added up: {took:?}"
+    );
 
     proxy.delay(ToServer, Duration::from_secs(3_600));
     client.send("late");
@@ -114,11 +136,14 @@ fn lost_answers_leave_the_requests_carried_out_and_the_connection_dead() {
     let mut client = Client::of(proxy.addr());
     proxy.drop_bytes(ToClient);
     client.send("applied");
-    eventually(LONG, "the request is carried out", || proxy.traffic().dropped == 7);
+    eventually(LONG, "the request is carried out", || {
+        proxy.traffic().dropped == 7
+    });
     assert_eq!(proxy.traffic().to_server, 7);
     client.gets_nothing();
     proxy.heal();
     client.is_reset();
+
     let mut client = Client::of(proxy.addr());
     client.send("again");
     client.gets("again");
@@ -132,6 +157,7 @@ fn lost_requests_never_reach_the_server() {
     client.send("lost");
     eventually(LONG, "the request is swallowed", || proxy.traffic().dropped == 4);
     assert_eq!(proxy.traffic().to_server, 0);
+
     // The stream has a gap, so later bytes must not pass either, even under another fault.
     proxy.delay(ToServer, Duration::ZERO);
     client.send("more");
@@ -146,6 +172,7 @@ fn a_cut_resets_what_is_there_and_nothing_later() {
         client.send("x");
         client.gets("x");
     }
+
     proxy.cut();
     clients.iter_mut().for_each(Client::is_reset);
     let mut client = Client::of(proxy.addr());
@@ -170,6 +197,7 @@ fn refusals_are_those_of_a_port_without_listener() {
     let mut client = Client::of(proxy.addr());
     client.send("x");
     client.gets("x");
+
     for _ in 0..3 {
         proxy.refuse();
         let error = TcpStream::connect(proxy.addr()).unwrap_err();
@@ -178,11 +206,17 @@ fn refusals_are_those_of_a_port_without_listener() {
         client.send("old");
         client.gets("old");
         proxy.heal();
+
         let mut new = Client::of(proxy.addr());
         new.send("new");
         new.gets("new");
     }
-    assert_eq!(proxy.traffic().connections, 4, "those that were refused don't count");
+
+    assert_eq!(
+        proxy.traffic().connections,
+        4,
+        "those that were refused don't count"
+    );
 }
 
 #[test]
@@ -204,10 +238,14 @@ fn a_dropped_proxy_and_a_dead_server_reset_their_clients() {
     let mut client = Client::of(proxy.addr());
     client.send("x");
     client.gets("x");
+
     let addr = proxy.addr();
     drop(proxy);
     client.is_reset();
-    assert_eq!(TcpStream::connect(addr).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    assert_eq!(
+        TcpStream::connect(addr).unwrap_err().kind(),
+        ErrorKind::ConnectionRefused
+    );
 
     let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let proxy = FaultProxy::start(nobody).unwrap();

@@ -49,14 +49,21 @@ pub(crate) fn metadata() -> Metadata {
 /// The folder of a package, such as `crates/clock`.
 pub(crate) fn folder(package: &Package) -> String {
     let folder = package.manifest_path.parent().expect("a manifest has a folder");
-    let names: Vec<_> = folder.components().rev().take(2).map(|name| name.as_str()).collect();
+    let names: Vec<_> = folder
+        .components()
+        .rev()
+        .take(2)
+        .map(|name| name.as_str())
+        .collect();
     format!("{}/{}", names[1], names[0])
 }
 
 fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Option<String> {
-    let ((name, folder), (to_name, to_folder)) = (from, to);
+    let (name, folder) = from;
+    let (to_name, to_folder) = to;
     let advice = "arrows go from binaries to case studies to patterns to filters to backends and clock";
     let is_binary = folder.starts_with("bins/");
+
     let allowed = match to_name {
         "testkit" => kind == DependencyKind::Development,
         "bench" | "binkit" | "cachekit" | "servicekit" => is_binary,
@@ -66,6 +73,7 @@ fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Op
         _ if name == "testkit" => false,
         _ => layer(to_folder) < layer(folder),
     };
+
     let excepted = entries(LAYERS).contains(&format!("{name} -> {to_name}").as_str());
     (!allowed && !excepted).then(|| format!("{folder}/Cargo.toml:1: depends on {to_name}: {advice}"))
 }
@@ -73,8 +81,12 @@ fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Op
 #[test]
 fn arrows_go_downwards() {
     let metadata = metadata();
-    let members: Vec<_> =
-        metadata.packages.iter().map(|package| (package.name.as_str(), folder(package))).collect();
+    let members: Vec<_> = metadata
+        .packages
+        .iter()
+        .map(|package| (package.name.as_str(), folder(package)))
+        .collect();
+
     let mut findings = Vec::new();
     for package in &metadata.packages {
         let own = folder(package);
@@ -84,6 +96,7 @@ fn arrows_go_downwards() {
             }
         }
     }
+
     report(&findings);
 }
 
@@ -91,9 +104,13 @@ fn arrows_go_downwards() {
 fn wrong_arrows_are_found() {
     let check = |from, to, kind| wrong_arrow(from, to, kind).is_some();
     let normal = DependencyKind::Normal;
-    let (clock, cache) = (("clock", "crates/clock"), ("cache", "crates/cache"));
-    let (bench, testkit) = (("bench", "crates/bench"), ("testkit", "crates/testkit"));
-    let (binary, binkit) = (("cache-bin", "bins/cache"), ("binkit", "bins/binkit"));
+    let clock = ("clock", "crates/clock");
+    let cache = ("cache", "crates/cache");
+    let bench = ("bench", "crates/bench");
+    let testkit = ("testkit", "crates/testkit");
+    let binary = ("cache-bin", "bins/cache");
+    let binkit = ("binkit", "bins/binkit");
+
     assert!(!check(cache, clock, normal) && !check(binary, cache, normal) && !check(binary, bench, normal));
     assert!(!check(binary, binkit, normal) && !check(binkit, bench, normal) && check(cache, binkit, normal));
     assert!(check(binary, ("pubsub-bin", "bins/pubsub"), normal));
@@ -105,6 +122,7 @@ fn wrong_arrows_are_found() {
     assert!(check(cache, bench, DependencyKind::Development) && check(cache, binary, normal));
     assert!(!check(cache, testkit, DependencyKind::Development) && check(cache, testkit, normal));
     assert!(check(testkit, clock, normal));
+
     let launcher = ("launcher", "crates/launcher");
     assert!(
         !check(testkit, launcher, normal)
@@ -119,20 +137,32 @@ fn library_features_are_off_by_default_and_drivers_optional() {
     for package in &metadata().packages {
         let folder = folder(package);
         let is_binary = is_program(&folder);
-        if !is_binary && package.features.get("default").is_some_and(|features| !features.is_empty()) {
-            findings.push(format!("{folder}/Cargo.toml:1: default features: a library has `default = []`"));
+        if !is_binary
+            && package
+                .features
+                .get("default")
+                .is_some_and(|features| !features.is_empty())
+        {
+            findings.push(format!(
+                "{folder}/Cargo.toml:1: default features: a library has `default = []`"
+            ));
         }
+
         for dependency in &package.dependencies {
             let is_normal = dependency.kind == DependencyKind::Normal;
             if is_normal && DRIVERS.contains(&dependency.name.as_str()) && !dependency.optional {
                 let name = &dependency.name;
                 findings.push(format!("{folder}/Cargo.toml:1: {name}: a driver is `optional = true`, behind the feature of its name"));
             }
+
             if is_normal && dependency.name == "anyhow" && !is_binary {
-                findings.push(format!("{folder}/Cargo.toml:1: anyhow: a library has typed errors"));
+                findings.push(format!(
+                    "{folder}/Cargo.toml:1: anyhow: a library has typed errors"
+                ));
             }
         }
     }
+
     report(&findings);
 }
 
@@ -146,24 +176,43 @@ fn heavy_drivers_are_not_built_by_default() {
             .current_dir(root())
             .output()
             .unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
+
     let has = |tree: &str, name: &str| tree.lines().any(|line| line.starts_with(&format!("{name} v")));
     let whole = tree(&["--workspace"]);
-    assert!(has(&whole, "clock") && has(&whole, "backends"), "this is not the tree: {whole}");
+    assert!(
+        has(&whole, "clock") && has(&whole, "backends"),
+        "this is not the tree: {whole}"
+    );
+
     for driver in ["rdkafka", "scylla", "tokio-postgres"] {
         assert!(
             !has(&whole, driver),
             "{driver} is built by default: no member enables it by a normal dependency"
         );
     }
+
     let metadata = metadata();
-    let binaries = metadata.packages.iter().filter(|package| is_program(&folder(package)));
+    let binaries = metadata
+        .packages
+        .iter()
+        .filter(|package| is_program(&folder(package)));
     let mut arguments = vec!["--workspace"];
     arguments.extend(binaries.flat_map(|binary| ["--exclude", binary.name.as_str()]));
+
     let libraries = tree(&arguments);
-    assert!(!has(&libraries, "redis"), "redis is built by default without the binaries: only they enable it");
+    assert!(
+        !has(&libraries, "redis"),
+        "redis is built by default without the binaries: only they enable it"
+    );
 }
 
 #[test]
@@ -172,10 +221,12 @@ fn binaries_have_no_documentation_page() {
     for package in &metadata().packages {
         for target in &package.targets {
             if target.kind.contains(&TargetKind::Bin) && target.doc {
-                let (folder, name) = (folder(package), &target.name);
+                let folder = folder(package);
+                let name = &target.name;
                 findings.push(format!("{folder}/Cargo.toml:1: {name}: a [[bin]] has `doc = false`, as its page would overwrite the library's"));
             }
         }
     }
+
     report(&findings);
 }

@@ -10,8 +10,16 @@ use crate::{
 };
 
 /// Crates that are not a single pattern.
-const OTHERS: [&str; 8] =
-    ["clock", "backends", "filters", "bench", "launcher", "testkit", "case_studies", "models"];
+const OTHERS: [&str; 8] = [
+    "clock",
+    "backends",
+    "filters",
+    "bench",
+    "launcher",
+    "testkit",
+    "case_studies",
+    "models",
+];
 
 /// The files that every pattern crate has, so that all crates are organised alike.
 const PATTERN_FILES: [&str; 8] = [
@@ -33,36 +41,54 @@ fn pattern_crates_have_the_same_files() {
         if !own.starts_with("crates/") || OTHERS.contains(&package.name.as_str()) {
             continue;
         }
-        let missing = PATTERN_FILES.iter().filter(|file| !root().join(&own).join(file).is_file());
+
+        let missing = PATTERN_FILES
+            .iter()
+            .filter(|file| !root().join(&own).join(file).is_file());
         findings.extend(missing.map(|file| format!("{own}/{file}:1: missing: every pattern crate has it")));
+
         for backend in ["redis", "kafka", "scylla", "postgres"] {
             let file = format!("src/{backend}.rs");
             if package.features.contains_key(backend) != root().join(&own).join(&file).is_file() {
-                findings.push(format!("{own}/{file}:1: the feature {backend} and this file go together"));
+                findings.push(format!(
+                    "{own}/{file}:1: the feature {backend} and this file go together"
+                ));
             }
         }
     }
+
     report(&findings);
 }
 
 fn too_long(source: &Source) -> Option<String> {
-    let (file, lines) = (source.file_name(), source.text.lines().count());
+    let file = source.file_name();
+    let lines = source.text.lines().count();
+
     let limit = match file {
         "lib.rs" | "main.rs" if source.path.starts_with("bins/") => 150,
         "lib.rs" => 100,
         _ if entries(LONG_FILES).contains(&source.path.as_str()) => usize::MAX,
         _ => 800,
     };
-    (lines > limit)
-        .then(|| source.at(limit + 1, format!("{lines} lines: at most {limit}; split it by concept")))
+
+    (lines > limit).then(|| {
+        source.at(
+            limit + 1,
+            format!("{lines} lines: at most {limit}; split it by concept"),
+        )
+    })
 }
 
 #[test]
 fn files_are_short() {
     let sources = sources();
-    let rust: Vec<_> = sources.iter().filter(|source| source.path.ends_with(".rs")).collect();
+    let rust: Vec<_> = sources
+        .iter()
+        .filter(|source| source.path.ends_with(".rs"))
+        .collect();
     let mut findings: Vec<_> = rust.iter().filter_map(|source| too_long(source)).collect();
     let mut lengths: Vec<_> = rust.iter().map(|source| source.text.lines().count()).collect();
+
     lengths.sort_unstable();
     let p90 = lengths[lengths.len() * 9 / 10];
     if p90 > 400 {
@@ -70,6 +96,7 @@ fn files_are_short() {
             "crates:1: one Rust file in ten has {p90} lines or more: at most 400; split the longest"
         ));
     }
+
     report(&findings);
 }
 
@@ -108,6 +135,7 @@ fn programs_with_their_own_harness_list_their_tests() {
             findings.extend(source.findings(true, &["#[test]", "#[tokio::test"], advice));
         }
     }
+
     report(&findings);
 }
 
@@ -130,9 +158,11 @@ fn manifests_inherit_from_the_workspace() {
                 ));
             }
         }
+
         if package.description.as_ref().is_none_or(String::is_empty) {
             findings.push(format!("{}/Cargo.toml:1: lacks a description", folder(package)));
         }
     }
+
     report(&findings);
 }

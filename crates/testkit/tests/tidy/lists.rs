@@ -9,7 +9,9 @@ pub(crate) const LONG_FILES: &str = include_str!("long_files.txt");
 
 /// The entries, without reasons and empty lines.
 pub(crate) fn entries(list: &str) -> Vec<&str> {
-    let entries = list.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let entries = list
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim());
     entries.filter(|entry| !entry.is_empty()).collect()
 }
 

@@ -1,7 +1,8 @@
-//! Checks the invariants of the workspace that the compiler and linters do not cover. ARCHITECTURE.md lists them.
+//! Checks the invariants of the workspace that the compiler and linters do not cover. ARCHITECTURE.md lists
+//! them.
 //!
-//! Each check is a function from text to findings, so it can be tested on text that violates its rule. The lists in
-//! this folder name the exceptions, each with its reason.
+//! Each check is a function from text to findings, so it can be tested on text that violates its rule. The
+//! lists in this folder name the exceptions, each with its reason.
 
 mod compose;
 mod layers;

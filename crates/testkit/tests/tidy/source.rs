@@ -17,14 +17,27 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Self {
-        let code = if path.ends_with(".rs") { blank(text) } else { String::new() };
+        let code = if path.ends_with(".rs") {
+            blank(text)
+        } else {
+            String::new()
+        };
+
         let in_tests = path.contains("/tests/") || path.contains("/benches/");
         let tests_from = if in_tests {
             0
         } else {
-            code.lines().position(|line| line.trim() == "#[cfg(test)]").unwrap_or(usize::MAX)
+            code.lines()
+                .position(|line| line.trim() == "#[cfg(test)]")
+                .unwrap_or(usize::MAX)
         };
-        Self { path: path.to_owned(), text: text.to_owned(), code, tests_from }
+
+        Self {
+            path: path.to_owned(),
+            text: text.to_owned(),
+            code,
+            tests_from,
+        }
     }
 
     /// The lines of code with their numbers, either of the library or of its tests.
@@ -39,7 +52,11 @@ impl Source {
 
     /// The folder of the crate, such as `crates/clock` or `bins/bench`.
     pub(crate) fn package(&self) -> &str {
-        let end = self.path.match_indices('/').nth(1).map_or(self.path.len(), |(at, _)| at);
+        let end = self
+            .path
+            .match_indices('/')
+            .nth(1)
+            .map_or(self.path.len(), |(at, _)| at);
         &self.path[..end]
     }
 
@@ -83,18 +100,29 @@ pub(crate) fn root() -> PathBuf {
 /// All text files that were written by hand.
 pub(crate) fn sources() -> Vec<Source> {
     let mut files = Vec::new();
-    for folder in ["crates", "bins", "examples", "benches", "scripts", ".ci", ".github"] {
+    for folder in [
+        "crates", "bins", "examples", "benches", "scripts", ".ci", ".github",
+    ] {
         walk(&root().join(folder), &mut files);
     }
-    let top = fs::read_dir(root()).into_iter().flatten().flatten().map(|entry| entry.path());
+
+    let top = fs::read_dir(root())
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+
     files.extend(top.filter(|path| path.is_file()));
     files.sort();
+
     files
         .iter()
         .filter_map(|path| {
             let name = path.strip_prefix(root()).ok()?.to_str()?.to_owned();
             // Skip binary files and generated ones.
-            let text = fs::read_to_string(path).ok().filter(|_| !name.ends_with("Cargo.lock"))?;
+            let text = fs::read_to_string(path)
+                .ok()
+                .filter(|_| !name.ends_with("Cargo.lock"))?;
             Some(Source::new(&name, &text))
         })
         .collect()
@@ -104,6 +132,7 @@ fn walk(folder: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
         let name = entry.file_name();
+
         if path.is_dir() {
             if name != "target" && name != "__pycache__" {
                 walk(&path, files);
@@ -119,8 +148,12 @@ fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = bytes.to_vec();
     let mut hide = |from: usize, to: usize| {
-        out[from..to].iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
+        out[from..to]
+            .iter_mut()
+            .filter(|byte| **byte != b'\n')
+            .for_each(|byte| *byte = b' ');
     };
+
     let mut i = 0;
     while i < bytes.len() {
         let rest = &text[i..];
@@ -131,7 +164,9 @@ fn blank(text: &str) -> String {
         } else if let Some(hashes) = raw_string(text, i) {
             let close = format!("\"{}", "#".repeat(hashes));
             let open = rest.find('"').map_or(rest.len(), |quote| quote + 1);
-            rest[open..].find(&close).map_or(rest.len(), |at| open + at + close.len())
+            rest[open..]
+                .find(&close)
+                .map_or(rest.len(), |at| open + at + close.len())
         } else if rest.starts_with('"') {
             quoted(bytes, i, b'"') - i
         } else if rest.starts_with('\'') && is_char_literal(rest) {
@@ -140,24 +175,29 @@ fn blank(text: &str) -> String {
             i += rest.chars().next().map_or(1, char::len_utf8);
             continue;
         };
+
         hide(i, i + end);
         i += end;
     }
+
     String::from_utf8_lossy(&out).into_owned()
 }
 
 fn block_comment(rest: &str) -> usize {
-    let (mut depth, mut at) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut at = 0;
     while at < rest.len() {
         match rest.as_bytes().get(at..at + 2) {
             Some(b"/*") => (depth, at) = (depth + 1, at + 2),
             Some(b"*/") => (depth, at) = (depth - 1, at + 2),
             _ => at += 1,
         }
+
         if depth == 0 {
             return at;
         }
     }
+
     rest.len()
 }
 
@@ -167,7 +207,10 @@ fn raw_string(text: &str, i: usize) -> Option<usize> {
     if before.is_some_and(|c| c.is_alphanumeric() || c == '_') {
         return None;
     }
-    let rest = text[i..].strip_prefix("br").or_else(|| text[i..].strip_prefix('r'))?;
+
+    let rest = text[i..]
+        .strip_prefix("br")
+        .or_else(|| text[i..].strip_prefix('r'))?;
     let unhashed = rest.trim_start_matches('#');
     unhashed.starts_with('"').then(|| rest.len() - unhashed.len())
 }
@@ -195,9 +238,15 @@ fn is_char_literal(rest: &str) -> bool {
 fn comments_and_literals_are_blanked_and_nothing_else() {
     let check = |text: &str, hidden: &str| {
         let at = text.find(hidden).unwrap();
-        let code = format!("{}{}{}", &text[..at], " ".repeat(hidden.len()), &text[at + hidden.len()..]);
+        let code = format!(
+            "{}{}{}",
+            &text[..at],
+            " ".repeat(hidden.len()),
+            &text[at + hidden.len()..]
+        );
         assert_eq!(blank(text), code);
     };
+
     check("a // b", "// b");
     check("a // b\nc", "// b");
     check("a /* /* b */ c */ d", "/* /* b */ c */");
@@ -205,6 +254,7 @@ fn comments_and_literals_are_blanked_and_nothing_else() {
     check("f(r#\"a\"b\"#, c)", "r#\"a\"b\"#");
     check("b::<'a>('\\'')", "'\\''");
     check("b::<'a, 'b>('\"')", "'\"'");
+
     let source = Source::new("crates/a/src/b.rs", "fn a() {}\n#[cfg(test)]\nmod tests {}\n");
     assert_eq!((source.code(false).count(), source.code(true).count()), (1, 2));
     assert_eq!(source.package(), "crates/a");

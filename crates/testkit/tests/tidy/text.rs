@@ -20,16 +20,20 @@ fn text(source: &Source) -> Vec<String> {
     for (i, line) in source.text.lines().enumerate() {
         let mut found = |what: &str| findings.push(source.at(i + 1, what));
         let lower = line.to_lowercase();
+
         if line.ends_with([' ', '\t', '\r']) {
             found("white space at the end of the line");
         }
+
         if FLUSHES.iter().any(|flush| lower.contains(flush)) {
             found("a server is never flushed: prefix keys by testkit::unique and remove those");
         }
+
         if REGISTRIES.iter().any(|host| lower.contains(host)) {
             found("names the host of a registry: use its ordinary client");
         }
     }
+
     if !source.text.is_empty() && !source.text.ends_with('\n') {
         findings.push(source.at(source.text.lines().count(), "no line feed at the end of the file"));
     }

@@ -7,5 +7,9 @@ use tokio::net::TcpListener;
 #[tokio::main]
 async fn main() -> std::io::Result<()> {
     let answer = async |what: Uri, order: String| println!("{what} {order}");
-    axum::serve(TcpListener::bind("127.0.0.1:8081").await?, Router::new().fallback(answer)).await
+    axum::serve(
+        TcpListener::bind("127.0.0.1:8081").await?,
+        Router::new().fallback(answer),
+    )
+    .await
 }

@@ -21,20 +21,33 @@ pub(crate) async fn create(at: &str, name: &str) -> Result<String, Failed> {
 /// Removes the keyspace of `storage`, as [`create`] returned it.
 #[cfg(feature = "scylla")]
 pub(crate) async fn remove(storage: &str, name: &str) -> Result<(), Failed> {
-    let server = storage.split(' ').next().unwrap_or_default().replace(&format!("/{name}"), "");
+    let server = storage
+        .split(' ')
+        .next()
+        .unwrap_or_default()
+        .replace(&format!("/{name}"), "");
+
     let cql = backends::Cql::connect(&backends::Config::parse(&server)?).await?;
-    cql.session()?.query_unpaged(format!("DROP KEYSPACE {name}"), ()).await?;
+    cql.session()?
+        .query_unpaged(format!("DROP KEYSPACE {name}"), ())
+        .await?;
     Ok(())
 }
 
 #[cfg(not(feature = "scylla"))]
-#[expect(clippy::unused_async, reason = "the signature is the same with and without the feature")]
+#[expect(
+    clippy::unused_async,
+    reason = "the signature is the same with and without the feature"
+)]
 pub(crate) async fn remove(_: &str, _: &str) -> Result<(), Failed> {
     Ok(())
 }
 
 #[cfg(not(feature = "scylla"))]
-#[expect(clippy::unused_async, reason = "the signature is the same with and without the feature")]
+#[expect(
+    clippy::unused_async,
+    reason = "the signature is the same with and without the feature"
+)]
 pub(crate) async fn create(_: &str, _: &str) -> Result<String, Failed> {
     Err("not compiled in".into())
 }

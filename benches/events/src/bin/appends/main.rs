@@ -36,7 +36,10 @@ fn main() -> ExitCode {
 }
 
 fn measure(args: &Args) -> Result<ExitStatus, Error> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     let slot = Duration::from_millis(args.slot);
     let mut status = ExitStatus::Ok;
     let mut text = format!("| writers | {} |\n|---|---|---|---|---|\n", SUBJECTS.join(" | "));
@@ -91,7 +94,10 @@ async fn turn(subject: &str, folder: &Path, writers: u64, slot: Duration) -> Res
             .await
         }
         _ => {
-            let mut file = OpenOptions::new().create(true).append(true).open(folder.join("log"))?;
+            let mut file = OpenOptions::new()
+                .create(true)
+                .append(true)
+                .open(folder.join("log"))?;
             grouped(writers, slot, move |batch| {
                 let record = |n: &u64| n.to_le_bytes().into_iter().chain(RECORD);
                 let bytes: Vec<u8> = batch.iter().flat_map(record).collect();
@@ -105,7 +111,11 @@ async fn turn(subject: &str, folder: &Path, writers: u64, slot: Duration) -> Res
 
 async fn sqlite(folder: &Path, writers: u64, slot: Duration) -> Result<f64, Error> {
     let disk = Disk::open(folder).await?;
-    disk.migrate("appends", &["CREATE TABLE appends (n INTEGER PRIMARY KEY, record BLOB) STRICT"]).await?;
+    disk.migrate(
+        "appends",
+        &["CREATE TABLE appends (n INTEGER PRIMARY KEY, record BLOB) STRICT"],
+    )
+    .await?;
     let writer = disk.clone();
     let rate = rate(writers, slot, move |n| {
         let disk = writer.clone();

@@ -96,8 +96,14 @@ impl EventStore<Account> for Quiet {
         let streams = self.streams.read().unwrap_or_else(PoisonError::into_inner);
         let events = streams.get(id).map_or(&[][..], Vec::as_slice);
         let mut account = Account::default();
-        events.iter().for_each(|event| account.apply(event.payload.clone()));
-        Ok(Context { id: id.to_owned(), account, sequence: events.len() })
+        events
+            .iter()
+            .for_each(|event| account.apply(event.payload.clone()));
+        Ok(Context {
+            id: id.to_owned(),
+            account,
+            sequence: events.len(),
+        })
     }
 
     async fn commit(
@@ -126,7 +132,10 @@ pub(crate) fn measure(runtime: &Runtime, work: &Work) -> f64 {
     let accounts = CqrsFramework::<Account, _>::new(Quiet::default(), Vec::new(), ());
     runtime.block_on(async {
         for account in work.long() {
-            accounts.execute(account, Command::Fill(work.before)).await.expect("it is filled");
+            accounts
+                .execute(account, Command::Fill(work.before))
+                .await
+                .expect("it is filled");
         }
     });
     work.time(runtime, async {

@@ -51,7 +51,10 @@ impl CommandLogic for Deposit {
 
     fn handle(&self, balance: u64) -> Result<NewEvents<Deposited>, CommandError> {
         black_box(balance);
-        let event = || Deposited { account: self.account.clone(), amount: self.amount };
+        let event = || Deposited {
+            account: self.account.clone(),
+            amount: self.amount,
+        };
         Ok((0..self.times).map(|_| event()).collect::<Vec<_>>().into())
     }
 }
@@ -60,8 +63,16 @@ pub(crate) fn measure(runtime: &Runtime, work: &Work) -> f64 {
     let store = &InMemoryEventStore::new();
     let deposit = |account: &str, times| {
         let account = StreamId::try_new(account.to_owned()).expect("it is a name");
-        let command = Deposit { account, amount: 5, times };
-        async move { execute(store, command, RetryPolicy::new()).await.expect("it takes money") }
+        let command = Deposit {
+            account,
+            amount: 5,
+            times,
+        };
+        async move {
+            execute(store, command, RetryPolicy::new())
+                .await
+                .expect("it takes money")
+        }
     };
     runtime.block_on(async {
         for account in work.long() {

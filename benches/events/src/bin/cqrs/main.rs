@@ -18,7 +18,10 @@ mod ours;
 
 /// Measures commands on aggregates in memory side by side with cqrs-es and eventcore, and says which bars were met
 #[derive(Parser)]
-#[command(name = "cqrs", after_help = "Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed")]
+#[command(
+    name = "cqrs",
+    after_help = "Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed"
+)]
 struct Args {
     /// Number of rounds; the median counts
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..))]
@@ -66,7 +69,9 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
         (&slowly, eventcore::measure),
     ];
     if let Some(turn) = args.turn {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let (work, measure) = subjects.get(turn).ok_or("there is no such turn")?;
         bench::print(&measure(&runtime, work).to_string())?;
         return Ok(ExitStatus::Ok);
@@ -76,7 +81,9 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
         for turn in 0..subjects.len() {
             let place = (round + turn) % subjects.len();
             let numbers = [("--turn", place as u64), ("--commands", args.commands)];
-            let flags = numbers.iter().flat_map(|(name, number)| [(*name).to_owned(), number.to_string()]);
+            let flags = numbers
+                .iter()
+                .flat_map(|(name, number)| [(*name).to_owned(), number.to_string()]);
             let said = Command::new(env::current_exe()?).args(flags).output()?;
             nanos[place].push(String::from_utf8_lossy(&said.stdout).parse::<f64>()?);
         }
@@ -111,7 +118,11 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
 }
 
 fn work(accounts: usize, before: usize, commands: usize) -> Work {
-    Work { accounts: (0..accounts).map(|n| n.to_string()).collect(), before, commands }
+    Work {
+        accounts: (0..accounts).map(|n| n.to_string()).collect(),
+        before,
+        commands,
+    }
 }
 
 impl Work {
@@ -122,7 +133,11 @@ impl Work {
 
     /// The accounts, one for each command.
     fn keys(&self) -> impl Iterator<Item = &str> {
-        self.accounts.iter().map(String::as_str).cycle().take(self.commands)
+        self.accounts
+            .iter()
+            .map(String::as_str)
+            .cycle()
+            .take(self.commands)
     }
 
     /// Runs `commands`, and returns the processor time per command in nanoseconds.

@@ -30,7 +30,10 @@ impl Event for Deposited {
     }
 
     fn decode(_: &str, _: u32, payload: &[u8]) -> Result<Self, EventError> {
-        payload.try_into().map(|bytes| Self(u64::from_le_bytes(bytes))).map_err(EventError::new)
+        payload
+            .try_into()
+            .map(|bytes| Self(u64::from_le_bytes(bytes)))
+            .map_err(EventError::new)
     }
 }
 
@@ -56,13 +59,19 @@ pub(crate) fn measure(runtime: &Runtime, work: &Work) -> f64 {
     let accounts = Aggregates::<Account, _>::new(&Memory::new());
     runtime.block_on(async {
         for account in work.long() {
-            accounts.execute(account, Command::Fill(work.before)).await.expect("it is filled");
+            accounts
+                .execute(account, Command::Fill(work.before))
+                .await
+                .expect("it is filled");
         }
     });
     work.time(runtime, async {
         for account in work.keys() {
             black_box(
-                accounts.execute(black_box(account), Command::Deposit(5)).await.expect("it takes money"),
+                accounts
+                    .execute(black_box(account), Command::Deposit(5))
+                    .await
+                    .expect("it takes money"),
             );
         }
     })

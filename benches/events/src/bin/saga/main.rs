@@ -19,7 +19,10 @@ mod steno;
 ///
 /// Each has three steps that do nothing. In memory the peer is steno, whose store there keeps nothing.
 #[derive(Parser)]
-#[command(name = "saga", after_help = "Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed")]
+#[command(
+    name = "saga",
+    after_help = "Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed"
+)]
 struct Args {
     /// Duration of a measurement in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 500)]
@@ -39,7 +42,10 @@ fn main() -> ExitCode {
 }
 
 fn measure(args: &Args) -> Result<ExitStatus, Error> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     let (peer, bar, at_once) = match args.duroxide {
         Some(_) => ("duroxide", 1.0, &AT_ONCE[..2]),
         None => ("steno", 10.0, &AT_ONCE[..]),
@@ -85,10 +91,18 @@ fn turn(args: &Args, runtime: &Runtime, tasks: u64) -> Result<(f64, f64), Error>
         rate
     })?;
     let numbers = [tasks, args.slot].map(|number| number.to_string());
-    let said = Command::new(duroxide).env("RUST_LOG", "off").arg(there.path()).args(numbers).output()?;
+    let said = Command::new(duroxide)
+        .env("RUST_LOG", "off")
+        .arg(there.path())
+        .args(numbers)
+        .output()?;
     let text = String::from_utf8_lossy(&said.stdout);
     let theirs = text.trim().parse().map_err(|_| {
-        format!("{} said {text:?} and {:?}", duroxide.display(), String::from_utf8_lossy(&said.stderr))
+        format!(
+            "{} said {text:?} and {:?}",
+            duroxide.display(),
+            String::from_utf8_lossy(&said.stderr)
+        )
     });
     Ok((ours, theirs?))
 }
@@ -108,7 +122,11 @@ async fn ours(log: impl SagaLog, tasks: u64, slot: Duration) -> Result<f64, Erro
         let engine = engine.clone();
         async move {
             let ended = engine.execute(id, id).await?;
-            if ended.is_completed() { Ok(()) } else { Err(format!("a saga ended as {ended:?}").into()) }
+            if ended.is_completed() {
+                Ok(())
+            } else {
+                Err(format!("a saga ended as {ended:?}").into())
+            }
         }
     })
     .await

@@ -52,26 +52,37 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
         let log = runtime.block_on(DiskLog::open(opened.clone(), "left"))?;
         let on_disk = recover(&runtime, log, args.sagas)?;
         runtime.block_on(opened.close());
-        let (Some(in_memory), Some(on_disk)) = (in_memory, on_disk) else { return Ok(ExitStatus::Invariant) };
+        let (Some(in_memory), Some(on_disk)) = (in_memory, on_disk) else {
+            return Ok(ExitStatus::Invariant);
+        };
         memory.push(in_memory);
         disk.push(on_disk);
     }
     let mut status = ExitStatus::Ok;
-    let mut text = format!("| seconds for {} sagas, 1 % parked | | bar | |\n|---|---|---|---|\n", args.sagas);
+    let mut text = format!(
+        "| seconds for {} sagas, 1 % parked | | bar | |\n|---|---|---|---|\n",
+        args.sagas
+    );
     for (name, seconds) in [("memory", memory), ("disk", disk)] {
         let seconds = Spread::of(&seconds);
         let is_met = seconds.median <= BAR;
         if !is_met {
             status = ExitStatus::Threshold;
         }
-        text += &format!("| {name} | {seconds} | <= {BAR} | {} |\n", if is_met { "met" } else { "MISSED" });
+        text += &format!(
+            "| {name} | {seconds} | <= {BAR} | {} |\n",
+            if is_met { "met" } else { "MISSED" }
+        );
     }
     bench::print(&text)?;
     Ok(status)
 }
 
 fn runtime() -> std::io::Result<Runtime> {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
 }
 
 /// The state that the steps of one process share.
@@ -100,7 +111,11 @@ async fn hang(_: &mut u64, process: &Call<Arc<Process>>) -> StepResult {
 
 /// Fails for one saga in a hundred.
 async fn decide(n: &mut u64, _: &Call<Arc<Process>>) -> StepResult {
-    if n.is_multiple_of(100) { Err(Fail::refused("no")) } else { Ok(()) }
+    if n.is_multiple_of(100) {
+        Err(Fail::refused("no"))
+    } else {
+        Ok(())
+    }
 }
 
 async fn fail(_: &mut u64, _: &Call<Arc<Process>>) -> StepResult {
@@ -115,8 +130,14 @@ fn recover(runtime: &Runtime, log: impl SagaLog + Clone, sagas: u64) -> Result<O
         step("b", hang, no_undo),
         step("c", decide, no_undo),
     ]);
-    let process = Arc::new(Process { is_dying: true, sagas, ..Process::default() });
-    let dying = Engine::builder(saga.clone(), Arc::clone(&process), log.clone()).most(u64::MAX).build()?;
+    let process = Arc::new(Process {
+        is_dying: true,
+        sagas,
+        ..Process::default()
+    });
+    let dying = Engine::builder(saga.clone(), Arc::clone(&process), log.clone())
+        .most(u64::MAX)
+        .build()?;
     let its_own = self::runtime()?;
     for n in 0..sagas {
         let dying = dying.clone();
@@ -133,10 +154,17 @@ fn recover(runtime: &Runtime, log: impl SagaLog + Clone, sagas: u64) -> Result<O
     let start = clock.now();
     let recovered = runtime.block_on(engine.take_over())?;
     let took = clock.now().since(start);
-    let Recovered { completed, undone, parked, .. } = recovered;
+    let Recovered {
+        completed,
+        undone,
+        parked,
+        ..
+    } = recovered;
     let bad = sagas.div_ceil(100);
     if (completed, undone, parked) != (sagas - bad, 0, bad) {
-        bench::complain(&format!("saga_recovery: {recovered:?}, where {bad} of {sagas} had to be parked"));
+        bench::complain(&format!(
+            "saga_recovery: {recovered:?}, where {bad} of {sagas} had to be parked"
+        ));
         return Ok(None);
     }
     Ok(Some(took.as_secs_f64()))

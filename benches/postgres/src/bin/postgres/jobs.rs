@@ -31,7 +31,9 @@ pub(crate) async fn ours(postgres: &Postgres, slot: Duration) -> Result<f64, Err
     let stream = PostgresStream::open(postgres.clone(), "jobs").await?;
     let mut consumers = Vec::new();
     for _ in 0..CONSUMERS {
-        consumers.push(Arc::new(Consumer::join(&stream, "workers", Options::new()).await?));
+        consumers.push(Arc::new(
+            Consumer::join(&stream, "workers", Options::new()).await?,
+        ));
     }
     let add = {
         let stream = stream.clone();
@@ -78,7 +80,11 @@ pub(crate) async fn table(postgres: &Postgres, slot: Duration) -> Result<f64, Er
             let rows = tx.query_typed(&take, &[]).await?;
             let ids = ids(&rows)?;
             if !rows.is_empty() {
-                tx.query_typed(&format!("DELETE FROM peers.jobs WHERE id = ANY ('{{{ids}}}')"), &[]).await?;
+                tx.query_typed(
+                    &format!("DELETE FROM peers.jobs WHERE id = ANY ('{{{ids}}}')"),
+                    &[],
+                )
+                .await?;
             }
             tx.commit().await?;
             Ok(rows.len())

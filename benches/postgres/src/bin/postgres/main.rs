@@ -40,7 +40,10 @@ struct Args {
 
 fn main() -> ExitCode {
     bench::main(|args: &Args| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()?;
         runtime.block_on(measure(args))
     })
 }
@@ -49,7 +52,11 @@ async fn measure(args: &Args) -> Result<ExitStatus, Error> {
     let separator = if args.url.contains('?') { '&' } else { '?' };
     let config = Config::parse(&format!("{}{separator}max_connections=72&schema=peers", args.url))?;
     let postgres = Postgres::connect(&config).await?;
-    execute(&postgres, "DROP SCHEMA IF EXISTS peers CASCADE; CREATE SCHEMA peers").await?;
+    execute(
+        &postgres,
+        "DROP SCHEMA IF EXISTS peers CASCADE; CREATE SCHEMA peers",
+    )
+    .await?;
     let slot = Duration::from_millis(args.slot);
     let mut is_met = true;
 
@@ -80,8 +87,16 @@ async fn measure(args: &Args) -> Result<ExitStatus, Error> {
     if args.records > 0 {
         is_met &= sizes::measure(&postgres, args.records).await?;
     }
-    execute(&postgres, "DROP SCHEMA peers CASCADE; DROP SCHEMA IF EXISTS pgmq CASCADE").await?;
-    Ok(if is_met { ExitStatus::Ok } else { ExitStatus::Threshold })
+    execute(
+        &postgres,
+        "DROP SCHEMA peers CASCADE; DROP SCHEMA IF EXISTS pgmq CASCADE",
+    )
+    .await?;
+    Ok(if is_met {
+        ExitStatus::Ok
+    } else {
+        ExitStatus::Threshold
+    })
 }
 
 async fn execute(postgres: &Postgres, sql: &str) -> Result<(), Error> {
@@ -94,7 +109,12 @@ fn compare(what: &str, peer: &str, ours: &[f64], theirs: &[f64], bar: f64) -> Re
         values.sort_unstable_by(f64::total_cmp);
         (values[0], values[values.len() / 2], values[values.len() - 1])
     };
-    let (low, median, high) = sorted(ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect());
+    let (low, median, high) = sorted(
+        ours.iter()
+            .zip(theirs)
+            .map(|(ours, theirs)| ours / theirs)
+            .collect(),
+    );
     let rate = |values: &[f64]| quantity(sorted(values.to_vec()).1);
     bench::print(&format!(
         "{what}: {}/s, {peer} {}/s; ratio {median:.2} ({low:.2} to {high:.2}), at least {bar}\n",

@@ -26,7 +26,9 @@ pub(crate) async fn measure(postgres: &Postgres, millions: u64) -> Result<bool, 
                 room.acquire_many(BATCH as u32).await?.forget();
                 let record =
                     |number: u64| Record::new([7; 100].to_vec()).with_key(number.to_le_bytes().to_vec());
-                let appended = stream.append((first..first + BATCH as u64).map(record).collect()).await;
+                let appended = stream
+                    .append((first..first + BATCH as u64).map(record).collect())
+                    .await;
                 appended.into_iter().collect::<Result<Vec<_>, _>>()?;
             }
             Ok::<_, Error>(())

@@ -40,12 +40,13 @@ pub struct CqlTable {
 }
 
 impl CqlTable {
-    /// Connects to the server, and creates the keyspace if necessary: the one in `url`, or `keyspace` on the server
-    /// that `scripts/backends` starts for `db`.
+    /// Connects to the server, and creates the keyspace if necessary: the one in `url`, or `keyspace` on the
+    /// server that `scripts/backends` starts for `db`.
     ///
     /// # Errors
     ///
-    /// Returns a [`Usage`] if the URL has no valid keyspace, and an error if the server does not answer or refuses.
+    /// Returns a [`Usage`] if the URL has no valid keyspace, and an error if the server does not answer or
+    /// refuses.
     pub async fn open(
         db: Db,
         url: Option<&str>,
@@ -53,17 +54,28 @@ impl CqlTable {
         rows: u64,
         payload: usize,
     ) -> anyhow::Result<Self> {
-        let server = if db == Db::ScyllaCluster { Backend::ScyllaCluster } else { Backend::Scylla };
+        let server = if db == Db::ScyllaCluster {
+            Backend::ScyllaCluster
+        } else {
+            Backend::Scylla
+        };
+
         let default = format!("{}/{keyspace}", server.url());
         let url = url.unwrap_or(&default);
         let config = servers::config("--db-url", url)?;
+
         let (server, Some(keyspace)) = keyspace::split(url) else {
             let text = format!("--db-url: the url names no keyspace, like {default}");
             return Err(Usage(text).into());
         };
+
         keyspace::create(&server, keyspace).await?.0.close().await;
         // The name includes the number and the length of rows, so that other tables are not reused.
-        Ok(Self { config, name: format!("rows_{rows}_{payload}"), rows })
+        Ok(Self {
+            config,
+            name: format!("rows_{rows}_{payload}"),
+            rows,
+        })
     }
 
     /// The source for the rows, with these consistency levels for reads and writes.
@@ -81,7 +93,8 @@ impl CqlTable {
         Ok(Arc::new(builder.unique_timestamps().create(&self.name).await?))
     }
 
-    /// Writes the missing rows, continuing where an earlier run stopped. `binary` prefixes the progress messages.
+    /// Writes the missing rows, continuing where an earlier run stopped. `binary` prefixes the progress
+    /// messages.
     ///
     /// # Errors
     ///
@@ -93,24 +106,37 @@ impl CqlTable {
         binary: Option<&str>,
     ) -> anyhow::Result<()> {
         let noted = source.load(&NOTE).await?.value;
-        let mut done = noted.and_then(|note| Some(u64::from_be_bytes(*note.first_chunk()?))).unwrap_or(0);
+        let mut done = noted
+            .and_then(|note| Some(u64::from_be_bytes(*note.first_chunk()?)))
+            .unwrap_or(0);
+
         while done < self.rows {
             let end = (done + STEP).min(self.rows);
             let values = (done..end).map(move |key| (key, value(key)));
-            source.store_many(values, IN_FLIGHT).await.context("cannot write the rows")?;
+            source
+                .store_many(values, IN_FLIGHT)
+                .await
+                .context("cannot write the rows")?;
+
             let note = Bytes::copy_from_slice(&end.to_be_bytes());
-            source.store(&NOTE, Some(&note)).await.context("cannot write the rows")?;
+            source
+                .store(&NOTE, Some(&note))
+                .await
+                .context("cannot write the rows")?;
             done = end;
+
             if let Some(binary) = binary {
-                let (done, rows) = (grouped(done), grouped(self.rows));
+                let done = grouped(done);
+                let rows = grouped(self.rows);
                 bench::complain(&format!("{binary}: {done} of {rows} rows written"));
             }
         }
+
         Ok(())
     }
 
-    /// Measures prepared selects without the cache, with as many in flight as `concurrency` workers with `batch` keys
-    /// each.
+    /// Measures prepared selects without the cache, with as many in flight as `concurrency` workers with
+    /// `batch` keys each.
     ///
     /// # Errors
     ///
@@ -119,29 +145,45 @@ impl CqlTable {
         let in_flight = concurrency * batch;
         let cql = Cql::connect(&self.config).await?;
         self.select(&cql, in_flight, WARMUP).await?;
+
         let rate = self.select(&cql, in_flight, TIME).await?;
         let name = format!("bare selects, {in_flight} in flight");
-        Ok(Ceiling { name, ops_per_s: rate / batch as f64 })
+        Ok(Ceiling {
+            name,
+            ops_per_s: rate / batch as f64,
+        })
     }
 
     /// Runs selects for `time`, with `in_flight` at once; returns the selects per second.
     async fn select(&self, cql: &Cql, in_flight: usize, time: Duration) -> anyhow::Result<f64> {
         let session = cql.session()?;
-        let select = session.prepare(format!("SELECT value FROM {} WHERE key = ?", self.name)).await?;
-        let (next, clock) = (Arc::new(AtomicU64::new(0)), PreciseClock::new());
+        let select = session
+            .prepare(format!("SELECT value FROM {} WHERE key = ?", self.name))
+            .await?;
+        let next = Arc::new(AtomicU64::new(0));
+        let clock = PreciseClock::new();
         let began = clock.now();
+
         let mut readers = JoinSet::new();
         for _ in 0..in_flight.min(10_000) {
-            let (session, select) = (Arc::clone(&session), select.clone());
-            let (next, clock, rows) = (Arc::clone(&next), clock.clone(), self.rows);
+            let session = Arc::clone(&session);
+            let select = select.clone();
+            let next = Arc::clone(&next);
+            let clock = clock.clone();
+            let rows = self.rows;
+
             readers.spawn(async move {
                 while clock.now().since(began) < time {
                     let key = next.fetch_add(1, Ordering::Relaxed) % rows;
-                    session.execute_unpaged(&select, (key.to_string().into_bytes(),)).await?;
+                    session
+                        .execute_unpaged(&select, (key.to_string().into_bytes(),))
+                        .await?;
                 }
+
                 anyhow::Ok(())
             });
         }
+
         while let Some(reader) = readers.join_next().await {
             reader??;
         }

@@ -33,7 +33,8 @@ const SUPPORTED: &[(&str, Option<&str>)] = &[
     ("server_name", None),
 ];
 
-/// Keywords that make no difference to a caller: strings are always UTF-8, and every server speaks version 3.0 and negotiates TLS.
+/// Keywords that make no difference to a caller: strings are always UTF-8, and every server speaks version
+/// 3.0 and negotiates TLS.
 const IGNORED: &[&str] = &[
     "client_encoding",
     "gssdelegation",
@@ -44,8 +45,9 @@ const IGNORED: &[&str] = &[
     "sslnegotiation",
 ];
 
-/// Keywords that ask for a protection or a feature which is not implemented, with their variables and the values that ask for nothing.
-/// Other values are refused, as ignoring them would connect with less than the user relies on.
+/// Keywords that ask for a protection or a feature which is not implemented, with their variables and the
+/// values that ask for nothing. Other values are refused, as ignoring them would connect with less than the
+/// user relies on.
 pub(super) const RESTRICTED: &[(&str, Option<&str>, &[&str])] = &[
     ("gssencmode", Some("PGGSSENCMODE"), &["disable", "prefer"]),
     ("min_protocol_version", Some("PGMINPROTOCOLVERSION"), &["3.0"]),
@@ -53,8 +55,16 @@ pub(super) const RESTRICTED: &[(&str, Option<&str>, &[&str])] = &[
     ("require_auth", Some("PGREQUIREAUTH"), &[]),
     ("requirepeer", Some("PGREQUIREPEER"), &[]),
     ("service", Some("PGSERVICE"), &[]),
-    ("ssl_max_protocol_version", Some("PGSSLMAXPROTOCOLVERSION"), &["TLSv1.3"]),
-    ("ssl_min_protocol_version", Some("PGSSLMINPROTOCOLVERSION"), &["TLSv1", "TLSv1.1", "TLSv1.2"]),
+    (
+        "ssl_max_protocol_version",
+        Some("PGSSLMAXPROTOCOLVERSION"),
+        &["TLSv1.3"],
+    ),
+    (
+        "ssl_min_protocol_version",
+        Some("PGSSLMINPROTOCOLVERSION"),
+        &["TLSv1", "TLSv1.1", "TLSv1.2"],
+    ),
     ("sslcertmode", Some("PGSSLCERTMODE"), &["allow"]),
     ("sslcrl", Some("PGSSLCRL"), &[]),
     ("sslcrldir", Some("PGSSLCRLDIR"), &[]),
@@ -81,6 +91,8 @@ pub(super) fn find(name: &str) -> Option<&'static str> {
 /// All keywords, with their environment variables.
 pub(super) fn all() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
     let ignored = IGNORED.iter().map(|keyword| (*keyword, None));
-    let restricted = RESTRICTED.iter().map(|(keyword, variable, _)| (*keyword, *variable));
+    let restricted = RESTRICTED
+        .iter()
+        .map(|(keyword, variable, _)| (*keyword, *variable));
     SUPPORTED.iter().copied().chain(ignored).chain(restricted)
 }

@@ -10,7 +10,8 @@ pub(super) type Pairs = Vec<(&'static str, String)>;
 
 /// Whether `text` begins as `host=10.0.0.1 dbname=shop` does.
 pub(crate) fn is_keyword_string(text: &str) -> bool {
-    text.split_once('=').is_some_and(|(name, _)| keywords::find(name.trim()).is_some())
+    text.split_once('=')
+        .is_some_and(|(name, _)| keywords::find(name.trim()).is_some())
 }
 
 /// Parses `host=10.0.0.1 password='it\'s mine'`.
@@ -19,7 +20,10 @@ pub(super) fn parse_keyword_string(text: &str) -> Result<Pairs, String> {
     let mut rest = skip_spaces(text);
 
     while !rest.is_empty() {
-        let end = rest.find(|c: char| c == '=' || c.is_ascii_whitespace()).unwrap_or(rest.len());
+        let end = rest
+            .find(|c: char| c == '=' || c.is_ascii_whitespace())
+            .unwrap_or(rest.len());
+
         let (name, after_name) = rest.split_at(end);
         let Some(after_sign) = skip_spaces(after_name).strip_prefix('=') else {
             return Err("a word is not keyword=value: put a value with spaces in single quotes".into());
@@ -41,13 +45,20 @@ pub(super) fn parse_url(text: &str) -> Result<Pairs, String> {
     let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let (hosts, ports) = split_hosts(hosts)?;
+
     if database.contains('/') {
         return Err("the path after the hosts is not a database name: write a slash in it as %2F".into());
     }
 
     let mut pairs = Pairs::new();
-    let parts =
-        [("user", user), ("password", password), ("host", &hosts), ("port", &ports), ("dbname", database)];
+    let parts = [
+        ("user", user),
+        ("password", password),
+        ("host", &hosts),
+        ("port", &ports),
+        ("dbname", database),
+    ];
+
     for (keyword, value) in parts {
         if !value.is_empty() {
             pairs.push((keyword, decode_value(keyword, value)?));
@@ -58,8 +69,9 @@ pub(super) fn parse_url(text: &str) -> Result<Pairs, String> {
     for option in query.split('&').filter(|option| !option.is_empty()) {
         // With a question mark in a password, the options begin within it.
         let may_be_secret = query.contains('@') || follows_password(&options);
-        let (name, value) =
-            option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
+        let (name, value) = option
+            .split_once('=')
+            .map_or((option, None), |(name, value)| (name, Some(value)));
         let keyword = keyword(&decode(name).unwrap_or_default(), may_be_secret)?;
         let value = value.ok_or_else(|| format!("the option {keyword} has no value"))?;
         options.push((keyword, decode_value(keyword, value)?));
@@ -92,6 +104,7 @@ fn split_hosts(text: &str) -> Result<(String, String), String> {
             Some(bracketed) => split_ipv6(bracketed),
             None => node.split_once(':').or(Some((node, ""))),
         };
+
         let (host, port) = parts.ok_or("an IPv6 address is written as [::1] or [::1]:5432")?;
         hosts.push(host);
         ports.push(port);
@@ -102,7 +115,12 @@ fn split_hosts(text: &str) -> Result<(String, String), String> {
 
 fn split_ipv6(text: &str) -> Option<(&str, &str)> {
     let (host, rest) = text.split_once(']').filter(|(host, _)| !host.is_empty())?;
-    let port = if rest.is_empty() { rest } else { rest.strip_prefix(':')? };
+    let port = if rest.is_empty() {
+        rest
+    } else {
+        rest.strip_prefix(':')?
+    };
+
     Some((host, port))
 }
 
@@ -110,6 +128,7 @@ fn split_ipv6(text: &str) -> Option<(&str, &str)> {
 fn split_value(text: &str) -> Result<(String, &str), String> {
     let is_quoted = text.starts_with('\'');
     let mut characters = text[usize::from(is_quoted)..].chars();
+
     let mut value = String::new();
 
     loop {
@@ -138,7 +157,9 @@ fn keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
 }
 
 fn follows_password(pairs: &Pairs) -> bool {
-    pairs.last().is_some_and(|(keyword, _)| keyword.ends_with("password"))
+    pairs
+        .last()
+        .is_some_and(|(keyword, _)| keyword.ends_with("password"))
 }
 
 fn decode_value(keyword: &str, value: &str) -> Result<String, String> {

@@ -9,46 +9,83 @@ fn config(text: &str) -> Config {
 
 fn with_env(text: &str, variables: &[(&str, &str)]) -> crate::Result<Config> {
     Config::parse_with_env(text, |name| {
-        variables.iter().find(|(variable, _)| *variable == name).map(|(_, value)| (*value).to_owned())
+        variables
+            .iter()
+            .find(|(variable, _)| *variable == name)
+            .map(|(_, value)| (*value).to_owned())
     })
 }
 
 #[test]
 fn spellings_of_libpq_mean_the_same() {
     for (one, other) in [
-        ("postgresql://h/shop?user=ann&password=p%40w", "postgres://ann:p@w@h:5432/shop"),
+        (
+            "postgresql://h/shop?user=ann&password=p%40w",
+            "postgres://ann:p@w@h:5432/shop",
+        ),
         (
             "host = h  port=1 user=ann password='it\\'s mine' dbname=a\\ b",
             "postgres://ann:it's%20mine@h:1/a%20b",
         ),
-        ("postgres://ann@:1/shop?host=/run/pg", "postgres://ann@%2Frun%2Fpg:1/shop"),
+        (
+            "postgres://ann@:1/shop?host=/run/pg",
+            "postgres://ann@%2Frun%2Fpg:1/shop",
+        ),
         ("postgres:///shop?host=a,::1&port=1,", "postgres://a:1,[::1]/shop"),
         ("host=a,b port=7", "postgres://a:7,b:7"),
         ("postgres://h?user=ann@server", "postgres://ann%40server@h"),
         ("postgres://ann:p?w#d@h/shop", "postgres://ann:p%3Fw%23d@h/shop"),
         ("postgres://ann:p/w@h/shop", "postgres://ann:p%2Fw@h/shop"),
         ("postgres://a/one?host=b&dbname=two", "postgres://b/two"),
-        ("postgres://h?sslmode=prefer&gssencmode=disable&client_encoding=UTF8&options=", "postgres://h"),
+        (
+            "postgres://h?sslmode=prefer&gssencmode=disable&client_encoding=UTF8&options=",
+            "postgres://h",
+        ),
         ("postgres://h?ssl=true", "postgres://h?sslmode=require"),
-        ("postgres://h?sslrootcert=system", "postgres://h?sslmode=verify-full"),
-        ("postgres://h?sslmode=verify-ca", "postgres://h?sslmode=verify-full"),
-        ("postgres://h?sslmode=disable&sslrootcert=/x", "postgres://h?sslmode=disable"),
-        ("postgres://h?ca=/x&client_name=a", "postgres://h?sslrootcert=/x&fallback_application_name=a"),
+        (
+            "postgres://h?sslrootcert=system",
+            "postgres://h?sslmode=verify-full",
+        ),
+        (
+            "postgres://h?sslmode=verify-ca",
+            "postgres://h?sslmode=verify-full",
+        ),
+        (
+            "postgres://h?sslmode=disable&sslrootcert=/x",
+            "postgres://h?sslmode=disable",
+        ),
+        (
+            "postgres://h?ca=/x&client_name=a",
+            "postgres://h?sslrootcert=/x&fallback_application_name=a",
+        ),
         ("postgres://a,b", "postgres://a,b?target_session_attrs=read-write"),
-        ("postgres://h?connect_timeout=10", "postgres://h?connect_timeout=10s"),
+        (
+            "postgres://h?connect_timeout=10",
+            "postgres://h?connect_timeout=10s",
+        ),
     ] {
         assert_eq!(config(one), config(other), "{one}");
     }
 
     assert_eq!(config("postgres://").nodes, [(encode(DEFAULT_HOST), 5432)]);
     assert_eq!(config("hostaddr=::1").to_string(), "postgres://[::1]:5432");
-    assert_eq!(config("postgres://h?connect_timeout=0").connect_timeout, Duration::MAX);
-    assert_eq!(config("postgres://h?sslmode=verify-ca&ca=/x").postgres.ssl_mode, SslMode::VerifyCa);
+    assert_eq!(
+        config("postgres://h?connect_timeout=0").connect_timeout,
+        Duration::MAX
+    );
+    assert_eq!(
+        config("postgres://h?sslmode=verify-ca&ca=/x").postgres.ssl_mode,
+        SslMode::VerifyCa
+    );
 
-    let tcp =
-        config("host=h keepalives=1 keepalives_idle=7 keepalives_count=0 tcp_user_timeout=9").postgres.tcp;
+    let tcp = config("host=h keepalives=1 keepalives_idle=7 keepalives_count=0 tcp_user_timeout=9")
+        .postgres
+        .tcp;
     assert_eq!((tcp.keepalives, tcp.count), (Some(true), None));
-    assert_eq!((tcp.idle, tcp.user_timeout), (Some(Duration::from_secs(7)), Some(Duration::from_millis(9))));
+    assert_eq!(
+        (tcp.idle, tcp.user_timeout),
+        (Some(Duration::from_secs(7)), Some(Duration::from_millis(9)))
+    );
 }
 
 #[test]
@@ -61,18 +98,27 @@ fn variables_fill_in_what_the_text_leaves_out() {
         ("PGSSLMODE", "require"),
         ("HOME", "/home/ann"),
     ];
+
     for (text, same) in [
-        ("postgres://ann@h/shop", "postgres://ann:hush@h:6432/shop?sslmode=require"),
-        ("postgres://?sslmode=disable", "postgres://bob:hush@other:6432?sslmode=disable"),
+        (
+            "postgres://ann@h/shop",
+            "postgres://ann:hush@h:6432/shop?sslmode=require",
+        ),
+        (
+            "postgres://?sslmode=disable",
+            "postgres://bob:hush@other:6432?sslmode=disable",
+        ),
         ("port=1 password=''", "postgres://bob@other:1?sslmode=require"),
     ] {
         let same = config(&format!("{same}&passfile=/home/ann/.pgpass"));
         assert_eq!(with_env(text, &variables).unwrap(), same, "{text}");
     }
+
     assert_eq!(with_env("redis://h", &variables).unwrap(), config("redis://h"));
 
     let required = with_env("postgres://h?ssl=true", &[("PGSSLMODE", "disable")]).unwrap();
     assert_eq!(required.postgres.ssl_mode, SslMode::VerifyFull);
+
     for variable in ["PGSSLMODE", "PGSSLCRL", "PGPORT"] {
         let error = with_env("postgres://h", &[(variable, "wrong")]).unwrap_err();
         assert!(error.to_string().contains(variable), "{error}");
@@ -86,14 +132,20 @@ fn errors_name_their_cause_and_no_secret() {
         ("postgres://u:secret", "port"),
         ("postgres://u:secret%zz@h", "password is not percent-encoded"),
         ("postgres://u:a/b?secret@h", "password is not percent-encoded"),
-        ("postgres://h?password=a&secret=b", "password is not percent-encoded"),
+        (
+            "postgres://h?password=a&secret=b",
+            "password is not percent-encoded",
+        ),
         ("postgres://u:secret%00@h", "zero byte"),
         ("postgres://u:secret@[::1", "IPv6"),
         ("postgres://u:secret@h?pool=1", "\"pool\""),
         ("postgres://u:secret@h?sslmode", "no value"),
         ("postgres://u:secret@h?sslmode=", "verify-full"),
         ("postgres://u:secret@h?sslmode=on", "verify-full"),
-        ("postgres://u:secret@h?sslmode=prefer&sslrootcert=system", "verify-full"),
+        (
+            "postgres://u:secret@h?sslmode=prefer&sslrootcert=system",
+            "verify-full",
+        ),
         ("postgres://u:secret@h?sslcert=/x", "sslkey"),
         ("postgres://u:secret@h?sslcrl=/x", "not supported"),
         ("postgres://u:secret@h?gssencmode=require", "disable or prefer"),
@@ -145,11 +197,14 @@ const PIECES: &[&str] = &[
 ];
 
 fn random_text(random: &mut SplitMix64, max_pieces: u64) -> String {
-    (0..=random.below(max_pieces)).map(|_| random.of(PIECES)).collect()
+    (0..=random.below(max_pieces))
+        .map(|_| random.of(PIECES))
+        .collect()
 }
 
 fn percent_encoded(text: &str) -> String {
-    text.bytes().fold(String::new(), |encoded, byte| format!("{encoded}%{byte:02x}"))
+    text.bytes()
+        .fold(String::new(), |encoded, byte| format!("{encoded}%{byte:02x}"))
 }
 
 fn quoted(text: &str) -> String {
@@ -171,14 +226,31 @@ fn any_values_survive_every_form() {
             format!("postgres://?host={node}&port={port}&user={user}&password={password}&dbname={database}");
 
         let [user, password, database] = values.each_ref().map(|value| quoted(value));
-        let pairs =
-            format!("user={user} password = {password}\thost={} port={port} dbname={database}", quoted(host));
+        let pairs = format!(
+            "user={user} password = {password}\thost={} port={port} dbname={database}",
+            quoted(host)
+        );
 
         assert_eq!(config(&query), url, "seed {seed}");
         assert_eq!(config(&pairs), url, "seed {seed}");
-        assert_eq!(url.login, Some((values[0].clone(), values[1].clone())), "seed {seed}");
-        assert_eq!(url.path.as_deref().and_then(decode).as_ref(), Some(&values[2]), "seed {seed}");
-        assert_eq!(decode(url.nodes[0].0.trim_matches(['[', ']'])).unwrap(), host, "seed {seed}");
+
+        assert_eq!(
+            url.login,
+            Some((values[0].clone(), values[1].clone())),
+            "seed {seed}"
+        );
+
+        assert_eq!(
+            url.path.as_deref().and_then(decode).as_ref(),
+            Some(&values[2]),
+            "seed {seed}"
+        );
+
+        assert_eq!(
+            decode(url.nodes[0].0.trim_matches(['[', ']'])).unwrap(),
+            host,
+            "seed {seed}"
+        );
     }
 }
 
@@ -192,11 +264,20 @@ fn any_text_is_refused_or_displayed_as_a_url_of_the_same_server() {
             random.of(&["postgres://", "postgres://h?", "host="]),
             random_text(&mut random, 8)
         );
-        let Ok(parsed) = Config::parse(&text) else { continue };
+
+        let Ok(parsed) = Config::parse(&text) else {
+            continue;
+        };
 
         let displayed = config(&parsed.to_string());
-        assert_eq!((displayed.nodes, displayed.path), (parsed.nodes, parsed.path), "seed {seed}: {text}");
+        assert_eq!(
+            (displayed.nodes, displayed.path),
+            (parsed.nodes, parsed.path),
+            "seed {seed}: {text}"
+        );
+
         accepted += 1;
     }
+
     assert!(accepted > 1_000, "{accepted}");
 }

@@ -1,5 +1,5 @@
-//! The fields of an X.509 certificate (RFC 5280, section 4.1). rustls reads neither version 1 nor a common name, and the commands in the
-//! manual of PostgreSQL make certificates with both.
+//! The fields of an X.509 certificate (RFC 5280, section 4.1). rustls reads neither version 1 nor a common
+//! name, and the commands in the manual of PostgreSQL make certificates with both.
 
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
@@ -46,6 +46,7 @@ impl<'a> Certificate<'a> {
         if !is_version_1 {
             fields.next()?;
         }
+
         if fields.expect(SEQUENCE)?.content != signature_algorithm {
             return None;
         }
@@ -54,6 +55,7 @@ impl<'a> Certificate<'a> {
         let validity = fields.expect(SEQUENCE)?.content;
         let subject = fields.expect(SEQUENCE)?.content;
         let key_info = fields.expect(SEQUENCE)?;
+
         let extensions = match fields.find(|field| field.tag == EXTENSIONS) {
             Some(field) => Elements(field.content).expect(SEQUENCE)?.content,
             None => &[],
@@ -90,7 +92,11 @@ impl<'a> Certificate<'a> {
 
     /// The object identifier of the algorithm of the signature.
     pub(super) fn signature_oid(&self) -> Option<&'a [u8]> {
-        Some(Elements(self.signature_algorithm).expect(OBJECT_IDENTIFIER)?.content)
+        Some(
+            Elements(self.signature_algorithm)
+                .expect(OBJECT_IDENTIFIER)?
+                .content,
+        )
     }
 }
 
@@ -98,7 +104,10 @@ impl<'a> PublicKey<'a> {
     /// Parses the content of `subjectPublicKeyInfo`.
     pub(super) fn parse(content: &'a [u8]) -> Option<Self> {
         let mut fields = Elements(content);
-        Some(Self { algorithm: fields.expect(SEQUENCE)?.content, bytes: fields.bits()? })
+        Some(Self {
+            algorithm: fields.expect(SEQUENCE)?.content,
+            bytes: fields.bits()?,
+        })
     }
 }
 
@@ -131,9 +140,9 @@ impl<'a> Iterator for Elements<'a> {
         if first >= 0x80 {
             let bytes;
             (bytes, rest) = rest.split_at_checked(length & 0x7f)?;
-            length = bytes
-                .iter()
-                .try_fold(0_usize, |sum, byte| sum.checked_mul(256)?.checked_add((*byte).into()))?;
+            length = bytes.iter().try_fold(0_usize, |sum, byte| {
+                sum.checked_mul(256)?.checked_add((*byte).into())
+            })?;
         }
 
         let (content, rest) = rest.split_at_checked(length)?;
@@ -146,25 +155,40 @@ impl<'a> Iterator for Elements<'a> {
 /// What follows the object identifier in an attribute or an extension, if that is `oid`.
 fn value_of<'a>(oid: &[u8], element: &Element<'a>) -> Option<&'a [u8]> {
     let mut fields = Elements(element.content);
-    fields.expect(OBJECT_IDENTIFIER).filter(|found| found.content == oid)?;
+    fields
+        .expect(OBJECT_IDENTIFIER)
+        .filter(|found| found.content == oid)?;
     Some(fields.next()?.content)
 }
 
 /// Reads `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`.
 fn unix_time(element: &Element<'_>) -> Option<i64> {
-    let digits = element.content.strip_suffix(b"Z").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
-    let pairs: Vec<i64> =
-        digits.chunks_exact(2).map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0')).collect();
+    let digits = element
+        .content
+        .strip_suffix(b"Z")
+        .filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
+    let pairs: Vec<i64> = digits
+        .chunks_exact(2)
+        .map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0'))
+        .collect();
 
     let (year, rest) = match (element.tag, &pairs[..]) {
         (UTC_TIME, [year, rest @ ..]) => (if *year < 50 { 2000 + year } else { 1900 + year }, rest),
         (GENERALIZED_TIME, [century, year, rest @ ..]) => (century * 100 + year, rest),
         _ => return None,
     };
-    let &[month, day, hour, minute, second] = rest else { return None };
+
+    let &[month, day, hour, minute, second] = rest else {
+        return None;
+    };
 
     // In a year that begins in March, the leap day is the last one.
-    let (year, month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
+    let (year, month) = if month <= 2 {
+        (year - 1, month + 9)
+    } else {
+        (year, month - 3)
+    };
+
     let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
     Some(((days * 24 + hour) * 60 + minute) * 60 + second)
 }
@@ -181,7 +205,12 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, "db");
         params.not_before = date_time_ymd(2024, 2, 29);
         params.not_after = date_time_ymd(2100, 3, 1);
-        let der = params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec();
+
+        let der = params
+            .self_signed(&KeyPair::generate().unwrap())
+            .unwrap()
+            .der()
+            .to_vec();
 
         let certificate = Certificate::parse(&der).unwrap();
         assert_eq!(certificate.validity(), Some((1_709_164_800, 4_107_542_400)));
@@ -190,11 +219,17 @@ mod tests {
 
         for index in 0..der.len() {
             assert!(Certificate::parse(&der[..index]).is_none());
+
             for byte in [0, b'9', 0x80, 0xff] {
                 let mut damaged = der.clone();
                 damaged[index] = byte;
+
                 if let Some(damaged) = Certificate::parse(&damaged) {
-                    let _ = (damaged.validity(), damaged.common_name(), damaged.has_alternative_names());
+                    let _ = (
+                        damaged.validity(),
+                        damaged.common_name(),
+                        damaged.has_alternative_names(),
+                    );
                 }
             }
         }

@@ -43,6 +43,7 @@ fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
         0x80..0x100 => vec![tag, 0x81, length[1]],
         _ => vec![tag, 0x82, length[0], length[1]],
     };
+
     [&header, content].concat()
 }
 
@@ -58,7 +59,8 @@ fn version_1(der: &[u8], issuer: &KeyPair) -> Vec<u8> {
     der_element(0x30, &[signed, algorithm, signature].concat())
 }
 
-/// Whether a client of `db.example` with these options accepts a server that shows `certificate` and signs with `key`.
+/// Whether a client of `db.example` with these options accepts a server that shows `certificate` and signs
+/// with `key`.
 async fn accepts(
     options: &str,
     certificate: &[u8],
@@ -66,19 +68,29 @@ async fn accepts(
     version: &'static SupportedProtocolVersion,
 ) -> bool {
     let provider = Arc::new(ring::default_provider());
-    let key =
-        provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
+    let key = provider
+        .key_provider
+        .load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+        .unwrap();
     let identity = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.to_vec().into()], key));
-    let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
-    let server =
-        TlsAcceptor::from(Arc::new(server.with_no_client_auth().with_cert_resolver(Arc::new(identity))));
+    let server = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[version])
+        .unwrap();
+
+    let server = TlsAcceptor::from(Arc::new(
+        server
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(identity)),
+    ));
 
     let config = Config::parse(&format!("postgres://db.example?{options}")).unwrap();
     let client = super::of(&config).unwrap().unwrap().0;
 
     let (near, far) = tokio::io::duplex(1 << 16);
     let name = ServerName::try_from("db.example").unwrap();
-    tokio::join!(client.connect(name, near), server.accept(far)).0.is_ok()
+    tokio::join!(client.connect(name, near), server.accept(far))
+        .0
+        .is_ok()
 }
 
 #[tokio::test]
@@ -88,12 +100,22 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
     let impostor = Issuer::new(authority("root"), &other_key);
     let signed = |params: CertificateParams, issuer| params.signed_by(&key, issuer).unwrap().der().to_vec();
 
-    let pinned = [authority("db.example"), authority("other"), expired(authority("db.example"))];
+    let pinned = [
+        authority("db.example"),
+        authority("other"),
+        expired(authority("db.example")),
+    ];
+
     let pinned = pinned.map(|params| params.self_signed(&key).unwrap());
     let root_pem = authority("root").self_signed(&root_key).unwrap().pem();
     let scratch = Scratch::new().unwrap();
     let file = scratch.path().join("root.crt");
-    fs::write(&file, root_pem + &pinned.each_ref().map(rcgen::Certificate::pem).concat()).unwrap();
+
+    fs::write(
+        &file,
+        root_pem + &pinned.each_ref().map(rcgen::Certificate::pem).concat(),
+    )
+    .unwrap();
 
     let named = signed(params("db.example", &[]), &root);
     let old = version_1(&named, &root_key);
@@ -101,15 +123,45 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
 
     // The certificate, and whether its issuer and its name are right.
     for (what, certificate, is_trusted, has_name) in [
-        ("alternative name", signed(params("x", &["db.example"]), &root), true, true),
-        ("other alternative name", signed(params("db.example", &["other.example"]), &root), true, false),
+        (
+            "alternative name",
+            signed(params("x", &["db.example"]), &root),
+            true,
+            true,
+        ),
+        (
+            "other alternative name",
+            signed(params("db.example", &["other.example"]), &root),
+            true,
+            false,
+        ),
         ("common name", named.clone(), true, true),
         ("wildcard", signed(params("*.example", &[]), &root), true, true),
-        ("other common name", signed(params("*.db.example", &[]), &root), true, false),
-        ("expired", signed(expired(params("x", &["db.example"])), &root), false, true),
-        ("other issuer", signed(params("x", &["db.example"]), &impostor), false, true),
+        (
+            "other common name",
+            signed(params("*.db.example", &[]), &root),
+            true,
+            false,
+        ),
+        (
+            "expired",
+            signed(expired(params("x", &["db.example"])), &root),
+            false,
+            true,
+        ),
+        (
+            "other issuer",
+            signed(params("x", &["db.example"]), &impostor),
+            false,
+            true,
+        ),
         ("version 1", old.clone(), true, true),
-        ("version 1, other issuer", version_1(&named, &other_key), false, true),
+        (
+            "version 1, other issuer",
+            version_1(&named, &other_key),
+            false,
+            true,
+        ),
         ("version 1, expired", old_and_expired, false, true),
         ("self-signed", pinned[0].der().to_vec(), true, true),
         ("self-signed, other name", pinned[1].der().to_vec(), true, false),
@@ -121,14 +173,23 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
             true,
         ),
     ] {
-        assert!(accepts("sslmode=prefer", &certificate, &key, &TLS13).await, "{what}");
+        assert!(
+            accepts("sslmode=prefer", &certificate, &key, &TLS13).await,
+            "{what}"
+        );
 
         let is_proven = is_trusted && has_name;
-        for (mode, expected) in
-            [("verify-ca", is_trusted), ("verify-full", is_proven), ("require", is_proven)]
-        {
+        for (mode, expected) in [
+            ("verify-ca", is_trusted),
+            ("verify-full", is_proven),
+            ("require", is_proven),
+        ] {
             let options = format!("sslmode={mode}&sslrootcert={}", file.display());
-            assert_eq!(accepts(&options, &certificate, &key, &TLS13).await, expected, "{what}, {mode}");
+            assert_eq!(
+                accepts(&options, &certificate, &key, &TLS13).await,
+                expected,
+                "{what}, {mode}"
+            );
         }
     }
 

@@ -68,6 +68,7 @@ impl Verifier {
         if !certificate.is_version_1 {
             let parsed = ParsedCertificate::try_from(der)?;
             let algorithms = self.algorithms.all;
+
             return verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &self.own_roots,
@@ -85,6 +86,7 @@ impl Verifier {
             .filter(|root| *root.subject == *certificate.issuer && root.name_constraints.is_none())
             .filter_map(|root| PublicKey::parse(&root.subject_public_key_info))
             .any(|key| is_signed_by(&key, &algorithms, certificate.signed, certificate.signature));
+
         if !is_signed {
             return Err(CertificateError::UnknownIssuer.into());
         }
@@ -102,7 +104,12 @@ impl Verifier {
         }
 
         // rustls applies the constraints of an authority only to alternative names.
-        let is_constrained = self.own_roots.roots.iter().any(|root| root.name_constraints.is_some());
+        let is_constrained = self
+            .own_roots
+            .roots
+            .iter()
+            .any(|root| root.name_constraints.is_some());
+
         match certificate.common_name() {
             Some(common_name) if !is_constrained && is_name_of(common_name, name) => Ok(()),
             _ => Err(CertificateError::NotValidForName.into()),
@@ -119,7 +126,10 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(web) = &self.web else { return Ok(ServerCertVerified::assertion()) };
+        let Some(web) = &self.web else {
+            return Ok(ServerCertVerified::assertion());
+        };
+
         let verified = web.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         if verified.is_ok() || self.own.is_empty() {
             return verified;
@@ -127,6 +137,7 @@ impl ServerCertVerifier for Verifier {
 
         let certificate = Certificate::parse(end_entity).ok_or(CertificateError::BadEncoding)?;
         self.verify_issuer(end_entity, &certificate, intermediates, now)?;
+
         if self.checks_name {
             self.verify_name(end_entity, &certificate, server_name)?;
         }
@@ -144,7 +155,12 @@ impl ServerCertVerifier for Verifier {
             return crypto::verify_tls12_signature(message, cert, dss, &self.algorithms);
         };
 
-        let mut schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme);
+        let mut schemes = self
+            .algorithms
+            .mapping
+            .iter()
+            .filter(|(scheme, _)| *scheme == dss.scheme);
+
         if schemes.any(|(_, algorithms)| is_signed_by(&certificate.key, algorithms, message, dss.signature()))
         {
             return Ok(HandshakeSignatureValid::assertion());
@@ -197,9 +213,10 @@ fn is_name_of(common_name: &str, name: &ServerName<'_>) -> bool {
     match (name, common_name.strip_prefix("*.")) {
         (ServerName::IpAddress(address), _) => common_name.parse() == Ok(IpAddr::from(*address)),
         (ServerName::DnsName(name), None) => name.as_ref().eq_ignore_ascii_case(common_name),
-        (ServerName::DnsName(name), Some(domain)) => {
-            name.as_ref().split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
-        }
+        (ServerName::DnsName(name), Some(domain)) => name
+            .as_ref()
+            .split_once('.')
+            .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
         _ => false,
     }
 }

@@ -83,13 +83,18 @@ impl Listener {
                 match command {
                     Command::Follow(channels, answer) => {
                         let waiter = answer.map(|answer| ActivationWaiter::new(channels.len(), answer));
-                        channels.into_iter().for_each(|channel| self.subscribe(channel, waiter.as_ref()));
+                        channels
+                            .into_iter()
+                            .for_each(|channel| self.subscribe(channel, waiter.as_ref()));
                     }
                     Command::Leave(channels) => channels.iter().for_each(|channel| self.unsubscribe(channel)),
                 }
             }
+
             let wake = self.run_due(Instant::now());
-            let (connections, turn) = (&mut self.connections, self.turn);
+            let connections = &mut self.connections;
+            let turn = self.turn;
+
             let read = poll_fn(|context| {
                 for n in (turn..connections.len()).chain(0..turn.min(connections.len())) {
                     if let Some(socket) = &mut connections[n].socket
@@ -98,8 +103,10 @@ impl Listener {
                         return Poll::Ready((n, read));
                     }
                 }
+
                 Poll::Pending
             });
+
             select! {
                 biased;
                 Some(opened) = self.opening.join_next() => if let Ok((id, socket)) = opened {
@@ -123,21 +130,31 @@ impl Listener {
         match (subscription.stage, waiter) {
             (Stage::Live(id), Some(waiter)) => {
                 let connection = self.connections.iter_mut().find(|connection| connection.id == id);
-                return connection
-                    .map_or_else(|| waiter.arrived(), |connection| connection.late.push(Arc::clone(waiter)));
+                return connection.map_or_else(
+                    || waiter.arrived(),
+                    |connection| connection.late.push(Arc::clone(waiter)),
+                );
             }
             (_, Some(waiter)) => subscription.waiters.push(Arc::clone(waiter)),
             (_, None) => {}
         }
+
         if subscription.stage == Stage::Nowhere {
             self.assign(channel);
         }
     }
 
     fn unsubscribe(&mut self, channel: &Channel) {
-        let connection =
-            self.subscriptions.remove(channel).and_then(|subscription| subscription.stage.connection());
-        if let Some(connection) = self.connections.iter_mut().find(|known| Some(known.id) == connection) {
+        let connection = self
+            .subscriptions
+            .remove(channel)
+            .and_then(|subscription| subscription.stage.connection());
+
+        if let Some(connection) = self
+            .connections
+            .iter_mut()
+            .find(|known| Some(known.id) == connection)
+        {
             connection.unwanted.push(channel.clone());
         }
     }
@@ -146,28 +163,54 @@ impl Listener {
     fn assign(&mut self, channel: Channel) {
         match self.router.of(&channel) {
             Some(address) => self.assign_to(channel, address),
-            None => self.retry_later(vec![channel], &Failure::down("no node is known to serve the slot")),
+            None => self.retry_later(
+                vec![channel],
+                &Failure::down("no node is known to serve the slot"),
+            ),
         }
     }
 
     fn assign_to(&mut self, channel: Channel, address: Address) {
-        let Some(subscription) = self.subscriptions.get_mut(&channel) else { return };
-        let known = self.connections.iter().position(|connection| connection.address == address);
+        let Some(subscription) = self.subscriptions.get_mut(&channel) else {
+            return;
+        };
+
+        let known = self
+            .connections
+            .iter()
+            .position(|connection| connection.address == address);
+
         let n = known.unwrap_or_else(|| {
             self.count += 1;
-            let (id, settings, to) = (self.count, Arc::clone(&self.settings), address.clone());
+            let id = self.count;
+            let settings = Arc::clone(&self.settings);
+            let to = address.clone();
             let logins = settings.logins();
-            self.opening.spawn(async move { (id, BufferedSocket::open(&settings, &to).await) });
+
+            self.opening
+                .spawn(async move { (id, BufferedSocket::open(&settings, &to).await) });
             let health_check = HealthCheck::new(self.settings.request_timeout, self.router.is_cluster());
-            self.connections.push(NodeConnection::new(id, address, health_check, logins, Instant::now()));
+
+            self.connections.push(NodeConnection::new(
+                id,
+                address,
+                health_check,
+                logins,
+                Instant::now(),
+            ));
+
             self.connections.len() - 1
         });
+
         subscription.stage = Stage::Asked(self.connections[n].id);
         self.connections[n].wanted.push(channel);
     }
 
     fn handle_opened(&mut self, id: u64, socket: Result<BufferedSocket, Failure>) {
-        let Some(n) = self.connections.iter().position(|connection| connection.id == id) else { return };
+        let Some(n) = self.connections.iter().position(|connection| connection.id == id) else {
+            return;
+        };
+
         match socket {
             Ok(socket) => self.connections[n].connected(socket, Instant::now()),
             Err(failure) => self.close_connection(n, &failure),
@@ -186,13 +229,19 @@ impl Listener {
                 }
             });
         }
+
         // A connection without channels is closed when its next health check is due.
         self.connections
             .retain(|connection| now < connection.beat || self.subscriptions.are_on(connection.id));
         self.connections
             .iter_mut()
             .for_each(|connection| connection.run_due(&self.subscriptions, &self.settings, now));
-        let wakes = self.connections.iter().map(NodeConnection::wake).chain(self.retry);
+
+        let wakes = self
+            .connections
+            .iter()
+            .map(NodeConnection::wake)
+            .chain(self.retry);
         wakes.min().unwrap_or(now + IDLE)
     }
 
@@ -213,19 +262,25 @@ impl Listener {
         }
     }
 
-    /// Fails if another master is known to serve the slots of a connection, and refreshes the slot map. Without a cluster, or if only some slots
-    /// have no master, the connection is kept.
+    /// Fails if another master is known to serve the slots of a connection, and refreshes the slot map.
+    /// Without a cluster, or if only some slots have no master, the connection is kept.
     fn check_owner(&mut self, n: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[n];
         connection.beat = Instant::now() + OWNER_CHECK;
-        let owner = self.subscriptions.sharded_on(connection.id).and_then(|channel| self.router.of(&channel));
+        let owner = self
+            .subscriptions
+            .sharded_on(connection.id)
+            .and_then(|channel| self.router.of(&channel));
+
         if owner.is_some_and(|owner| owner != connection.address) {
             return Err(Failure::down("the slot has another master"));
         }
+
         if connection.socket.is_some() && connection.is_new && self.router.is_home(&connection.address) {
             // Messages that are published on other nodes do not arrive at this one.
             return Err(Failure::down("the node disagrees with its cluster"));
         }
+
         self.router.look_again();
         Ok(())
     }
@@ -233,25 +288,42 @@ impl Listener {
     /// Processes the data of a connection.
     fn listen(&mut self, n: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[n];
-        let (id, mut frames, mut gone) = (connection.id, mem::take(&mut self.frames), Vec::new());
+        let id = connection.id;
+        let mut frames = mem::take(&mut self.frames);
+        let mut gone = Vec::new();
         connection.frames(Instant::now());
-        let Some(socket) = &mut connection.socket else { return Ok(()) };
+
+        let Some(socket) = &mut connection.socket else {
+            return Ok(());
+        };
+
         let bytes = socket.take(&mut frames)?;
         for parse in frames.drain(..) {
             if !matches!(parse, Frame::Unsubscribed(..)) && !gone.is_empty() {
                 self.handle_moved(n, mem::take(&mut gone));
             }
+
             match parse {
-                Frame::Message { kind, name, channel, payload } => {
+                Frame::Message {
+                    kind,
+                    name,
+                    channel,
+                    payload,
+                } => {
                     if let Some(subscription) = self.subscriptions.get(kind, &bytes[name])
                         && subscription.stage == Stage::Live(id)
                     {
-                        self.sink.message(subscription.number, &bytes[channel], bytes.slice(payload));
+                        self.sink
+                            .message(subscription.number, &bytes[channel], bytes.slice(payload));
                     }
                 }
                 Frame::Subscribed(..) => self.handle_answer(n, None),
                 Frame::Unsubscribed(kind, name) => {
-                    let channel = Channel { kind, name: bytes.slice(name) };
+                    let channel = Channel {
+                        kind,
+                        name: bytes.slice(name),
+                    };
+
                     if channel == FENCE {
                         self.handle_fence(n);
                     } else if let Some(subscription) = self.subscriptions.get(kind, &channel.name)
@@ -266,9 +338,11 @@ impl Listener {
                         if *left == 0 {
                             self.connections[n].pending = PendingReplies::Nothing;
                         }
+
                         if is_replica(&bytes[reply.clone()]) {
                             return Err(Failure::down("the node is a replica"));
                         }
+
                         if is_down(&bytes[reply]) {
                             self.check_owner(n)?;
                         }
@@ -280,6 +354,7 @@ impl Listener {
                 },
             }
         }
+
         self.frames = frames;
         self.handle_moved(n, gone);
         Ok(())
@@ -288,10 +363,17 @@ impl Listener {
     /// Handles the confirmation or refusal of the next requested subscription.
     fn handle_answer(&mut self, n: usize, refused: Option<&[u8]>) {
         let connection = &mut self.connections[n];
-        let PendingReplies::Change { asked, answered, .. } = &mut connection.pending else { return };
-        let Some(channel) = asked.get(*answered).cloned() else { return };
+        let PendingReplies::Change { asked, answered, .. } = &mut connection.pending else {
+            return;
+        };
+
+        let Some(channel) = asked.get(*answered).cloned() else {
+            return;
+        };
+
         *answered += 1;
         let id = connection.id;
+
         if let Some(subscription) = self.subscriptions.get_mut(&channel)
             && subscription.stage == Stage::Asked(id)
         {
@@ -300,6 +382,7 @@ impl Listener {
                 Some(reply) => self.handle_refusal(n, channel, reply),
             }
         }
+
         self.settle(n);
     }
 
@@ -314,24 +397,37 @@ impl Listener {
     /// Activates the requested channels once all of them are answered.
     fn settle(&mut self, n: usize) {
         let connection = &mut self.connections[n];
-        let PendingReplies::Change { is_fenced: false, asked, answered, .. } = &mut connection.pending else {
+        let PendingReplies::Change {
+            is_fenced: false,
+            asked,
+            answered,
+            ..
+        } = &mut connection.pending
+        else {
             return;
         };
+
         if *answered < asked.len() {
             return;
         }
-        let (asked, id) = (mem::take(asked), connection.id);
+
+        let asked = mem::take(asked);
+        let id = connection.id;
         connection.pending = PendingReplies::Nothing;
-        let (mut numbers, mut waiters) = (Vec::with_capacity(asked.len()), Vec::new());
+
+        let mut numbers = Vec::with_capacity(asked.len());
+        let mut waiters = Vec::new();
         for channel in &asked {
             if let Some(subscription) = self.subscriptions.get_mut(channel)
                 && subscription.stage == Stage::Confirmed(id)
             {
-                (subscription.stage, subscription.hops) = (Stage::Live(id), 0);
+                subscription.stage = Stage::Live(id);
+                subscription.hops = 0;
                 numbers.push(subscription.number);
                 waiters.append(&mut subscription.waiters);
             }
         }
+
         if !numbers.is_empty() {
             self.sink.linked(&numbers);
         }
@@ -339,10 +435,14 @@ impl Listener {
     }
 
     fn handle_refusal(&mut self, n: usize, channel: Channel, reply: &[u8]) {
-        let Ok(answer @ Value::ServerError(_)) = redis::parse_redis_value(reply) else { return };
+        let Ok(answer @ Value::ServerError(_)) = redis::parse_redis_value(reply) else {
+            return;
+        };
+
         let refusal = refusal(&answer);
         let next =
             refusal.and_then(|refusal| self.router.after(refusal, &channel, &self.connections[n].address));
+
         if let Some(subscription) = self.subscriptions.get_mut(&channel)
             && let Some(next) = next
             && subscription.hops < HOPS
@@ -350,6 +450,7 @@ impl Listener {
             subscription.hops += 1;
             return self.assign_to(channel, next);
         }
+
         if let Value::ServerError(error) = answer {
             self.retry_later(vec![channel], &Failure::answer(&RedisError::from(error)));
         }
@@ -360,21 +461,29 @@ impl Listener {
         if channels.is_empty() {
             return;
         }
+
         // The server may no longer be a master. Check that first.
         self.connections[n].beat = Instant::now();
         self.router.look_again();
         self.report_lost(&channels, None);
+
         // Subscribe at the same server: its redirect names the new one.
         let address = self.connections[n].address.clone();
-        channels.into_iter().for_each(|channel| self.assign_to(channel, address.clone()));
+        channels
+            .into_iter()
+            .for_each(|channel| self.assign_to(channel, address.clone()));
     }
 
     /// Handles the end of a connection.
     fn close_connection(&mut self, n: usize, failure: &Failure) {
         let mut connection = self.connections.swap_remove(n);
         let error = || failure.clone().at(self.backend, OP).of_read();
-        connection.take_late().iter().for_each(|waiter| waiter.end(Err(error())));
+        connection
+            .take_late()
+            .iter()
+            .for_each(|waiter| waiter.end(Err(error())));
         self.router.left(&connection.address);
+
         // Avoids a tight loop with a server that closes every connection soon.
         if connection.socket.is_some() && connection.since.elapsed() > LONGEST_PAUSE {
             self.backoff = backoff(&self.router);
@@ -388,27 +497,36 @@ impl Listener {
         if channels.is_empty() {
             return;
         }
+
         self.report_lost(&channels, Some(failure));
         self.unserved.append(&mut channels);
+
         if self.retry.is_none() {
             self.retry = Some(Instant::now() + self.backoff.pause());
         }
     }
 
-    /// Reports interrupted channels to the sink. Without a failure, they are only moving, and callers continue to wait for them.
+    /// Reports interrupted channels to the sink. Without a failure, they are only moving, and callers
+    /// continue to wait for them.
     fn report_lost(&mut self, channels: &[Channel], failure: Option<&Failure>) {
         let backend = self.backend;
         let error = || failure.map(|failure| failure.clone().at(backend, OP).of_read());
+
         let mut numbers = Vec::with_capacity(channels.len());
         for channel in channels {
             if let Some(subscription) = self.subscriptions.get_mut(channel) {
                 subscription.stage = Stage::Nowhere;
                 numbers.push(subscription.number);
+
                 if failure.is_some() {
-                    subscription.waiters.drain(..).for_each(|waiter| waiter.end(error().map_or(Ok(()), Err)));
+                    subscription
+                        .waiters
+                        .drain(..)
+                        .for_each(|waiter| waiter.end(error().map_or(Ok(()), Err)));
                 }
             }
         }
+
         self.sink.lost(&numbers, error());
     }
 }

@@ -53,8 +53,8 @@ pub(super) enum PendingReplies {
     /// Answers to a health check, and their number.
     Beat(usize),
     Change {
-        /// Whether answers to the unsubscriptions are outstanding. A node may refuse some of them without telling which, so they are only
-        /// awaited as a whole.
+        /// Whether answers to the unsubscriptions are outstanding. A node may refuse some of them without
+        /// telling which, so they are only awaited as a whole.
         is_fenced: bool,
         /// Requested channels, with one answer each, in this order.
         asked: Vec<Channel>,
@@ -98,9 +98,15 @@ impl NodeConnection {
     }
 
     pub(super) fn connected(&mut self, socket: BufferedSocket, now: Instant) {
-        (self.socket, self.since) = (Some(socket), now);
+        self.socket = Some(socket);
+        self.since = now;
+
         // A node of a cluster is checked first.
-        self.beat = if self.health_check.is_cluster { now } else { now + self.health_check.quiet };
+        self.beat = if self.health_check.is_cluster {
+            now
+        } else {
+            now + self.health_check.quiet
+        };
     }
 
     /// Takes all callers that wait for the fence, whether it was sent or not.
@@ -114,19 +120,25 @@ impl NodeConnection {
 
     /// Sends the next requests, if no answers are outstanding.
     pub(super) fn run_due(&mut self, subscriptions: &Subscriptions, settings: &Settings, now: Instant) {
-        let (Some(socket), PendingReplies::Nothing) = (&mut self.socket, &self.pending) else { return };
+        let (Some(socket), PendingReplies::Nothing) = (&mut self.socket, &self.pending) else {
+            return;
+        };
+
         let logins = settings.logins();
         if now >= self.beat || logins != self.logins {
             self.beat = now + self.health_check.quiet;
             // The call that changed the login checks whether it was refused.
             let auth = settings.login().filter(|_| logins != self.logins);
             self.logins = logins;
+
             let questions = if self.health_check.is_cluster { 2 } else { 1 };
             self.pending = PendingReplies::Beat(questions + usize::from(auth.is_some()));
+
             socket.send(|out| {
                 if let Some((user, password)) = &auth {
                     endpoint::login(user, password).write_packed_command(out);
                 }
+
                 if self.health_check.is_cluster {
                     command(out, &[b"CLUSTER", b"INFO"]);
                     command(out, &[b"INFO", b"replication"]);
@@ -136,26 +148,48 @@ impl NodeConnection {
             });
         } else if !self.wanted.is_empty() || !self.unwanted.is_empty() || !self.late.is_empty() {
             let stage = |channel: &Channel| {
-                subscriptions.get(channel.kind, &channel.name).map(|subscription| subscription.stage)
+                subscriptions
+                    .get(channel.kind, &channel.name)
+                    .map(|subscription| subscription.stage)
             };
+
             // Keep channels that were subscribed to again meanwhile.
-            self.unwanted.retain(|channel| stage(channel).and_then(Stage::connection) != Some(self.id));
-            self.wanted.retain(|channel| stage(channel) == Some(Stage::Asked(self.id)));
+            self.unwanted
+                .retain(|channel| stage(channel).and_then(Stage::connection) != Some(self.id));
+            self.wanted
+                .retain(|channel| stage(channel) == Some(Stage::Asked(self.id)));
+
             let is_fenced = !self.unwanted.is_empty() || !self.late.is_empty();
             socket.send(|out| {
-                self.unwanted.iter().for_each(|channel| command(out, &[leave(channel.kind), &channel.name]));
+                self.unwanted
+                    .iter()
+                    .for_each(|channel| command(out, &[leave(channel.kind), &channel.name]));
+
                 if is_fenced {
                     command(out, &[leave(FENCE.kind), &FENCE.name]);
                 }
-                self.wanted.iter().for_each(|channel| command(out, &[follow(channel.kind), &channel.name]));
+
+                self.wanted
+                    .iter()
+                    .for_each(|channel| command(out, &[follow(channel.kind), &channel.name]));
             });
+
             self.unwanted.clear();
-            let (asked, late) = (mem::take(&mut self.wanted), mem::take(&mut self.late));
+            let asked = mem::take(&mut self.wanted);
+            let late = mem::take(&mut self.late);
+
             if is_fenced || !asked.is_empty() {
-                self.pending = PendingReplies::Change { is_fenced, asked, answered: 0, late };
+                self.pending = PendingReplies::Change {
+                    is_fenced,
+                    asked,
+                    answered: 0,
+                    late,
+                };
+
                 self.is_new = false;
             }
         }
+
         self.due = now + self.health_check.patience;
     }
 
@@ -186,12 +220,20 @@ impl HealthCheck {
     /// The intervals for a request time-out.
     pub(super) fn new(timeout: Duration, is_cluster: bool) -> Self {
         let patience = timeout.max(MUTE);
-        Self { is_cluster, quiet: if is_cluster { ROUND } else { QUIET }.min(patience), patience }
+        Self {
+            is_cluster,
+            quiet: if is_cluster { ROUND } else { QUIET }.min(patience),
+            patience,
+        }
     }
 }
 
-/// A pattern that is never subscribed to. The answer to its unsubscription shows that all earlier requests are answered.
-pub(super) const FENCE: Channel = Channel { kind: ChannelKind::Pattern, name: bytes::Bytes::new() };
+/// A pattern that is never subscribed to. The answer to its unsubscription shows that all earlier requests
+/// are answered.
+pub(super) const FENCE: Channel = Channel {
+    kind: ChannelKind::Pattern,
+    name: bytes::Bytes::new(),
+};
 
 /// Whether the node reports that it is a replica.
 pub(super) fn is_replica(answer: &[u8]) -> bool {

@@ -27,7 +27,13 @@ impl ChannelRouter {
     pub(super) fn new(named: Vec<Address>, cluster: Option<Weak<Cluster>>) -> Self {
         /// Makes the subscribers of a process start with different nodes.
         static TURN: AtomicUsize = AtomicUsize::new(0);
-        Self { named, cluster, home: None, turn: TURN.fetch_add(1, Ordering::Relaxed) }
+
+        Self {
+            named,
+            cluster,
+            home: None,
+            turn: TURN.fetch_add(1, Ordering::Relaxed),
+        }
     }
 
     pub(super) fn is_cluster(&self) -> bool {
@@ -42,6 +48,7 @@ impl ChannelRouter {
             let owner = cluster.upgrade()?.owner(hash_slot(&channel.name)).ok()?;
             return Some(owner.address.clone());
         }
+
         if self.home.is_none() {
             self.home = Some(self.next());
         }
@@ -87,11 +94,13 @@ impl ChannelRouter {
                 }
             }
         }
+
         for named in &self.named {
             if !known.contains(named) {
                 known.push(named.clone());
             }
         }
+
         self.turn = self.turn.wrapping_add(1);
         known.swap_remove(self.turn % known.len())
     }

@@ -51,10 +51,19 @@ impl BufferedSocket {
             #[cfg(feature = "redis-tls")]
             Stream::Tls(stream) => stream,
         };
-        let mut socket =
-            Self { socket, input: BytesMut::new(), needed: 1, output: BytesMut::new(), is_flushed: true };
+
+        let mut socket = Self {
+            socket,
+            input: BytesMut::new(),
+            needed: 1,
+            output: BytesMut::new(),
+            is_flushed: true,
+        };
+
         let greeted = timeout_at(deadline, socket.greet(settings)).await;
-        greeted.unwrap_or_else(|_| Err(Failure::late())).map_err(|failure| ungreeted(failure, address))?;
+        greeted
+            .unwrap_or_else(|_| Err(Failure::late()))
+            .map_err(|failure| ungreeted(failure, address))?;
         Ok(socket)
     }
 
@@ -62,10 +71,13 @@ impl BufferedSocket {
     async fn greet(&mut self, settings: &Settings) -> Result<(), Failure> {
         let greeting = settings.greeting();
         let mut out = Vec::new();
-        greeting.iter().for_each(|(_, command)| command.write_packed_command(&mut out));
+        greeting
+            .iter()
+            .for_each(|(_, command)| command.write_packed_command(&mut out));
         cmd("HELLO").arg(3).write_packed_command(&mut out);
         self.socket.write_all(&out).await.map_err(|_| Failure::broken())?;
         self.socket.flush().await.map_err(|_| Failure::broken())?;
+
         let mut decoder = Decoder::default();
         for (what, _) in greeting {
             let answer = loop {
@@ -78,8 +90,10 @@ impl BufferedSocket {
                     Err(_) => return Err(protocol_error()),
                 }
             };
+
             greeted(what, answer)?;
         }
+
         loop {
             // This is the last answer, so a parse error means that it is incomplete.
             match redis::parse_redis_value(&self.input) {
@@ -88,6 +102,7 @@ impl BufferedSocket {
                 Err(_) => self.more().await?,
             }
         }
+
         self.input.clear();
         Ok(())
     }
@@ -118,6 +133,7 @@ impl BufferedSocket {
                 Poll::Pending => break,
             }
         }
+
         // With TLS, written data may not have been sent yet.
         if !self.is_flushed {
             match pin!(self.socket.flush()).poll(context) {
@@ -126,6 +142,7 @@ impl BufferedSocket {
                 Poll::Pending => {}
             }
         }
+
         // A false length cannot reserve much memory: the buffer at most doubles.
         let missing = self.needed.saturating_sub(self.input.len()).min(self.input.len());
         if self.input.capacity() - self.input.len() < missing.max(LEAST_ROOM) {
@@ -141,16 +158,22 @@ impl BufferedSocket {
             match parse(&self.input, at) {
                 Ok((parse, end)) => {
                     frames.push(parse);
-                    (at, self.needed) = (end, 1);
+                    at = end;
+                    self.needed = 1;
                 }
                 Err(ParseError::Incomplete(end)) => self.needed = end - at,
                 Err(ParseError::Invalid) => return Err(protocol_error()),
             }
         }
+
         Ok(self.input.split_to(at).freeze())
     }
 }
 
 fn protocol_error() -> Failure {
-    Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, "the answer is not redis protocol")
+    Failure::new(
+        ErrorKind::Corrupt,
+        Retry::Ambiguous,
+        "the answer is not redis protocol",
+    )
 }

@@ -57,8 +57,16 @@ impl Subscriptions {
     }
 
     pub(super) fn add(&mut self, channel: Channel, number: u64) -> &mut ChannelState {
-        let new = || ChannelState { number, stage: Stage::Nowhere, hops: 0, waiters: Vec::new() };
-        self.0[channel.kind as usize].entry(channel.name).or_insert_with(new)
+        let new = || ChannelState {
+            number,
+            stage: Stage::Nowhere,
+            hops: 0,
+            waiters: Vec::new(),
+        };
+
+        self.0[channel.kind as usize]
+            .entry(channel.name)
+            .or_insert_with(new)
     }
 
     pub(super) fn remove(&mut self, channel: &Channel) -> Option<ChannelState> {
@@ -71,13 +79,18 @@ impl Subscriptions {
         let (name, _) = self.0[kind as usize]
             .iter()
             .find(|(_, subscription)| subscription.stage.connection() == Some(connection))?;
-        Some(Channel { kind, name: name.clone() })
+        Some(Channel {
+            kind,
+            name: name.clone(),
+        })
     }
 
     /// Whether the connection has any channels.
     pub(super) fn are_on(&self, connection: u64) -> bool {
         self.0.iter().any(|subscriptions| {
-            subscriptions.values().any(|subscription| subscription.stage.connection() == Some(connection))
+            subscriptions
+                .values()
+                .any(|subscription| subscription.stage.connection() == Some(connection))
         })
     }
 
@@ -88,8 +101,12 @@ impl Subscriptions {
             let on_line = self.0[kind as usize]
                 .iter()
                 .filter(|(_, subscription)| subscription.stage.connection() == Some(connection));
-            channels.extend(on_line.map(|(name, _)| Channel { kind, name: name.clone() }));
+            channels.extend(on_line.map(|(name, _)| Channel {
+                kind,
+                name: name.clone(),
+            }));
         }
+
         channels
     }
 }
@@ -107,7 +124,10 @@ impl Stage {
 
 impl ActivationWaiter {
     pub(super) fn new(count: usize, answer: oneshot::Sender<Result<()>>) -> Arc<Self> {
-        Arc::new(Self { left: AtomicUsize::new(count), answer: Mutex::new(Some(answer)) })
+        Arc::new(Self {
+            left: AtomicUsize::new(count),
+            answer: Mutex::new(Some(answer)),
+        })
     }
 
     /// Notes that another channel of the caller is active.

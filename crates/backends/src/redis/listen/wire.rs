@@ -47,23 +47,39 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
         reader.reply()?;
         return Ok((Frame::Reply(start..reader.at), reader.at));
     }
+
     reader.number(b'>')?;
     let what = reader.string()?;
+
     let name = reader.string()?;
     let message = |kind, name: &Range<usize>, payload| {
         let name = name.clone();
-        Frame::Message { kind, channel: name.clone(), name, payload }
+        Frame::Message {
+            kind,
+            channel: name.clone(),
+            name,
+            payload,
+        }
     };
+
     let parse = match &bytes[what] {
         b"message" => message(ChannelKind::Named, &name, reader.string()?),
         b"smessage" => message(ChannelKind::Sharded, &name, reader.string()?),
         b"pmessage" => {
-            let (channel, payload) = (reader.string()?, reader.string()?);
-            Frame::Message { kind: ChannelKind::Pattern, name, channel, payload }
+            let channel = reader.string()?;
+            let payload = reader.string()?;
+
+            Frame::Message {
+                kind: ChannelKind::Pattern,
+                name,
+                channel,
+                payload,
+            }
         }
         change => {
             // The current number of subscriptions.
             reader.number(b':')?;
+
             match change {
                 b"subscribe" => Frame::Subscribed(ChannelKind::Named, name),
                 b"psubscribe" => Frame::Subscribed(ChannelKind::Pattern, name),
@@ -75,6 +91,7 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
             }
         }
     };
+
     Ok((parse, reader.at))
 }
 
@@ -89,18 +106,25 @@ impl Reader<'_> {
         let mut at = self.at + 1;
         let mut number = 0;
         loop {
-            let Some(&byte) = self.bytes.get(at) else { return Err(ParseError::Incomplete(at + 2)) };
+            let Some(&byte) = self.bytes.get(at) else {
+                return Err(ParseError::Incomplete(at + 2));
+            };
+
             at += 1;
+
             match byte {
                 b'0'..=b'9' if number <= MAX_LEN => number = number * 10 + usize::from(byte - b'0'),
                 b'\r' => break,
                 _ => return Err(ParseError::Invalid),
             }
         }
+
         if self.bytes[self.at] != kind {
             return Err(ParseError::Invalid);
         }
+
         self.at = at + 1;
+
         match self.bytes.get(at) {
             Some(b'\n') => Ok(number),
             Some(_) => Err(ParseError::Invalid),
@@ -117,8 +141,10 @@ impl Reader<'_> {
         if len > MAX_LEN {
             return Err(ParseError::Invalid);
         }
+
         let start = self.at;
         self.at += len + 2;
+
         match self.bytes.get(start + len..self.at) {
             Some(b"\r\n") => Ok(start..start + len),
             Some(_) => Err(ParseError::Invalid),
@@ -157,8 +183,14 @@ mod tests {
 
     /// Parses `SAID`, which arrives in pieces of this size.
     fn read(piece: usize) -> Vec<String> {
-        let (mut out, mut at, mut needed) = (Vec::new(), 0, 0);
-        for arrived in (0..SAID.len()).step_by(piece).map(|start| SAID.len().min(start + piece)) {
+        let mut out = Vec::new();
+        let mut at = 0;
+
+        let mut needed = 0;
+        for arrived in (0..SAID.len())
+            .step_by(piece)
+            .map(|start| SAID.len().min(start + piece))
+        {
             let bytes = &SAID[..arrived];
             while at < arrived {
                 let (parse, end) = match parse(bytes, at) {
@@ -170,11 +202,18 @@ mod tests {
                     }
                     Err(ParseError::Invalid) => panic!("at {at}"),
                 };
+
                 assert!(needed <= end, "{needed} of {end} were needed");
                 at = end;
                 let text = |range: Range<usize>| String::from_utf8(bytes[range].to_vec()).unwrap();
+
                 out.push(match parse {
-                    Frame::Message { kind, name, channel, payload } => {
+                    Frame::Message {
+                        kind,
+                        name,
+                        channel,
+                        payload,
+                    } => {
                         format!("{kind:?} {} {} {:?}", text(name), text(channel), text(payload))
                     }
                     Frame::Subscribed(kind, name) => format!("+{kind:?} {}", text(name)),
@@ -183,6 +222,7 @@ mod tests {
                 });
             }
         }
+
         assert_eq!(at, SAID.len());
         out
     }
@@ -200,6 +240,7 @@ mod tests {
             r#""=8\r\ntxt:a\r\nb\r\n""#,
             r#""$1\r\na\r\n""#,
         ];
+
         for piece in 1..=SAID.len() {
             assert_eq!(read(piece), expected, "in pieces of {piece}");
         }

@@ -14,7 +14,8 @@ use crate::{Error, ErrorKind};
 /// Maximum size of the waiting messages in bytes.
 const MAX_BYTES: usize = 64 << 20;
 
-/// An event of a subscription. Between `Linked` and `Lost`, no message is missing. Between `Lost` and `Linked`, any number may be missing.
+/// An event of a subscription. Between `Linked` and `Lost`, no message is missing. Between `Lost` and
+/// `Linked`, any number may be missing.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SubscriptionEvent {
@@ -28,8 +29,8 @@ pub enum SubscriptionEvent {
         /// The payload.
         payload: Vec<u8>,
     },
-    /// From now on, messages may be missing: the connection was lost or could not be established, or the reader is too slow, which is an
-    /// `Overloaded` error.
+    /// From now on, messages may be missing: the connection was lost or could not be established, or the
+    /// reader is too slow, which is an `Overloaded` error.
     Lost(Error),
 }
 
@@ -42,7 +43,8 @@ pub(super) struct Inbox {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// `Linked` and `Lost` are not repeated without new information, so there are at most twice as many of them as messages, plus two.
+    /// `Linked` and `Lost` are not repeated without new information, so there are at most twice as many of
+    /// them as messages, plus two.
     events: VecDeque<SubscriptionEvent>,
     messages: usize,
     bytes: usize,
@@ -74,7 +76,11 @@ pub(super) struct InboxWriter {
 
 impl InboxWriter {
     pub(super) fn new(inbox: Arc<Inbox>, channels: Vec<Arc<str>>, backend: &'static str) -> Self {
-        Self { inbox, channels: channels.into_iter().map(|channel| (channel, false)).collect(), backend }
+        Self {
+            inbox,
+            channels: channels.into_iter().map(|channel| (channel, false)).collect(),
+            backend,
+        }
     }
 
     fn set(&mut self, numbers: &[u64], is_linked: bool) {
@@ -88,7 +94,10 @@ impl InboxWriter {
 
 impl ChannelSink for InboxWriter {
     fn message(&mut self, number: u64, _: &[u8], payload: Bytes) {
-        let channel = usize::try_from(number).ok().and_then(|number| self.channels.get(number));
+        let channel = usize::try_from(number)
+            .ok()
+            .and_then(|number| self.channels.get(number));
+
         if let Some((channel, _)) = channel {
             // Copied, so that a message that waits for long does not keep a whole read buffer allocated.
             self.inbox.message(self.backend, channel, payload.to_vec());
@@ -97,7 +106,16 @@ impl ChannelSink for InboxWriter {
 
     fn lost(&mut self, numbers: &[u64], why: Option<Error>) {
         self.set(numbers, false);
-        let moved = || Error::new(ErrorKind::Unavailable, self.backend, super::OP, "the channel moved");
+
+        let moved = || {
+            Error::new(
+                ErrorKind::Unavailable,
+                self.backend,
+                super::OP,
+                "the channel moved",
+            )
+        };
+
         self.inbox.lost(|| why.unwrap_or_else(moved));
     }
 
@@ -119,16 +137,22 @@ impl Drop for InboxWriter {
 
 impl Inbox {
     pub(super) fn new(capacity: usize) -> Self {
-        Self { queue: Mutex::default(), filled: Notify::new(), capacity }
+        Self {
+            queue: Mutex::default(),
+            filled: Notify::new(),
+            capacity,
+        }
     }
 
     /// Notes that the connection is established.
     pub(super) fn linked(&self) {
         let mut queue = self.queue();
         queue.is_linked = true;
+
         if !queue.is_full {
             queue.events.push_back(SubscriptionEvent::Linked);
         }
+
         drop(queue);
         self.filled.notify_one();
     }
@@ -148,6 +172,7 @@ impl Inbox {
             // Messages before `Linked` have no meaning for the reader.
             return;
         }
+
         let bytes = queue.bytes + payload.len();
         // A single message that exceeds the limit is accepted if it is alone.
         let has_room = queue.messages == 0 || queue.messages < self.capacity && bytes <= MAX_BYTES;
@@ -155,7 +180,9 @@ impl Inbox {
             queue.messages += 1;
             queue.bytes = bytes;
             let channel = Arc::clone(channel);
-            queue.events.push_back(SubscriptionEvent::Message { channel, payload });
+            queue
+                .events
+                .push_back(SubscriptionEvent::Message { channel, payload });
         } else {
             queue.dropped += 1;
             queue.is_full = true;
@@ -164,6 +191,7 @@ impl Inbox {
                 Error::new(ErrorKind::Overloaded, backend, super::OP, text)
             });
         }
+
         drop(queue);
         self.filled.notify_one();
     }
@@ -178,6 +206,7 @@ impl Inbox {
                     return event;
                 }
             }
+
             self.filled.notified().await;
         }
     }
@@ -197,6 +226,7 @@ impl Queue {
             // The reader has not seen this `Linked` yet, so it is withdrawn.
             self.events.pop_back();
         }
+
         if self.events.back().map_or(self.reported, reported) != Reported::Lost {
             self.events.push_back(SubscriptionEvent::Lost(why()));
         }
@@ -208,6 +238,7 @@ impl Queue {
             self.messages -= 1;
             self.bytes -= payload.len();
         }
+
         self.reported = reported(&event);
         // If messages were dropped, the last event is `Lost`.
         if self.events.is_empty() && self.is_full {
@@ -216,6 +247,7 @@ impl Queue {
                 self.events.push_back(SubscriptionEvent::Linked);
             }
         }
+
         Some(event)
     }
 }
@@ -247,6 +279,7 @@ mod tests {
             SubscriptionEvent::Lost(_) => "-".to_owned(),
             SubscriptionEvent::Message { payload, .. } => String::from_utf8(payload).unwrap(),
         };
+
         (0..most).map_while(|_| inbox.queue().pop()).map(event).collect()
     }
 
@@ -270,8 +303,11 @@ mod tests {
     fn messages_come_again_only_when_what_waited_was_read() {
         let inbox = Inbox::new(2);
         inbox.linked();
-        ["a", "b", "c", "d"].into_iter().for_each(|text| message(&inbox, text));
+        ["a", "b", "c", "d"]
+            .into_iter()
+            .for_each(|text| message(&inbox, text));
         assert_eq!(read(&inbox, 2), "+a");
+
         // There is room, but this message would come after a loss.
         message(&inbox, "e");
         assert_eq!(read(&inbox, 9), "b!+");
@@ -304,10 +340,13 @@ mod tests {
             message(&inbox, "a");
             cut(&inbox);
         }
+
         assert_eq!(read(&inbox, 9_999), "+a-+a-+a-");
         inbox.linked();
         let large = "x".repeat(MAX_BYTES / 2 + 1);
-        ["", &large, &large].into_iter().for_each(|text| message(&inbox, text));
+        ["", &large, &large]
+            .into_iter()
+            .for_each(|text| message(&inbox, text));
         assert_eq!(inbox.queue().messages, 2);
         assert_eq!(read(&inbox, 9_999).len(), large.len() + 3);
     }

@@ -14,7 +14,9 @@ use super::{connect, drop_schema, kind_and_retry, table};
 const LOGIN: &str = "host all all 127.0.0.1/32 trust";
 
 async fn text(postgres: &Postgres, expression: &str) -> Result<String, Failed> {
-    let rows = postgres.query("read", &format!("SELECT ({expression})::text"), &[]).await?;
+    let rows = postgres
+        .query("read", &format!("SELECT ({expression})::text"), &[])
+        .await?;
     Ok(column("read", &rows[0], 0)?)
 }
 
@@ -24,7 +26,10 @@ async fn until(postgres: &Postgres, condition: &str) -> Result<(), Failed> {
         while text(postgres, condition).await? != "true" {}
         Ok(())
     };
-    timeout(Duration::from_secs(60), waiting).await.map_err(|_| format!("never true: {condition}"))?
+
+    timeout(Duration::from_secs(60), waiting)
+        .await
+        .map_err(|_| format!("never true: {condition}"))?
 }
 
 /// Drops `call` when `condition` has become true.
@@ -39,28 +44,52 @@ pub(super) async fn a_borrowed_connection_returns_clean(url: &str) -> Result<(),
     let (observer, url) = table(url).await?;
     let postgres = connect(&format!("{url}&max_connections=1&timeout=60s")).await?;
 
-    for (value, left) in [(1_i32, "BEGIN"), (2, "BEGIN; SELECT 1/0; COMMIT"), (3, "BEGIN READ ONLY")] {
+    for (value, left) in [
+        (1_i32, "BEGIN"),
+        (2, "BEGIN; SELECT 1/0; COMMIT"),
+        (3, "BEGIN READ ONLY"),
+    ] {
         let _ = postgres.connection().await?.batch_execute(left).await;
-        postgres.query("write", "UPDATE patterns.t SET v = $1", &[(&value, Type::INT4)]).await?;
-        assert_eq!(text(&observer, "SELECT v FROM patterns.t").await?, value.to_string(), "after {left}");
+        postgres
+            .query("write", "UPDATE patterns.t SET v = $1", &[(&value, Type::INT4)])
+            .await?;
+
+        assert_eq!(
+            text(&observer, "SELECT v FROM patterns.t").await?,
+            value.to_string(),
+            "after {left}"
+        );
     }
 
     // The locks of a forgotten transaction end although the pool is not used again.
     let connection = postgres.connection().await?;
     connection.batch_execute("BEGIN").await?;
-    postgres.query_in(&*connection, "write", "UPDATE patterns.t SET v = 99", &[]).await?;
+    postgres
+        .query_in(&*connection, "write", "UPDATE patterns.t SET v = 99", &[])
+        .await?;
     drop(connection);
-    until(&observer, "EXISTS (SELECT FROM patterns.t WHERE v = 3 FOR UPDATE SKIP LOCKED)").await?;
+
+    until(
+        &observer,
+        "EXISTS (SELECT FROM patterns.t WHERE v = 3 FOR UPDATE SKIP LOCKED)",
+    )
+    .await?;
 
     drop_schema(&observer).await
 }
 
 pub(super) async fn dropped_calls_keep_to_the_limit(url: &str) -> Result<(), Failed> {
     let (observer, url) = table(url).await?;
-    let postgres = connect(&format!("{url}&max_connections=1&timeout=60s&connect_timeout=60s")).await?;
+    let postgres = connect(&format!(
+        "{url}&max_connections=1&timeout=60s&connect_timeout=60s"
+    ))
+    .await?;
     let mut holder = observer.connection().await?;
     let transaction = holder.transaction().await?;
-    observer.query_in(&transaction, "lock", "UPDATE patterns.t SET v = 1", &[]).await?;
+
+    observer
+        .query_in(&transaction, "lock", "UPDATE patterns.t SET v = 1", &[])
+        .await?;
 
     let mark = unique("late");
     let write = format!("UPDATE patterns.t SET v = v + 10 -- {mark}");
@@ -74,7 +103,13 @@ pub(super) async fn dropped_calls_keep_to_the_limit(url: &str) -> Result<(), Fai
     assert_eq!(text(&postgres, &waiting).await?, "0");
 
     let connection = postgres.connection().await?;
-    drop_when(postgres.query_in(&*connection, "write", &write, &[]), &observer, &is_waiting).await?;
+    drop_when(
+        postgres.query_in(&*connection, "write", &write, &[]),
+        &observer,
+        &is_waiting,
+    )
+    .await?;
+
     drop(connection);
     assert_eq!(text(&postgres, &waiting).await?, "0");
 
@@ -84,8 +119,12 @@ pub(super) async fn dropped_calls_keep_to_the_limit(url: &str) -> Result<(), Fai
 }
 
 pub(super) async fn the_default_isolation_is_only_that_of_users(program: &str) -> Result<(), Failed> {
-    let server =
-        PostgresServer::start(program, &["default_transaction_isolation=serializable", "fsync=off"], LOGIN)?;
+    let server = PostgresServer::start(
+        program,
+        &["default_transaction_isolation=serializable", "fsync=off"],
+        LOGIN,
+    )?;
+
     let (postgres, url) = table(&server.url()).await?;
     let level = "current_setting('transaction_isolation')";
     assert_eq!(text(&postgres, level).await?, "read committed");
@@ -93,9 +132,13 @@ pub(super) async fn the_default_isolation_is_only_that_of_users(program: &str) -
 
     let connection = postgres.connection().await?;
     assert_eq!(
-        connection.query_one(&format!("SELECT {level}"), &[]).await?.get::<_, &str>(0),
+        connection
+            .query_one(&format!("SELECT {level}"), &[])
+            .await?
+            .get::<_, &str>(0),
         "serializable"
     );
+
     drop(connection);
 
     // The first two attempts fail. A sequence is not rolled back.
@@ -106,6 +149,7 @@ pub(super) async fn the_default_isolation_is_only_that_of_users(program: &str) -
         CASE nextval('patterns.attempts') WHEN 1 THEN RAISE serialization_failure; WHEN 2 THEN RAISE deadlock_detected; ELSE END CASE;
     END$$";
     let patient = connect(&format!("{url}&max_connections=1&timeout=60s")).await?;
+
     patient.query("write", contended, &[]).await?;
     assert_eq!(text(&postgres, "SELECT v FROM patterns.t").await?, "1");
 
@@ -122,6 +166,7 @@ pub(super) async fn an_unconfirmed_commit_is_ambiguous(program: &str) -> Result<
     let local = format!("{}?options=-c%20synchronous_commit%3Dlocal", server.url());
     let observer = connect(&local).await?;
     observer.query("create", "CREATE TABLE t (k int)", &[]).await?;
+
     let insert = "INSERT INTO t VALUES (1)";
 
     // Our own cancel ends the wait for the standby.
@@ -150,29 +195,50 @@ pub(super) async fn a_read_only_server_is_left(program: &str) -> Result<(), Fail
 
     let reader = connect(&standby.url()).await?;
     assert_eq!(text(&reader, "SELECT count(*) FROM t").await?, "0");
+
     for sql in [insert, "SELECT FROM u"] {
         assert_eq!(
             kind_and_retry(reader.query("write", sql, &[]).await),
             (ErrorKind::Unavailable, Retry::Safe)
         );
     }
-    assert_eq!(kind_and_retry(reader.health().await), (ErrorKind::Unavailable, Retry::Safe));
 
-    let (first, second) = (primary.addr(), standby.addr());
+    assert_eq!(
+        kind_and_retry(reader.health().await),
+        (ErrorKind::Unavailable, Retry::Safe)
+    );
+
+    let first = primary.addr();
+    let second = standby.addr();
+
     for (hosts, options, is_standby) in [
         (format!("{second},{first}"), "", false),
         (format!("{second},{first}"), "target_session_attrs=primary", false),
         (format!("{second},{first}"), "target_session_attrs=any", true),
-        (format!("{first},{second}"), "target_session_attrs=read-only", true),
-        (format!("{first},{second}"), "target_session_attrs=prefer-standby", true),
+        (
+            format!("{first},{second}"),
+            "target_session_attrs=read-only",
+            true,
+        ),
+        (
+            format!("{first},{second}"),
+            "target_session_attrs=prefer-standby",
+            true,
+        ),
         (format!("{first}"), "target_session_attrs=prefer-standby", false),
     ] {
         let postgres = connect(&format!("postgres://{hosts}?{options}")).await?;
         postgres.health().await?;
-        assert_eq!(text(&postgres, "pg_is_in_recovery()").await?, is_standby.to_string(), "{options}");
+
+        assert_eq!(
+            text(&postgres, "pg_is_in_recovery()").await?,
+            is_standby.to_string(),
+            "{options}"
+        );
     }
 
-    // These connections stay read-only, while new ones to the same address take writes, as after a change in DNS.
+    // These connections stay read-only, while new ones to the same address take writes, as after a change in
+    // DNS.
     primary.sql("ALTER ROLE postgres SET default_transaction_read_only = on")?;
     let writer = connect(&primary.url()).await?;
     let checker = connect(&primary.url()).await?;

@@ -14,8 +14,16 @@ struct Log(Arc<Mutex<Vec<String>>>);
 impl ChannelSink for Log {
     fn message(&mut self, number: u64, channel: &[u8], payload: bytes::Bytes) {
         // Removes the prefix that is unique to the test.
-        let channel = String::from_utf8_lossy(channel).rsplit(':').next().unwrap().to_owned();
-        self.add(format!("{number} {channel} {}", String::from_utf8_lossy(&payload)));
+        let channel = String::from_utf8_lossy(channel)
+            .rsplit(':')
+            .next()
+            .unwrap()
+            .to_owned();
+
+        self.add(format!(
+            "{number} {channel} {}",
+            String::from_utf8_lossy(&payload)
+        ));
     }
 
     fn lost(&mut self, numbers: &[u64], why: Option<Error>) {
@@ -44,7 +52,11 @@ impl Log {
 }
 
 async fn publish(redis: &Redis, command: &str, channel: &str, payload: &str) -> Result<u64, Failed> {
-    Ok(cmd(command).arg(channel).arg(payload).query_async(&mut redis.connection()?).await?)
+    Ok(cmd(command)
+        .arg(channel)
+        .arg(payload)
+        .query_async(&mut redis.connection()?)
+        .await?)
 }
 
 async fn follow(channels: &Channels, channel: &Channel, number: u64) -> Result<(), Error> {
@@ -55,12 +67,14 @@ pub(super) async fn channels_change_while_messages_come(url: &str) -> Result<(),
     let redis = connect(url).await?;
     let prefix = unique("backends");
     let name = |name: &str| format!("{prefix}:{name}");
+
     let (log, one, glob, sharded) = (
         Log::default(),
         Channel::named(name("one")),
         Channel::pattern(name("o*")),
         Channel::sharded(name("one")),
     );
+
     let channels = redis.channels(log.clone())?;
     follow(&channels, &one, 1).await?;
     publish(&redis, "PUBLISH", &name("one"), "a").await?;
@@ -81,17 +95,22 @@ pub(super) async fn channels_change_while_messages_come(url: &str) -> Result<(),
     follow(&channels, &one, 4).await?;
     assert_eq!(log.next(1).await, ["linked [4]"]);
     channels.leave(vec![glob, sharded]);
+
     let deadline = Instant::now() + LONG;
     while publish(&redis, "SPUBLISH", &name("one"), "d").await? > 0 {
         assert!(Instant::now() < deadline, "it is still subscribed to");
         look_again().await;
     }
+
     log.next(0).await;
     publish(&redis, "PUBLISH", &name("one"), "e").await?;
     assert_eq!(log.next(1).await, ["4 one e"]);
 
     channels.close();
-    assert_eq!(follow(&channels, &one, 1).await.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        follow(&channels, &one, 1).await.unwrap_err().kind(),
+        ErrorKind::Closed
+    );
     redis.close().await;
     assert_eq!(redis.channels(log).unwrap_err().kind(), ErrorKind::Closed);
     Ok(())

@@ -33,17 +33,23 @@ pub(super) async fn a_slot_moves_under_load_without_an_error(program: &str) -> R
     let keys: Arc<Vec<String>> = Arc::new((0..60).map(|n| format!("{{moving}}:{n}")).collect());
     let load = Arc::new(Load::default());
     let mut workers = tokio::task::JoinSet::new();
+
     // Single commands, scripts with two keys, batches, durable writes, and transactions.
     for worker in 0..10 {
-        let (redis, keys, load) = (Arc::clone(&redis), Arc::clone(&keys), Arc::clone(&load));
+        let redis = Arc::clone(&redis);
+        let keys = Arc::clone(&keys);
+        let load = Arc::clone(&load);
+
         workers.spawn(async move {
             let mut connection = redis.connection()?;
             let both = Script::new("return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])");
             let fresh = Script::new("return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2]) + redis.call('DEL', KEYS[1], KEYS[2])");
+
             let mut turn = worker;
             while !load.stop.load(Ordering::Relaxed) {
                 turn += 1;
                 let key = &keys[turn % keys.len()];
+
                 let added = match worker % 5 {
                     0 => increment(&mut connection, key).await.map(|_| 1)?,
                     1 => {
@@ -56,7 +62,8 @@ pub(super) async fn a_slot_moves_under_load_without_an_error(program: &str) -> R
                     }
                     2 if turn % 4 == 0 => {
                         // New keys, which are created by the node that imports their slot.
-                        let (one, other) = (format!("{{moving}}:new:{turn}"), format!("{{moving}}:newer:{turn}"));
+                        let one = format!("{{moving}}:new:{turn}");
+let other = format!("{{moving}}:newer:{turn}");
                         let sum = fresh.key(one).key(other).invoke_async::<i64>(&mut connection).await;
                         assert_eq!(sum.map_err(|error| redis_error("redis-cluster", "fresh", error))?, 4);
                         0
@@ -70,9 +77,11 @@ pub(super) async fn a_slot_moves_under_load_without_an_error(program: &str) -> R
                                     0 => incr.arg(&keys[n % keys.len()]),
                                     _ => incr.arg(format!("staying:{n}")),
                                 };
+
                                 incr
                             })
                             .collect();
+
                         for result in connection.each("batch", &batch).await {
                             result?;
                         }
@@ -90,10 +99,12 @@ pub(super) async fn a_slot_moves_under_load_without_an_error(program: &str) -> R
                         // The transaction fails as a whole while only some of its keys are there.
                         let mut both = redis::pipe();
                         both.atomic().incr(key, 1).incr(&keys[(turn + 29) % keys.len()], 1);
+
                         let transaction = || async {
                             let done = both.exec_async(&mut redis.connection()?).await;
                             done.map_err(|error| redis_error("redis-cluster", "both", error))
                         };
+
                         while let Err(error) = transaction().await {
                             assert_eq!(error.retry(), Retry::Safe, "{error:?}");
                             look_again().await;
@@ -101,11 +112,14 @@ pub(super) async fn a_slot_moves_under_load_without_an_error(program: &str) -> R
                         2
                     }
                 };
+
                 load.added.fetch_add(added, Ordering::Relaxed);
             }
+
             Ok::<_, Failed>(())
         });
     }
+
     let moves = move || {
         let slot = cluster.slot("{moving}")?;
         let owner = cluster.first_master(slot);
@@ -114,13 +128,17 @@ pub(super) async fn a_slot_moves_under_load_without_an_error(program: &str) -> R
         }
         Ok::<_, std::io::Error>(cluster)
     };
+
     let moved = tokio::task::spawn_blocking(moves).await?;
     load.stop.store(true, Ordering::Relaxed);
+
     while let Some(worker) = workers.join_next().await {
         worker??;
     }
+
     let cluster = moved?;
     let mut connection = redis.connection()?;
+
     // On a busy machine, some keys may not have been used.
     let counts: Vec<Option<i64>> = cmd("MGET").arg(&*keys).query_async(&mut connection).await?;
     assert_eq!(
@@ -128,6 +146,7 @@ pub(super) async fn a_slot_moves_under_load_without_an_error(program: &str) -> R
         load.added.load(Ordering::Relaxed),
         "each happened once"
     );
+
     for code in ["MOVED", "ASK", "TRYAGAIN"] {
         assert!(cluster.errors(code)? > 0, "no {code} was met");
     }
@@ -138,12 +157,15 @@ pub(super) async fn a_promoted_replica_is_found(program: &str) -> Result<(), Fai
     let mut cluster = RedisCluster::builder(program).replicas(1).start()?;
     let redis = patient(&cluster.url()).await?;
     let mut connection = redis.connection()?;
+
     let keys: Vec<_> = (0..30).map(|n| format!("k{n}")).collect();
     for key in &keys {
         increment(&mut connection, key).await?;
     }
+
     cluster.set_node_timeout(Duration::from_secs(1))?;
     cluster.node_mut(1).kill()?;
+
     // In every slot, by single commands, batches and durable writes.
     for key in &keys {
         until(|| {
@@ -152,13 +174,18 @@ pub(super) async fn a_promoted_replica_is_found(program: &str) -> Result<(), Fai
         })
         .await?;
     }
+
     let batch: Vec<_> = keys.iter().map(|key| cmd("INCR").arg(key).take()).collect();
     for result in connection.each("batch", &batch).await {
         result?;
     }
+
     for incr in &batch {
-        redis.durable("durable", incr, Wait::for_replicas(0, Duration::from_millis(1))).await?;
+        redis
+            .durable("durable", incr, Wait::for_replicas(0, Duration::from_millis(1)))
+            .await?;
     }
+
     redis.health().await?;
     Ok(())
 }

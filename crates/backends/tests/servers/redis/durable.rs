@@ -19,8 +19,13 @@ async fn pair(program: &str) -> Result<(RedisServer, RedisServer, Redis), Failed
     let redis = connect(&master.url()).await?;
     let mut connection = redis.connection()?;
     let deadline = Instant::now() + LONG;
+
     loop {
-        let info: String = cmd("INFO").arg("replication").query_async(&mut connection).await?;
+        let info: String = cmd("INFO")
+            .arg("replication")
+            .query_async(&mut connection)
+            .await?;
+
         if info.contains("state=online") {
             return Ok((master, replica, redis));
         }
@@ -31,6 +36,7 @@ async fn pair(program: &str) -> Result<(RedisServer, RedisServer, Redis), Failed
 async fn durably(redis: &Redis, key: &str, wait: Wait) -> Result<(i64, u32), backends::Error> {
     let mut incr = cmd("INCR");
     incr.arg(key);
+
     let Acknowledged { value, replicas, .. } = redis.durable("increment", &incr, wait).await?;
     match value {
         Value::Int(count) => Ok((count, replicas)),
@@ -41,18 +47,37 @@ async fn durably(redis: &Redis, key: &str, wait: Wait) -> Result<(i64, u32), bac
 pub(super) async fn a_durable_write_counts_replicas(program: &str) -> Result<(), Failed> {
     let (_master, replica, redis) = pair(program).await?;
     assert_eq!(durably(&redis, "n", Wait::for_replicas(1, LONG)).await?, (1, 1));
-    assert_eq!(get(&mut connect(&replica.url()).await?.connection()?, "n").await?, 1, "it is there");
+
+    assert_eq!(
+        get(&mut connect(&replica.url()).await?.connection()?, "n").await?,
+        1,
+        "it is there"
+    );
+
     // Two replicas are not available, and with the only one frozen, one is not either.
     assert_eq!(durably(&redis, "n", Wait::for_replicas(2, SHORT)).await?, (2, 1));
     replica.freeze()?;
     assert_eq!(durably(&redis, "n", Wait::for_replicas(1, SHORT)).await?, (3, 0));
-    assert_eq!(durably(&redis, "n", Wait::for_replicas(0, Duration::ZERO)).await?, (4, 0));
+    assert_eq!(
+        durably(&redis, "n", Wait::for_replicas(0, Duration::ZERO)).await?,
+        (4, 0)
+    );
     replica.thaw()?;
     assert_eq!(durably(&redis, "n", Wait::for_replicas(1, LONG)).await?, (5, 1));
-    let error = redis.durable("pop", cmd("LPOP").arg("n"), Wait::for_replicas(1, SHORT)).await.unwrap_err();
-    assert_eq!((error.kind(), error.retry(), error.op()), (ErrorKind::Corrupt, Retry::Never, "pop"));
+
+    let error = redis
+        .durable("pop", cmd("LPOP").arg("n"), Wait::for_replicas(1, SHORT))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (error.kind(), error.retry(), error.op()),
+        (ErrorKind::Corrupt, Retry::Never, "pop")
+    );
     redis.close().await;
-    let error = durably(&redis, "n", Wait::for_replicas(1, SHORT)).await.unwrap_err();
+
+    let error = durably(&redis, "n", Wait::for_replicas(1, SHORT))
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Closed);
     Ok(())
 }
@@ -63,6 +88,7 @@ pub(super) async fn a_durable_write_does_not_delay_other_requests(program: &str)
     let mut connection = redis.connection()?;
     let wait = durably(&redis, "n", Wait::for_replicas(1, Duration::from_secs(1)));
     tokio::pin!(wait);
+
     for n in 0..100 {
         tokio::select! {
             biased;
@@ -70,6 +96,7 @@ pub(super) async fn a_durable_write_does_not_delay_other_requests(program: &str)
             count = increment(&mut connection, "other") => assert_eq!(count?, n + 1),
         }
     }
+
     assert_eq!(wait.await?, (1, 0));
     Ok(())
 }
@@ -77,6 +104,7 @@ pub(super) async fn a_durable_write_does_not_delay_other_requests(program: &str)
 pub(super) async fn a_dropped_durable_write_leaves_no_answer(program: &str) -> Result<(), Failed> {
     let (_master, replica, redis) = pair(program).await?;
     replica.freeze()?;
+
     let mut connection = redis.connection()?;
     for n in 1..=40 {
         // Dropped between the command and the end of the wait.
@@ -86,9 +114,11 @@ pub(super) async fn a_dropped_durable_write_leaves_no_answer(program: &str) -> R
             waited = dropped => panic!("{waited:?}"),
             () = carried_out => {}
         }
+
         let (count, _) = durably(&redis, "n", Wait::for_replicas(0, SHORT)).await?;
         assert_eq!(count, n, "the answer is that of another request");
     }
+
     Ok(())
 }
 
@@ -96,28 +126,40 @@ pub(super) async fn durable_writes_queue_for_few_connections(program: &str) -> R
     let (master, replica, redis) = pair(program).await?;
     replica.freeze()?;
     let redis = Arc::new(redis);
+
     let mut writes = tokio::task::JoinSet::new();
     for _ in 0..64 {
         let redis = Arc::clone(&redis);
         writes.spawn(async move { durably(&redis, "n", Wait::for_replicas(1, SHORT)).await });
     }
+
     let mut connection = redis.connection()?;
-    let (mut most, mut done) = (0, 0);
+    let mut most = 0;
+
+    let mut done = 0;
     while done < 64 {
-        let clients: String =
-            cmd("CLIENT").arg("LIST").arg("TYPE").arg("NORMAL").query_async(&mut connection).await?;
+        let clients: String = cmd("CLIENT")
+            .arg("LIST")
+            .arg("TYPE")
+            .arg("NORMAL")
+            .query_async(&mut connection)
+            .await?;
+
         most = most.max(clients.lines().count());
         while let Some(write) = writes.try_join_next() {
             write??;
             done += 1;
         }
     }
+
     // The dedicated connections and the shared one. One that is being closed may be included.
     assert!((16..=18).contains(&most), "{most} connections");
     assert_eq!(durably(&redis, "n", Wait::for_replicas(0, SHORT)).await?.0, 65);
+
     // A request that gets no connection in time has sent nothing.
     let impatient = Config::parse(&master.url())?.request_timeout(Duration::from_secs(3));
     let impatient = Arc::new(Redis::connect(&impatient).await?);
+
     let mut writes = tokio::task::JoinSet::new();
     for n in 0..17 {
         let redis = Arc::clone(&impatient);
@@ -125,7 +167,13 @@ pub(super) async fn durable_writes_queue_for_few_connections(program: &str) -> R
         let wait = if n < 16 { LONG } else { SHORT };
         writes.spawn(async move { durably(&redis, "busy", Wait::for_replicas(1, wait)).await });
     }
+
     let error = writes.join_next().await.ok_or("none")??.unwrap_err();
-    assert_eq!((error.kind(), error.retry()), (ErrorKind::Overloaded, Retry::Safe), "{error:?}");
+    assert_eq!(
+        (error.kind(), error.retry()),
+        (ErrorKind::Overloaded, Retry::Safe),
+        "{error:?}"
+    );
+
     Ok(())
 }

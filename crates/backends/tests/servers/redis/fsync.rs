@@ -20,20 +20,31 @@ fn start(program: &str, options: &str) -> Result<RedisServer, Failed> {
 
 async fn write(redis: &Redis, wait: Wait) -> Result<(bool, u32), Error> {
     let written = redis.durable("write", cmd("SET").arg("k").arg("v"), wait).await?;
-    let Acknowledged { value, replicas, fsynced, .. } = written;
+    let Acknowledged {
+        value,
+        replicas,
+        fsynced,
+        ..
+    } = written;
+
     assert_eq!(value, Value::Okay);
     Ok((fsynced, replicas))
 }
 
 pub(super) async fn a_write_waits_for_disks(program: &str) -> Result<(), Failed> {
     let master = start(program, "--appendfsync always")?;
-    let replica = RedisServer::builder(program).replica_of(master.addr()).arg("--appendfsync").arg("always");
+    let replica = RedisServer::builder(program)
+        .replica_of(master.addr())
+        .arg("--appendfsync")
+        .arg("always");
     let replica = replica.start()?;
     let redis = connect(&master.url()).await?;
     let deadline = Instant::now() + LONG;
+
     while write(&redis, Wait::fsync(true, 1, LONG / 20)).await? != (true, 1) {
         assert!(Instant::now() < deadline, "the replica does not follow");
     }
+
     // Receiving a write differs from having it on disk, and one replica from two.
     assert_eq!(write(&redis, Wait::for_replicas(1, LONG)).await?, (false, 1));
     // A replica reports the state of its disk once per second.
@@ -42,6 +53,7 @@ pub(super) async fn a_write_waits_for_disks(program: &str) -> Result<(), Failed>
     assert_eq!(write(&redis, Wait::fsync(true, 1, SHORT)).await?, (true, 0));
     replica.thaw()?;
     assert_eq!(write(&redis, Wait::fsync(false, 1, LONG)).await?.1, 1);
+
     // This server never synchronizes its disk, and says so.
     let lazy = start(program, "--appendfsync no")?;
     let lazy = connect(&lazy.url()).await?;
@@ -53,25 +65,51 @@ pub(super) async fn a_disk_that_cannot_be_waited_for_is_told(program: &str) -> R
     let server = start(program, "--appendonly no")?;
     let redis = connect(&server.url()).await?;
     let error = write(&redis, Wait::fsync(true, 0, SHORT)).await.unwrap_err();
-    assert_eq!((error.kind(), error.retry()), (ErrorKind::Config, Retry::Ambiguous), "{error:?}");
+
+    assert_eq!(
+        (error.kind(), error.retry()),
+        (ErrorKind::Config, Retry::Ambiguous),
+        "{error:?}"
+    );
+
     assert_eq!(write(&redis, Wait::fsync(false, 0, SHORT)).await?, (false, 0));
     // Simulates an older server, which does not know the command.
     let old = start(program, "--rename-command WAITAOF ")?;
     let old = connect(&old.url()).await?;
     let error = write(&old, Wait::fsync(true, 0, SHORT)).await.unwrap_err();
-    assert_eq!((error.kind(), error.retry()), (ErrorKind::Unsupported, Retry::Ambiguous), "{error:?}");
+
+    assert_eq!(
+        (error.kind(), error.retry()),
+        (ErrorKind::Unsupported, Retry::Ambiguous),
+        "{error:?}"
+    );
+
     let there: String = cmd("GET").arg("k").query_async(&mut old.connection()?).await?;
     assert_eq!(there, "v", "the write happened");
+
     let error = old.probe_fsync().await.unwrap_err();
-    assert_eq!((error.kind(), error.retry()), (ErrorKind::Unsupported, Retry::Never), "{error:?}");
+    assert_eq!(
+        (error.kind(), error.retry()),
+        (ErrorKind::Unsupported, Retry::Never),
+        "{error:?}"
+    );
+
     Ok(())
 }
 
 /// The correct result for this server: Valkey 9 answers early.
 async fn expected(redis: &Redis) -> Result<FsyncHonesty, Failed> {
-    let info: String = cmd("INFO").arg("server").query_async(&mut redis.connection()?).await?;
+    let info: String = cmd("INFO")
+        .arg("server")
+        .query_async(&mut redis.connection()?)
+        .await?;
+
     let answers_early = info.contains("valkey_version:9.");
-    Ok(if answers_early { FsyncHonesty::AnswersEarly } else { FsyncHonesty::Honest })
+    Ok(if answers_early {
+        FsyncHonesty::AnswersEarly
+    } else {
+        FsyncHonesty::Honest
+    })
 }
 
 pub(super) async fn an_early_answer_is_found(program: &str) -> Result<(), Failed> {
@@ -81,8 +119,13 @@ pub(super) async fn an_early_answer_is_found(program: &str) -> Result<(), Failed
     let began = Instant::now();
     assert_eq!(redis.probe_fsync().await?, expected);
     assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
+
     let connection = &mut redis.connection()?;
-    let ttl: i64 = cmd("PTTL").arg("patterns.backends.probe_fsync:0").query_async(connection).await?;
+    let ttl: i64 = cmd("PTTL")
+        .arg("patterns.backends.probe_fsync:0")
+        .query_async(connection)
+        .await?;
+
     assert!((1..=60_000).contains(&ttl), "{ttl}");
     set(connection, "appendfsync", "no").await?;
     assert_eq!(redis.probe_fsync().await?, FsyncHonesty::NoFsync);

@@ -26,7 +26,8 @@ async fn impatient(url: &str) -> Result<Redis, Failed> {
     Ok(Redis::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?)
 }
 
-/// Sends this many requests at once. Returns how many succeeded, how many may have, and the time of the slowest.
+/// Sends this many requests at once. Returns how many succeeded, how many may have, and the time of the
+/// slowest.
 async fn storm(redis: &Redis, requests: usize) -> Result<(i64, i64, Duration), Failed> {
     let mut storm = JoinSet::new();
     for n in 0..requests {
@@ -35,21 +36,35 @@ async fn storm(redis: &Redis, requests: usize) -> Result<(i64, i64, Duration), F
             let start = Instant::now();
             let result = match n % 2 {
                 0 => increment(&mut connection, "n").await.map(drop),
-                _ => connection.each("each", &[cmd("INCR").arg("n").take()]).await.remove(0).map(drop),
+                _ => connection
+                    .each("each", &[cmd("INCR").arg("n").take()])
+                    .await
+                    .remove(0)
+                    .map(drop),
             };
+
             (result, start.elapsed())
         });
     }
-    let (mut done, mut maybe, mut slowest) = (0, 0, Duration::ZERO);
+
+    let mut done = 0;
+    let mut maybe = 0;
+
+    let mut slowest = Duration::ZERO;
     while let Some(one) = storm.join_next().await {
         let (result, took) = one?;
         slowest = slowest.max(took);
+
         match result {
             Ok(()) => done += 1,
             Err(error) if error.retry() == Retry::Ambiguous => maybe += 1,
-            Err(error) => assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Safe)),
+            Err(error) => assert_eq!(
+                (error.kind(), error.retry()),
+                (ErrorKind::Unavailable, Retry::Safe)
+            ),
         }
     }
+
     Ok((done, maybe, slowest))
 }
 
@@ -60,10 +75,15 @@ async fn fails_at_once(redis: &Redis) -> Result<(), Failed> {
 
     let mut connection = redis.connection()?;
     let single = poll_once(increment(&mut connection, "n")).ok_or("a command waits")?;
+
     let batch = poll_once(connection.each("each", &[cmd("INCR").arg("n").take()])).ok_or("a batch waits")?;
     for error in [single.as_ref().unwrap_err(), batch[0].as_ref().unwrap_err()] {
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Safe));
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Unavailable, Retry::Safe)
+        );
     }
+
     Ok(())
 }
 
@@ -90,6 +110,7 @@ pub(super) async fn a_dead_server_fails_at_once_and_is_found_again_in_time(
     let redis = impatient(&server.url()).await?;
     assert_eq!(storm(&redis, 100).await?.0, 100);
     server.kill()?;
+
     let _ = storm(&redis, 100).await?;
     // Long enough for the pauses between attempts to reach their maximum.
     let down = Instant::now();
@@ -97,6 +118,7 @@ pub(super) async fn a_dead_server_fails_at_once_and_is_found_again_in_time(
         fails_at_once(&redis).await?;
         look_again().await;
     }
+
     server.restart()?;
     is_found_again(&redis).await?;
     assert_eq!(storm(&redis, 100).await?.0, 100);
@@ -109,23 +131,33 @@ pub(super) async fn a_frozen_server_fails_and_is_found_again_in_time(program: &s
     let (mut done, ..) = storm(&redis, 100).await?;
     let mut maybe = 0;
     server.freeze()?;
+
     // The connection is closed after some time-outs, each of which ends on schedule.
     let deadline = Instant::now() + 2 * TIMEOUT + RECOVERY;
     loop {
         let (more, unknown, slowest) = storm(&redis, 500).await?;
-        (done, maybe) = (done + more, maybe + unknown);
+        done += more;
+        maybe += unknown;
         assert!(slowest < TIMEOUT + SLACK, "{slowest:?}");
+
         if unknown == 0 {
             break;
         }
         assert!(Instant::now() < deadline, "it is not given up");
     }
+
     fails_at_once(&redis).await?;
     server.thaw()?;
     is_found_again(&redis).await?;
     done += storm(&redis, 100).await?.0;
+
     let count = get(&mut connect(&server.url()).await?.connection()?, "n").await?;
-    assert!((done..=done + maybe).contains(&count), "{count} of {done} to {}", done + maybe);
+    assert!(
+        (done..=done + maybe).contains(&count),
+        "{count} of {done} to {}",
+        done + maybe
+    );
+
     Ok(())
 }
 
@@ -135,11 +167,14 @@ pub(super) async fn a_server_that_only_accepts_is_tried_one_at_a_time(program: &
     let redis = connect(&url("redis", proxy.addr())).await?;
     assert_eq!(storm(&redis, 100).await?.0, 100);
     proxy.accept_only();
+
     let before = proxy.traffic().connections;
     while fast_forward(storm(&redis, 500)).await?.1 > 0 {}
+
     for _ in 0..20 {
         fails_at_once(&redis).await?;
     }
+
     // Each attempt lasts for the connect time-out of 5 s.
     let attempts = proxy.traffic().connections - before;
     assert!(attempts <= 2, "{attempts} attempts");

@@ -38,31 +38,38 @@ impl Span {
         let [operations, more] = [&*self, next].map(|span| span.ops_per_s * span.seconds());
         self.to = next.to;
         self.ops_per_s = (operations + more) / self.seconds();
+
         let weight = match (self.is_timed(), next.is_timed()) {
             (true, true) => more / (operations + more).max(f64::MIN_POSITIVE),
             (true, false) => 0.0,
             (false, _) => 1.0,
         };
+
         self.p50 = (number(self.p50) + weight * (number(next.p50) - number(self.p50))).round() as u64;
         self.p99 = self.p99.max(next.p99);
         self.max = self.max.max(next.max);
         self.counts.resize(self.counts.len().max(next.counts.len()), 0.0);
+
         for (count, more) in self.counts.iter_mut().zip(&next.counts) {
             *count += more;
         }
     }
 }
 
-/// Returns the samples as spans, with neighbours merged if there are too many, and the pauses among them, the longest
-/// first. Samples that are out of order are skipped.
+/// Returns the samples as spans, with neighbours merged if there are too many, and the pauses among them, the
+/// longest first. Samples that are out of order are skipped.
 pub(super) fn spans(timeline: &[Sample]) -> (Vec<Span>, Vec<Span>) {
     let mut before = 0.0;
-    let all = timeline.iter().filter(|sample| sample.at_s.is_finite() && sample.ops_per_s.is_finite());
+    let all = timeline
+        .iter()
+        .filter(|sample| sample.at_s.is_finite() && sample.ops_per_s.is_finite());
+
     let all: Vec<Span> = all
         .filter_map(|sample| {
             let from = before;
             (sample.at_s > from).then(|| {
                 before = sample.at_s;
+
                 Span {
                     from,
                     to: sample.at_s,
@@ -75,6 +82,7 @@ pub(super) fn spans(timeline: &[Sample]) -> (Vec<Span>, Vec<Span>) {
             })
         })
         .collect();
+
     (merged(&all, before / MOST), pauses(&all))
 }
 
@@ -86,14 +94,17 @@ fn merged(all: &[Span], shortest: f64) -> Vec<Span> {
             _ => spans.push(next.clone()),
         }
     }
+
     spans
 }
 
 /// The longest periods without a finished operation that lasted at least ten times as long as usual.
 fn pauses(all: &[Span]) -> Vec<Span> {
     const SHOWN: usize = 20;
+
     let seconds = all.last().map_or(0.0, |span| span.to);
     let operations: f64 = all.iter().map(|span| span.ops_per_s * span.seconds()).sum();
+
     let mut pauses: Vec<Span> = Vec::new();
     for span in all.iter().filter(|span| span.ops_per_s <= 0.0) {
         match pauses.last_mut() {
@@ -101,6 +112,7 @@ fn pauses(all: &[Span]) -> Vec<Span> {
             _ => pauses.push(span.clone()),
         }
     }
+
     pauses.retain(|pause| operations > 0.0 && pause.seconds() * operations >= 10.0 * seconds);
     pauses.sort_by(|a, b| b.seconds().total_cmp(&a.seconds()));
     pauses.truncate(SHOWN);
@@ -112,7 +124,14 @@ mod tests {
     use super::*;
 
     fn sample(at_s: f64, ops: f64, p50_ns: u64, max_ns: u64) -> Sample {
-        Sample { at_s, ops_per_s: ops, counts: vec![ops as u64], p50_ns, p99_ns: max_ns, max_ns }
+        Sample {
+            at_s,
+            ops_per_s: ops,
+            counts: vec![ops as u64],
+            p50_ns,
+            p99_ns: max_ns,
+            max_ns,
+        }
     }
 
     #[test]
@@ -124,6 +143,7 @@ mod tests {
         let operations: f64 = timeline.iter().map(|sample| sample.ops_per_s).sum();
         let (spans, _) = spans(&timeline);
         assert!((150..=200).contains(&spans.len()), "{}", spans.len());
+
         let kept: f64 = spans.iter().map(|span| span.ops_per_s * span.seconds()).sum();
         assert!((kept - operations).abs() < 1e-3, "{kept} of {operations}");
         assert_eq!(spans.iter().map(|span| span.max).max(), Some(9_000));
@@ -137,21 +157,40 @@ mod tests {
             .map(|second| sample(f64::from(second), if second == 500 { 0.0 } else { 50.0 }, 1, 1))
             .collect();
         let (_, pauses) = spans(&timeline);
-        assert_eq!(pauses.iter().map(|pause| (pause.from, pause.to)).collect::<Vec<_>>(), [(499.0, 500.0)]);
+
+        assert_eq!(
+            pauses
+                .iter()
+                .map(|pause| (pause.from, pause.to))
+                .collect::<Vec<_>>(),
+            [(499.0, 500.0)]
+        );
     }
 
     #[test]
     fn waiting_for_the_next_of_few_operations_is_no_pause() {
         let timeline: Vec<Sample> = (1..=1_000)
-            .map(|tenth| sample(f64::from(tenth) / 10.0, if tenth % 10 == 0 { 10.0 } else { 0.0 }, 1, 1))
+            .map(|tenth| {
+                sample(
+                    f64::from(tenth) / 10.0,
+                    if tenth % 10 == 0 { 10.0 } else { 0.0 },
+                    1,
+                    1,
+                )
+            })
             .collect();
+
         assert_eq!(spans(&timeline).1, []);
     }
 
     #[test]
     fn samples_that_make_no_sense_are_left_out() {
         let timeline = [1.0, 2.0, f64::NAN, 0.5].map(|at_s| sample(at_s, 5.0, 1, 1));
-        let ends: Vec<_> = spans(&timeline).0.iter().map(|span| (span.from, span.to)).collect();
+        let ends: Vec<_> = spans(&timeline)
+            .0
+            .iter()
+            .map(|span| (span.from, span.to))
+            .collect();
         assert_eq!(ends, [(0.0, 1.0), (1.0, 2.0)]);
     }
 }

@@ -10,8 +10,8 @@ use crate::{
     recorder::{Record, Timing},
 };
 
-/// Runs operations in batches. Inputs are created before a batch is timed, and outcomes are settled afterwards. The end
-/// of one operation is therefore the start of the next, and needs only one clock reading.
+/// Runs operations in batches. Inputs are created before a batch is timed, and outcomes are settled
+/// afterwards. The end of one operation is therefore the start of the next, and needs only one clock reading.
 pub(super) struct ClosedLoop<W: Workload> {
     phase: Arc<Phase>,
     id: usize,
@@ -39,58 +39,93 @@ impl<W: Workload> ClosedLoop<W> {
     pub(super) async fn run(mut self) -> Worker<W> {
         /// Longer batches would make samples coarse, and the end of the run uneven.
         const LONG: Duration = Duration::from_millis(1);
+
         let mut size = 1;
         loop {
             let claimed = self.phase.claim(size);
             if claimed.is_empty() || self.phase.is_stopped() {
                 break;
             }
+
             let first = claimed.start;
-            self.inputs.extend(claimed.map(|index| self.worker.input(&self.phase, index)));
+            self.inputs
+                .extend(claimed.map(|index| self.worker.input(&self.phase, index)));
+
             let started = self.phase.clock.now();
             let ended = self.run_batch(first, started).await;
             self.settle_batch(first, ended);
+
             if self.deadline.is_some_and(|deadline| ended >= deadline) {
                 break;
             }
+
             size = if ended.since(started) > LONG {
                 (size / 2).max(1)
             } else {
                 (size * 2).min(Buffer::MOST as u64)
             };
+
             // Let the other workers of this thread run.
             tokio::task::yield_now().await;
         }
+
         let now = self.phase.clock.now();
         self.buffer.flush(&self.phase, self.id, now);
         self.worker
     }
 
     async fn run_batch(&mut self, first: u64, started: Time) -> Time {
-        let Self { phase, worker, inputs, outputs, deadline, .. } = self;
+        let Self {
+            phase,
+            worker,
+            inputs,
+            outputs,
+            deadline,
+            ..
+        } = self;
+
         let mut last = started;
         for (index, input) in (first..).zip(&*inputs) {
             let timed = phase.sample_every == 1 || index % phase.sample_every == 0;
             if phase.sample_every > 1 && timed {
                 last = phase.clock.now();
             }
+
             let output = worker.workload.op(&mut worker.state, input).await;
             let timing = timed.then(|| {
                 let now = phase.clock.now();
                 let service = now.as_nanos().saturating_sub(last.as_nanos());
                 last = now;
-                Timing { service, response: None }
+                Timing {
+                    service,
+                    response: None,
+                }
             });
+
             outputs.push((output, timing));
             if deadline.is_some_and(|deadline| last >= deadline) {
                 break;
             }
         }
-        if phase.sample_every == 1 { last } else { phase.clock.now() }
+
+        if phase.sample_every == 1 {
+            last
+        } else {
+            phase.clock.now()
+        }
     }
 
     fn settle_batch(&mut self, first: u64, now: Time) {
-        let Self { phase, id, worker, inputs, outputs, buffer, .. } = self;
+        let Self {
+            phase,
+            id,
+            worker,
+            inputs,
+            outputs,
+            buffer,
+            ..
+        } = self;
+
         for ((index, input), (output, timing)) in (first..).zip(inputs.drain(..)).zip(outputs.drain(..)) {
             let class = worker.settle(phase, *id, index, input, output);
             buffer.push(phase, *id, Record { class, timing }, now);

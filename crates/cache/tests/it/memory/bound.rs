@@ -14,10 +14,15 @@ use super::{POLICIES, ms, read, store, token, value, wish};
 #[test]
 fn there_are_never_more_entries_than_the_capacity() {
     const CAPACITY: usize = 3_001;
+
     for policy in POLICIES {
-        let builder = Memory::builder().capacity(CAPACITY).policy(policy).clock(PreciseClock::new());
+        let builder = Memory::builder()
+            .capacity(CAPACITY)
+            .policy(policy)
+            .clock(PreciseClock::new());
         let store = builder.build::<u64, u64>().unwrap();
         let ended = AtomicBool::new(false);
+
         let most = thread::scope(|scope| {
             let watch = scope.spawn(|| {
                 let mut most = 0;
@@ -26,6 +31,7 @@ fn there_are_never_more_entries_than_the_capacity() {
                 }
                 most
             });
+
             let writers = [1, 2].map(|writer| {
                 let store = &store;
                 scope.spawn(move || {
@@ -43,11 +49,16 @@ fn there_are_never_more_entries_than_the_capacity() {
                     }
                 })
             });
+
             writers.into_iter().for_each(|writer| writer.join().unwrap());
             ended.store(true, Ordering::Relaxed);
             watch.join().unwrap()
         });
-        assert!((CAPACITY / 2..=CAPACITY).contains(&most), "{policy:?}: {most} entries were there");
+
+        assert!(
+            (CAPACITY / 2..=CAPACITY).contains(&most),
+            "{policy:?}: {most} entries were there"
+        );
     }
 }
 
@@ -68,9 +79,11 @@ fn keys_that_are_never_filled_do_not_push_out_content() {
     for policy in POLICIES {
         let (store, _) = store(1_000, policy);
         (0..900).for_each(|key| store.put_now(&key, value(key)));
+
         for key in 0..100_000 {
             assert_eq!(store.lease_now(&(10_000 + key), wish(key + 1)), Leased::Granted);
         }
+
         let left = (0..900).filter(|key| read(&store, *key).is_some()).count();
         assert!(left >= 899, "{policy:?}: {left} of 900 are left");
     }
@@ -81,12 +94,18 @@ fn loads_that_are_under_way_keep_their_leases_while_the_store_is_full() {
     for policy in POLICIES {
         let (store, _) = store(1_000, policy);
         (0..1_000).for_each(|key| store.put_now(&key, value(key)));
+
         for first in (10_000..20_000).step_by(100) {
             for key in first..first + 100 {
                 assert_eq!(store.lease_now(&key, wish(key)), Leased::Granted);
             }
+
             for key in first..first + 100 {
-                assert_eq!(store.fill_now(&key, token(key), value(key)), Filled::Stored, "{policy:?}");
+                assert_eq!(
+                    store.fill_now(&key, token(key), value(key)),
+                    Filled::Stored,
+                    "{policy:?}"
+                );
             }
         }
     }
@@ -95,7 +114,10 @@ fn loads_that_are_under_way_keep_their_leases_while_the_store_is_full() {
 #[test]
 fn shards_share_the_capacity_out_to_the_last_entry() {
     for capacity in [1, 7, 511, 512, 513, 1_024, 10_007] {
-        let builder = Memory::builder().capacity(capacity).policy(Policy::Lru).clock(PreciseClock::new());
+        let builder = Memory::builder()
+            .capacity(capacity)
+            .policy(Policy::Lru)
+            .clock(PreciseClock::new());
         let store = builder.build::<u64, u64>().unwrap();
         (0..40 * capacity as u64).for_each(|key| store.put_now(&key, value(key)));
         assert_eq!(store.len(), capacity);
@@ -105,16 +127,39 @@ fn shards_share_the_capacity_out_to_the_last_entry() {
 #[test]
 fn values_never_weigh_more_than_they_may() {
     const MOST: u64 = 100_000;
+
     for policy in POLICIES {
-        let builder = Memory::builder().capacity(10_000).policy(policy).clock(ManualClock::new());
-        let store = builder.build_weighed(MOST, |_: &u64, value: &Vec<u8>| value.len()).unwrap();
+        let builder = Memory::builder()
+            .capacity(10_000)
+            .policy(policy)
+            .clock(ManualClock::new());
+        let store = builder
+            .build_weighed(MOST, |_: &u64, value: &Vec<u8>| value.len())
+            .unwrap();
+
         let fill = |len: u64| {
-            let Fill { version, fresh, keep, load_time, .. } = value(0);
-            Fill { value: Some(vec![0; len as usize]), version, fresh, keep, load_time }
+            let Fill {
+                version,
+                fresh,
+                keep,
+                load_time,
+                ..
+            } = value(0);
+
+            Fill {
+                value: Some(vec![0; len as usize]),
+                version,
+                fresh,
+                keep,
+                load_time,
+            }
         };
+
         let mut random = SplitMix64(7);
         for turn in 1..20_000 {
-            let (key, len) = (random.below(1_000), random.below(2_000));
+            let key = random.below(1_000);
+            let len = random.below(2_000);
+
             match random.below(8) {
                 0 => store.invalidate_now(&key, Floor::UNKNOWN, ms(3)),
                 1 => store.remove_now(&key),
@@ -123,17 +168,28 @@ fn values_never_weigh_more_than_they_may() {
                 }
                 _ => store.put_now(&key, fill(len)),
             }
+
             assert!(store.stats().weight <= MOST, "{policy:?}: {:?}", store.stats());
         }
-        let weigh =
-            |key| store.get_now(&key).and_then(|entry| entry.value).map_or(0, |value| value.len() as u64);
+
+        let weigh = |key| {
+            store
+                .get_now(&key)
+                .and_then(|entry| entry.value)
+                .map_or(0, |value| value.len() as u64)
+        };
+
         let there: u64 = (0..1_000).map(weigh).sum();
         assert_eq!(store.stats().weight, there, "{policy:?}");
         assert!(there > MOST / 2, "{policy:?}: {there}");
+
         // A value that is too heavy displaces no other entry, and leaves no old value behind.
         store.put_now(&7, fill(10));
         store.put_now(&7, fill(MOST + 1));
-        assert!(store.get_now(&7).is_none() && store.stats().weight > MOST / 2, "{policy:?}");
+        assert!(
+            store.get_now(&7).is_none() && store.stats().weight > MOST / 2,
+            "{policy:?}"
+        );
         store.clear();
         assert_eq!(store.stats().weight, 0);
     }

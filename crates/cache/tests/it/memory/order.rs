@@ -42,18 +42,27 @@ struct S3Fifo {
 impl S3Fifo {
     fn read(&mut self, key: u64) -> bool {
         let mut all = self.small.iter_mut().chain(&mut self.main);
-        let Some((_, uses)) = all.find(|(other, _)| *other == key) else { return false };
+        let Some((_, uses)) = all.find(|(other, _)| *other == key) else {
+            return false;
+        };
         *uses = (*uses + 1).min(3);
         true
     }
 
     fn write(&mut self, key: u64, capacity: usize) {
-        if self.small.iter().chain(&self.main).any(|(other, _)| *other == key) {
+        if self
+            .small
+            .iter()
+            .chain(&self.main)
+            .any(|(other, _)| *other == key)
+        {
             return;
         }
+
         if self.small.len() + self.main.len() == capacity {
             self.evict(capacity);
         }
+
         match self.ghost.iter_mut().find(|other| **other == Some(key)) {
             Some(place) => {
                 *place = None;
@@ -72,10 +81,12 @@ impl S3Fifo {
                     self.main.push_front((key, 0));
                     continue;
                 }
+
                 self.ghost.push_front(Some(key));
                 self.ghost.truncate(capacity - small);
                 return;
             }
+
             let (key, uses) = self.main.pop_back().unwrap();
             if uses == 0 {
                 return;
@@ -94,7 +105,10 @@ enum Step {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     // Some keys are frequent, others rare.
     let key = || prop_oneof![0..8_u64, 0..80_u64];
-    vec(prop_oneof![key().prop_map(Step::Read), key().prop_map(Step::Write)], 0..600)
+    vec(
+        prop_oneof![key().prop_map(Step::Read), key().prop_map(Step::Write)],
+        0..600,
+    )
 }
 
 proptest! {

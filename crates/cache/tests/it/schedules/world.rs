@@ -83,7 +83,8 @@ impl Chance {
     }
 }
 
-/// Rows whose values are the numbers of their writes. Of two values with the same version, the higher one wins.
+/// Rows whose values are the numbers of their writes. Of two values with the same version, the higher one
+/// wins.
 #[derive(Debug)]
 pub(super) struct Database {
     rules: Rules,
@@ -104,7 +105,13 @@ struct Replicated {
 impl Database {
     pub(super) fn new(rules: Rules, chance: Chance) -> Self {
         let rows = Default::default();
-        Self { rules, chance, healthy: AtomicBool::new(false), writes: AtomicU64::new(0), rows }
+        Self {
+            rules,
+            chance,
+            healthy: AtomicBool::new(false),
+            writes: AtomicU64::new(0),
+            rows,
+        }
     }
 
     /// Stops all faults.
@@ -156,19 +163,23 @@ impl Source<u64, u64> for Database {
 
     async fn load(&self, key: &u64) -> Result<Row<u64>> {
         self.chance.pause().await;
+
         let value = {
             let row = self.row(*key).lock();
             let lags = self.rules.reads == Reads::MayLag && self.chance.one_in(3);
             if lags { row.replica } else { row.latest }
         };
+
         self.chance.pause().await;
         if self.faulty(25) {
             // Avoids the message that `panic!` prints to standard error.
             std::panic::resume_unwind(Box::new("a loader panics"));
         }
+
         if self.faulty(15) {
             return Err(Error::new(ErrorKind::Unavailable, "sim", "load", "no luck"));
         }
+
         let row = Row::new(value, self.version(value));
         Ok(if value == 0 { Row::ABSENT } else { row })
     }
@@ -177,22 +188,31 @@ impl Source<u64, u64> for Database {
         self.chance.pause().await;
         let value = value.copied().unwrap_or_default();
         let version = self.version(value);
-        let floor = if self.rules.ties { Floor::at(version) } else { Floor::below(version) };
+
+        let floor = if self.rules.ties {
+            Floor::at(version)
+        } else {
+            Floor::below(version)
+        };
+
         {
             let mut row = self.row(*key).lock();
             // The replica lags by one write.
             (row.replica, row.latest) = (row.latest, row.latest.max(value));
         }
+
         self.chance.pause().await;
         if self.faulty(10) {
             let error = Error::new(ErrorKind::Timeout, "sim", "store", "the answer was lost");
             return Err(SourceError { error, floor });
         }
+
         Ok(floor)
     }
 }
 
-/// A store behind a network. Every call may wait before and after it runs, and invalidations may be lost on their way.
+/// A store behind a network. Every call may wait before and after it runs, and invalidations may be lost on
+/// their way.
 #[derive(Debug)]
 pub(super) struct Far {
     store: Arc<Memory<u64, u64, ManualClock>>,
@@ -203,7 +223,12 @@ pub(super) struct Far {
 
 impl Far {
     pub(super) fn new(store: Arc<Memory<u64, u64, ManualClock>>, rules: Rules, chance: Chance) -> Self {
-        Self { store, rules, chance, healthy: AtomicBool::new(false) }
+        Self {
+            store,
+            rules,
+            chance,
+            healthy: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn heal(&self) {

@@ -30,17 +30,22 @@ const DAY: i64 = 86_400_000;
 
 pub(crate) async fn run(url: &str) -> Result<(), Failed> {
     let number = |name, or| env::var(name).map_or(or, |number| number.parse().expect(name));
-    let (steps, seed) = (number("LUA_STEPS", 8_000), number("LUA_SEED", 1));
+    let steps = number("LUA_STEPS", 8_000);
+    let seed = number("LUA_SEED", 1);
     let prefix = testkit::unique("differential");
+
     let mut tasks = JoinSet::new();
     for task in 0..TASKS {
-        let (url, prefix) = (url.to_owned(), prefix.clone());
+        let url = url.to_owned();
+        let prefix = prefix.clone();
         tasks.spawn(async move { Run::new(&url, prefix, task, seed).await.go(steps / TASKS).await });
     }
+
     let mut counts = [0; COUNTED.len()];
     while let Some(run) = tasks.join_next().await {
         counts.iter_mut().zip(run?).for_each(|(sum, count)| *sum += count);
     }
+
     // An operation that rarely occurs would not be tested.
     for (what, count) in COUNTED.iter().zip(counts) {
         assert!(count > steps / 1_000, "{what}: {count} times in {steps} steps");
@@ -94,6 +99,7 @@ impl Run {
             1 => (1 << 51) - random.below(1_000_000_000),
             _ => 1_795_000_000_000 + random.below(10_000_000_000),
         };
+
         let now = Arc::new(AtomicU64::new(start));
         let config = backends::Config::parse(url).unwrap();
         let time = Arc::clone(&now);
@@ -102,6 +108,7 @@ impl Run {
             .time(move || time.load(Ordering::Relaxed))
             .build(backends::Redis::connect(&config).await.unwrap());
         let raw = backends::Redis::connect(&config).await.unwrap();
+
         let braces = ["", "{}", "}{", "{a}", "\r\n\0é"];
         let keys = (0..KEYS)
             .map(|key| Subject {
@@ -113,8 +120,19 @@ impl Run {
                 log: Vec::new(),
             })
             .collect();
+
         let started = Instant::now();
-        Self { redis, raw, prefix, now, started, random, keys, used: vec![1], counts: Default::default() }
+        Self {
+            redis,
+            raw,
+            prefix,
+            now,
+            started,
+            random,
+            keys,
+            used: vec![1],
+            counts: Default::default(),
+        }
     }
 
     fn now(&self) -> u64 {
@@ -128,27 +146,34 @@ impl Run {
             if self.random.below(2) == 0 {
                 place = usize::try_from(self.random.below(KEYS as u64)).unwrap();
             }
+
             if self.random.below(3) == 0 {
                 self.pass(place);
             }
+
             self.step(place).await;
+
             match self.random.below(8) {
                 0 => self.check_all().await,
                 1..3 => self.check_life(place).await,
                 _ => self.check(place).await,
             }
         }
+
         self.counts
     }
 
     fn pass(&mut self, place: usize) {
-        let (now, slot) = (self.now(), &self.keys[place].slot);
+        let now = self.now();
+        let slot = &self.keys[place].slot;
+
         // Advance to the time at which something of the key ends, or to just before it.
         let expires_at = slot.get(now).map_or(0, |content| content.expires_at);
         let ends = [expires_at, slot.ends_at(), self.keys[place].floor_until];
         let ends = ends.map(|end| end.saturating_sub(now));
         let end = self.random.of(&ends);
         let used = self.random.of(&self.used);
+
         let by = match self.random.below(10) {
             8 if end < 200_000 => end,
             9 if end < 200_000 => end.saturating_sub(1),
@@ -159,6 +184,7 @@ impl Run {
             6 => self.random.below(used.saturating_add(2).min(100_000)),
             _ => self.random.below(100),
         };
+
         // Stay below the limit up to which sums of times are exact.
         if self.now() + by < (1 << 52) {
             self.now.fetch_add(by, Ordering::Relaxed);
@@ -174,11 +200,13 @@ impl Run {
             14 => self.random.below(DAY.cast_unsigned() * 40),
             _ => 1 << (40 + self.random.below(11)),
         };
+
         if ms < 1 << 30 {
             self.used.push(ms);
             let oldest = self.used.len().saturating_sub(8);
             self.used.drain(..oldest);
         }
+
         ms
     }
 
@@ -201,8 +229,13 @@ impl Run {
                 (Some(bytes[..length].to_vec()), self.version())
             }
         };
-        let (a, b) = (self.duration(), self.duration());
-        let (fresh, keep, load) = (a.min(b), a.max(b), self.random.below(5_000));
+
+        let a = self.duration();
+        let b = self.duration();
+        let fresh = a.min(b);
+        let keep = a.max(b);
+        let load = self.random.below(5_000);
+
         let content = Content {
             value: value.clone(),
             version,
@@ -210,8 +243,18 @@ impl Run {
             expires_at: self.now() + keep,
             load_ms: u32::try_from(load).unwrap(),
         };
+
         let ms = Duration::from_millis;
-        (Fill { value, version, fresh: ms(fresh), keep: ms(keep), load_time: ms(load) }, content)
+        (
+            Fill {
+                value,
+                version,
+                fresh: ms(fresh),
+                keep: ms(keep),
+                load_time: ms(load),
+            },
+            content,
+        )
     }
 
     /// Returns a token, in most cases the latest one.
@@ -224,6 +267,7 @@ impl Run {
     async fn step(&mut self, place: usize) {
         let now = self.now();
         let key = self.keys[place].name.clone();
+
         match self.random.below(32) {
             0..11 => self.lease(place).await,
             11..22 => {
@@ -231,6 +275,7 @@ impl Run {
                 let (fill, content) = self.fill();
                 let subject = &mut self.keys[place];
                 subject.log.push(format!("{now} fill {token:?} {content:?}"));
+
                 let expected = subject.slot.fill(now, token, content);
                 self.counts[match expected {
                     Filled::Stored => 6,
@@ -238,15 +283,24 @@ impl Run {
                     Filled::Refused(Refusal::Older) => 8,
                     Filled::Refused(Refusal::Tie) => 9,
                 }] += 1;
+
                 let filled = self.redis.fill(&key, token, fill).await.unwrap();
                 assert_eq!(filled, expected, "{:#?}", self.keys[place].log);
             }
             22 => {
-                let (Some(token), ms) = (self.token(place), self.duration()) else { return };
+                let (Some(token), ms) = (self.token(place), self.duration()) else {
+                    return;
+                };
+
                 self.keys[place].log.push(format!("{now} renew {token:?} {ms}"));
                 let expected = self.keys[place].slot.renew(now, token, ms);
                 self.counts[if expected { 10 } else { 11 }] += 1;
-                let renewed = self.redis.renew(&key, token, Duration::from_millis(ms)).await.unwrap();
+
+                let renewed = self
+                    .redis
+                    .renew(&key, token, Duration::from_millis(ms))
+                    .await
+                    .unwrap();
                 assert_eq!(renewed, expected, "{:#?}", self.keys[place].log);
             }
             23 => {
@@ -256,13 +310,20 @@ impl Run {
                 self.redis.release(&key, token).await.unwrap();
             }
             24..30 => {
-                let (version, keep) = (self.version(), self.duration());
-                let floor =
-                    if self.random.below(2) == 0 { Floor::at(version) } else { Floor::below(version) };
+                let version = self.version();
+                let keep = self.duration();
+
+                let floor = if self.random.below(2) == 0 {
+                    Floor::at(version)
+                } else {
+                    Floor::below(version)
+                };
+
                 let subject = &mut self.keys[place];
                 subject.log.push(format!("{now} invalidate {floor:?} {keep}"));
                 subject.slot.invalidate(now, floor, keep);
                 subject.floor_until = now + keep;
+
                 let keep = Duration::from_millis(keep);
                 self.redis.invalidate(&key, floor, keep, Ack::None).await.unwrap();
             }
@@ -279,6 +340,7 @@ impl Run {
                 self.redis.remove(&key).await.unwrap();
             }
         }
+
         let slot = &self.keys[place].slot;
         if let Some(content) = slot.get(now) {
             let fresh_until = content.fresh_until;
@@ -290,14 +352,18 @@ impl Run {
     }
 
     async fn lease(&mut self, place: usize) {
-        let (now, ms) = (self.now(), self.duration());
+        let now = self.now();
+        let ms = self.duration();
+
         let token = match self.random.below(4) {
             // These are neighbouring numbers that a double cannot distinguish.
             0 => u64::MAX - self.random.below(1_000),
             _ => self.random.bits(),
         };
+
         let token = Token(NonZeroU64::new(token).unwrap_or(NonZeroU64::MIN));
         let latest = self.keys[place].seen.last().copied();
+
         let seen = match self.random.below(8) {
             0 => None,
             1 => Some(self.random.bits()),
@@ -307,13 +373,16 @@ impl Run {
             }
             _ => latest,
         };
+
         let subject = &mut self.keys[place];
         subject.log.push(format!("{now} lease {token:?} {ms} {seen:?}"));
+
         let expected = match subject.slot.lease(now, token, ms, seen) {
             Leased::Granted => Leased::Granted,
             Leased::Held { for_ms } => Leased::Held { for_ms },
             Leased::Filled(content) => Leased::Filled(entry(content, now)),
         };
+
         match expected {
             Leased::Granted => {
                 subject.tokens.push(token);
@@ -322,8 +391,18 @@ impl Run {
             Leased::Held { .. } => self.counts[4] += 1,
             Leased::Filled(_) => self.counts[5] += 1,
         }
-        let wish = Wish { token, ttl: Duration::from_millis(ms), seen };
-        let leased = self.redis.lease(&self.keys[place].name.clone(), wish).await.unwrap();
+
+        let wish = Wish {
+            token,
+            ttl: Duration::from_millis(ms),
+            seen,
+        };
+
+        let leased = self
+            .redis
+            .lease(&self.keys[place].name.clone(), wish)
+            .await
+            .unwrap();
         assert_eq!(leased, expected, "{:#?}", self.keys[place].log);
     }
 
@@ -331,12 +410,14 @@ impl Run {
     async fn check(&mut self, place: usize) {
         let now = self.now();
         let subject = &self.keys[place];
+
         let expected = subject.slot.get(now).map(|content| entry(content, now));
         self.counts[match &expected {
             Some(entry) if entry.fresh_ms > 0 => 0,
             Some(_) => 1,
             None => 2,
         }] += 1;
+
         let got = self.redis.get(&subject.name).await.unwrap();
         assert_eq!(got, expected, "at {now}: {:#?}", subject.log);
     }
@@ -346,6 +427,7 @@ impl Run {
         let names: Vec<_> = self.keys.iter().map(|subject| subject.name.clone()).collect();
         let got = self.redis.get_many(&names).await;
         assert_eq!(got.len(), names.len());
+
         for (subject, got) in self.keys.iter().zip(got) {
             let expected = subject.slot.get(now).map(|content| entry(content, now));
             assert_eq!(got.unwrap(), expected, "at {now}: {:#?}", subject.log);
@@ -357,13 +439,22 @@ impl Run {
         let subject = &self.keys[place];
         let mut pttl = redis::cmd("PTTL");
         pttl.arg(format!("{}:{}", self.prefix, subject.name));
-        let life: i64 = pttl.query_async(&mut self.raw.connection().unwrap()).await.unwrap();
+
+        let life: i64 = pttl
+            .query_async(&mut self.raw.connection().unwrap())
+            .await
+            .unwrap();
         assert_ne!(life, -1, "it never ends: {:#?}", subject.log);
+
         let due = i64::try_from(subject.slot.ends_at()).unwrap() - i64::try_from(self.now()).unwrap();
         if due > 0 {
             // The clock of the server may be adjusted by up to a second.
             let passed = i64::try_from(self.started.elapsed().as_millis()).unwrap() + 1_000;
-            assert!(life - DAY >= due - passed, "kept for {life} - {DAY}, not {due}: {:#?}", subject.log);
+            assert!(
+                life - DAY >= due - passed,
+                "kept for {life} - {DAY}, not {due}: {:#?}",
+                subject.log
+            );
         }
     }
 }

@@ -32,6 +32,7 @@ pub(crate) fn trials() -> Trials {
         "a_key_out_of_range_does_not_end_following",
         "bulk_writes_and_truncate_are_followed",
     ];
+
     let setup = Setup::asynchronous(async |case: &&str, url: &str| {
         let shop = Shop::create(url).await?;
         match *case {
@@ -43,7 +44,9 @@ pub(crate) fn trials() -> Trials {
             "a_key_out_of_range_does_not_end_following" => key_out_of_range(&shop).await?,
             _ => bulk_writes(&shop).await?,
         }
-        shop.run(&format!("DROP SCHEMA {}, {} CASCADE", shop.tables, shop.schema)).await
+
+        shop.run(&format!("DROP SCHEMA {}, {} CASCADE", shop.tables, shop.schema))
+            .await
     });
 
     // Roles and publications concern a whole server.
@@ -53,10 +56,14 @@ pub(crate) fn trials() -> Trials {
         missing_right(&shop).await?;
         publication(&shop).await
     });
+
     let own = Suite::new(vec!["changes_need_a_right_and_may_be_published"], |case| case)
         .on(Backend::Postgres, own.at(PostgresServer::find()));
 
-    Suite::new(cases, |case| case).on(Backend::Postgres, setup).and(own).into()
+    Suite::new(cases, |case| case)
+        .on(Backend::Postgres, setup)
+        .and(own)
+        .into()
 }
 
 /// A schema for our functions, and one for the user's tables whose name ends in `patterns`.
@@ -74,8 +81,20 @@ impl Shop {
         let url = format!("{url}?schema={schema}");
         let postgres = Postgres::connect(&Config::parse(&url)?).await?;
 
-        let shop = Self { url, postgres, schema, tables };
-        shop.run(&format!("CREATE SCHEMA {}; {}", shop.tables, Sql::migration(&shop.schema))).await?;
+        let shop = Self {
+            url,
+            postgres,
+            schema,
+            tables,
+        };
+
+        shop.run(&format!(
+            "CREATE SCHEMA {}; {}",
+            shop.tables,
+            Sql::migration(&shop.schema)
+        ))
+        .await?;
+
         Ok(shop)
     }
 
@@ -91,7 +110,11 @@ impl Shop {
 
     async fn text(&self, expression: &str, table: &str) -> Result<String, Failed> {
         let sql = format!("SELECT ({expression})::text FROM {}", self.table(table));
-        Ok(column("read", &self.postgres.query("read", &sql, &[]).await?[0], 0)?)
+        Ok(column(
+            "read",
+            &self.postgres.query("read", &sql, &[]).await?[0],
+            0,
+        )?)
     }
 
     /// Creates a table by `sql`, adds the triggers, and opens a cache of it by its column `id`.
@@ -139,7 +162,12 @@ async fn own_row(shop: &Shop) -> Result<(), Failed> {
         assert_eq!(cache.get(&other).await?, None, "{key_type}");
         assert!(is_invalid(&cache.write(&other, named("eve")).await), "{key_type}");
         cache.delete(&other).await?;
-        assert_eq!(cache.get(&key.to_owned()).await?, Some(named("ann")), "{key_type}");
+
+        assert_eq!(
+            cache.get(&key.to_owned()).await?,
+            Some(named("ann")),
+            "{key_type}"
+        );
     }
 
     // No index tells whether the key of a view is unique.
@@ -167,6 +195,7 @@ async fn spellings(shop: &Shop) -> Result<(), Failed> {
     ] {
         let sql = format!("CREATE TABLE {table} (id {key_type} PRIMARY KEY, name text)");
         let cache: Rows<String, Named> = shop.cache(table, &sql).await?;
+
         let keys = keys.map(str::to_owned);
 
         for written in &keys {
@@ -174,6 +203,7 @@ async fn spellings(shop: &Shop) -> Result<(), Failed> {
             for read in &keys {
                 assert_eq!(cache.get(read).await?, Some(named(written)), "{read:?}");
             }
+
             for value in cache.get_many(&keys).await {
                 assert_eq!(value?, Some(named(written)));
             }
@@ -182,7 +212,16 @@ async fn spellings(shop: &Shop) -> Result<(), Failed> {
 
     let sql = "CREATE TABLE d (id numeric PRIMARY KEY, name text); INSERT INTO d VALUES (1.5, 'ann')";
     let cache: Rows<String, Named> = shop.cache("d", sql).await?;
-    assert!(cache.get(&"1.50".into()).await.unwrap_err().to_string().contains("\"1.5\""));
+
+    assert!(
+        cache
+            .get(&"1.50".into())
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("\"1.5\"")
+    );
+
     assert!(is_invalid(&cache.write(&"1.50".into(), named("eve")).await));
     assert_eq!(cache.get(&"1.5".into()).await?, Some(named("ann")));
     Ok(())
@@ -207,6 +246,7 @@ async fn columns(shop: &Shop) -> Result<(), Failed> {
             keys bytea[] DEFAULT '{}', hex bytea, body json
         );
         INSERT INTO a (id, name, password) VALUES ('ann', 'ann', 'hush')";
+
     let cache: Rows<String, Account> = shop.cache("a", sql).await?;
     let ann = "ann".to_owned();
 
@@ -219,16 +259,39 @@ async fn columns(shop: &Shop) -> Result<(), Failed> {
         hex: Some("\\x0a".into()),
         ..read
     };
+
     cache.write(&ann, changed.clone()).await?;
-    assert_eq!(cache.get(&ann).await?, Some(Account { upper: "ANNE".into(), t: 7, ..changed.clone() }));
+
     assert_eq!(
-        shop.text("concat_ws(' ', password, photo, keys[2], hex)", "a").await?,
+        cache.get(&ann).await?,
+        Some(Account {
+            upper: "ANNE".into(),
+            t: 7,
+            ..changed.clone()
+        })
+    );
+
+    assert_eq!(
+        shop.text("concat_ws(' ', password, photo, keys[2], hex)", "a")
+            .await?,
         "hush \\x0102ff \\x0203 \\x0a"
     );
 
     // A new row needs every column that has no default.
-    let bob = Account { number: None, ..changed };
-    assert!(cache.write(&"bob".into(), bob.clone()).await.unwrap_err().to_string().contains("password"));
+    let bob = Account {
+        number: None,
+        ..changed
+    };
+
+    assert!(
+        cache
+            .write(&"bob".into(), bob.clone())
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("password")
+    );
+
     shop.run("ALTER TABLE a ALTER password SET DEFAULT ''").await?;
     cache.write(&"bob".into(), bob).await?;
     assert!(cache.get(&"bob".into()).await?.unwrap().number > Some(1));
@@ -237,7 +300,10 @@ async fn columns(shop: &Shop) -> Result<(), Failed> {
     let sql = "CREATE TABLE b (id text PRIMARY KEY, ratio float8)";
     let ratios: Rows<String, BTreeMap<String, f64>> = shop.cache("b", sql).await?;
     for ratio in [f64::NAN, f64::INFINITY] {
-        let refused = ratios.write(&ann, [("ratio".to_owned(), ratio)].into()).await.unwrap_err();
+        let refused = ratios
+            .write(&ann, [("ratio".to_owned(), ratio)].into())
+            .await
+            .unwrap_err();
         assert!(refused.to_string().contains("not finite"), "{refused}");
     }
 
@@ -257,17 +323,21 @@ async fn refusals(shop: &Shop) -> Result<(), Failed> {
     )
     .await?;
 
-    for (table, causes) in
-        [("tenants", ["not unique", "no column row_version"]), ("orm", ["no trigger", "not a bigint"])]
-    {
+    for (table, causes) in [
+        ("tenants", ["not unique", "no column row_version"]),
+        ("orm", ["no trigger", "not a bigint"]),
+    ] {
         for cause in causes {
-            let error = Sql::open(shop.postgres.clone(), &shop.table(table), "id").await.unwrap_err();
+            let error = Sql::open(shop.postgres.clone(), &shop.table(table), "id")
+                .await
+                .unwrap_err();
             shop.run(remedy(&error, cause)?.as_str()).await?;
         }
 
         let cache: Rows<i64, Named> = shop.open(table).await?;
         let error = timeout(DEADLINE, cache.follow_changes()).await?.unwrap_err();
-        shop.run(remedy(&error, "no trigger notes writes")?.as_str()).await?;
+        shop.run(remedy(&error, "no trigger notes writes")?.as_str())
+            .await?;
     }
 
     let cache: Rows<i64, Named> = shop.open("orm").await?;
@@ -279,20 +349,30 @@ async fn refusals(shop: &Shop) -> Result<(), Failed> {
 /// The statement in the message of an error with this cause.
 fn remedy(error: &cache::Error, cause: &str) -> Result<String, Failed> {
     let text = error.to_string();
-    let statement = text.split_once("run: ").and_then(|(_, rest)| rest.strip_suffix(" (config)"));
-    Ok(statement.filter(|_| text.contains(cause)).ok_or_else(|| format!("not {cause}: {text}"))?.to_owned())
+    let statement = text
+        .split_once("run: ")
+        .and_then(|(_, rest)| rest.strip_suffix(" (config)"));
+    Ok(statement
+        .filter(|_| text.contains(cause))
+        .ok_or_else(|| format!("not {cause}: {text}"))?
+        .to_owned())
 }
 
 async fn inheritance(shop: &Shop) -> Result<(), Failed> {
-    let _: Rows<i64, Named> = shop.cache("a", "CREATE TABLE a (id bigint PRIMARY KEY, name text)").await?;
+    let _: Rows<i64, Named> = shop
+        .cache("a", "CREATE TABLE a (id bigint PRIMARY KEY, name text)")
+        .await?;
     shop.run(
         "CREATE TABLE b () INHERITS (a); CREATE TABLE c () INHERITS (b); INSERT INTO c VALUES (1, 'ann')",
     )
     .await?;
 
     for child in ["b", "c"] {
-        let error = Sql::open(shop.postgres.clone(), &shop.table("a"), "id").await.unwrap_err();
-        shop.run(&remedy(&error, &format!("row_version in {}", shop.table(child)))?).await?;
+        let error = Sql::open(shop.postgres.clone(), &shop.table("a"), "id")
+            .await
+            .unwrap_err();
+        shop.run(&remedy(&error, &format!("row_version in {}", shop.table(child)))?)
+            .await?;
     }
 
     let cache: Rows<i64, Named> = shop.open("a").await?;
@@ -301,15 +381,20 @@ async fn inheritance(shop: &Shop) -> Result<(), Failed> {
     assert_eq!(cache.get(&1).await?, Some(named("eve")));
 
     let error = timeout(DEADLINE, cache.follow_changes()).await?.unwrap_err();
-    assert!(error.kind() == ErrorKind::Config && error.to_string().contains("inherit"), "{error}");
+    assert!(
+        error.kind() == ErrorKind::Config && error.to_string().contains("inherit"),
+        "{error}"
+    );
     Ok(())
 }
 
 async fn key_out_of_range(shop: &Shop) -> Result<(), Failed> {
-    let cache: Rows<u32, Named> =
-        shop.cache("a", "CREATE TABLE a (id bigint PRIMARY KEY, name text)").await?;
+    let cache: Rows<u32, Named> = shop
+        .cache("a", "CREATE TABLE a (id bigint PRIMARY KEY, name text)")
+        .await?;
     assert_eq!(cache.get(&1).await?, None);
-    shop.run("INSERT INTO a VALUES (-1, 'nobody'), (4294967296, 'bob'), (1, 'ann')").await?;
+    shop.run("INSERT INTO a VALUES (-1, 'nobody'), (4294967296, 'bob'), (1, 'ann')")
+        .await?;
 
     let caught_up = async {
         while cache.stats().invalidations == 0 {
@@ -317,6 +402,7 @@ async fn key_out_of_range(shop: &Shop) -> Result<(), Failed> {
         }
         Ok::<_, Failed>(())
     };
+
     tokio::select! {
         ended = cache.follow_changes() => return Err(format!("following ended: {ended:?}").into()),
         caught_up = timeout(DEADLINE, caught_up) => caught_up??,
@@ -324,10 +410,19 @@ async fn key_out_of_range(shop: &Shop) -> Result<(), Failed> {
     assert_eq!(cache.get(&1).await?, Some(named("ann")));
 
     // In a column of text, the type of the key may be the wrong one.
-    let unsuitable: Rows<u32, Named> =
-        shop.cache("b", "CREATE TABLE b (id text PRIMARY KEY, name text)").await?;
+    let unsuitable: Rows<u32, Named> = shop
+        .cache("b", "CREATE TABLE b (id text PRIMARY KEY, name text)")
+        .await?;
     shop.run("INSERT INTO b VALUES ('ann', 'ann')").await?;
-    assert_eq!(timeout(DEADLINE, unsuitable.follow_changes()).await?.unwrap_err().kind(), ErrorKind::Corrupt);
+
+    assert_eq!(
+        timeout(DEADLINE, unsuitable.follow_changes())
+            .await?
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Corrupt
+    );
+
     Ok(())
 }
 
@@ -347,18 +442,29 @@ async fn bulk_writes(shop: &Shop) -> Result<(), Failed> {
     for (write, names, invalidations) in [
         ("", [Some("old"); 4], 0),
         ("UPDATE a SET name = 'new'", [Some("new"); 4], 4_500),
-        ("TRUNCATE low", [None, Some("new"), Some("new"), Some("new")], 4_509),
+        (
+            "TRUNCATE low",
+            [None, Some("new"), Some("new"), Some("new")],
+            4_509,
+        ),
     ] {
         shop.run(write).await?;
+
         let caught_up = async {
             while cache.stats().invalidations < invalidations {
                 shop.postgres.health().await?;
             }
             Ok::<_, Failed>(())
         };
+
         timeout(DEADLINE, caught_up).await??;
 
-        assert_eq!(cache.stats().invalidations, invalidations, "each change is handled once");
+        assert_eq!(
+            cache.stats().invalidations,
+            invalidations,
+            "each change is handled once"
+        );
+
         for (key, name) in keys.iter().zip(names) {
             assert_eq!(cache.get(key).await?, name.map(named), "{key} after {write}");
         }
@@ -370,8 +476,12 @@ async fn bulk_writes(shop: &Shop) -> Result<(), Failed> {
 
 async fn missing_right(shop: &Shop) -> Result<(), Failed> {
     let _: Rows<i64, Named> = shop
-        .cache("a", "CREATE TABLE a (id bigint PRIMARY KEY, name text); INSERT INTO a VALUES (1, 'ann')")
+        .cache(
+            "a",
+            "CREATE TABLE a (id bigint PRIMARY KEY, name text); INSERT INTO a VALUES (1, 'ann')",
+        )
         .await?;
+
     let Shop { schema, tables, .. } = shop;
     shop.run(&format!(
         "CREATE ROLE reader LOGIN;
@@ -385,14 +495,24 @@ async fn missing_right(shop: &Shop) -> Result<(), Failed> {
     let source = Sql::open(postgres, &shop.table("a"), "id").await?;
     let cache = Cache::builder(source, Memory::builder().capacity(10).build()?).build()?;
     let error = timeout(DEADLINE, cache.follow_changes()).await?.unwrap_err();
-    assert!(error.kind() == ErrorKind::Config && error.to_string().contains("row_changes1"), "{error}");
+
+    assert!(
+        error.kind() == ErrorKind::Config && error.to_string().contains("row_changes1"),
+        "{error}"
+    );
     Ok(())
 }
 
-/// Debezium publishes all tables, and the server refuses to delete from a published one without a replica identity.
+/// Debezium publishes all tables, and the server refuses to delete from a published one without a replica
+/// identity.
 async fn publication(shop: &Shop) -> Result<(), Failed> {
-    shop.run("CREATE PUBLICATION everything FOR ALL TABLES; UPDATE a SET name = 'eve'").await?;
-    let deleted = shop.postgres.query("trim", "DELETE FROM patterns.row_changes1 RETURNING 1", &[]).await?;
+    shop.run("CREATE PUBLICATION everything FOR ALL TABLES; UPDATE a SET name = 'eve'")
+        .await?;
+    let deleted = shop
+        .postgres
+        .query("trim", "DELETE FROM patterns.row_changes1 RETURNING 1", &[])
+        .await?;
+
     assert_eq!(deleted.len(), 1);
     Ok(())
 }

@@ -25,7 +25,12 @@ use super::processes;
 
 pub(crate) async fn run(case: &str, url: &str) -> Result<(), Failed> {
     let prefix = testkit::unique("entries");
-    let test = Test { url, raw: connect(url).await?, prefix };
+    let test = Test {
+        url,
+        raw: connect(url).await?,
+        prefix,
+    };
+
     match case {
         "what_cannot_be_decoded_is_a_miss" => test.undecodable().await,
         "two_codecs_side_by_side" => test.two_codecs().await,
@@ -55,10 +60,14 @@ async fn mixed(url: &str) -> Result<(), Failed> {
         let users = || ReadOnly::new(Reads::Latest, move |id: u64| row("user", id));
         let orders = ReadOnly::new(Reads::Latest, move |id: u64| row("order", id));
         let first = Cache::builder(users(), store().await).build().unwrap();
-        assert_eq!(Cache::builder(orders, store().await).build().unwrap_err().kind(), ErrorKind::Config);
+        assert_eq!(
+            Cache::builder(orders, store().await).build().unwrap_err().kind(),
+            ErrorKind::Config
+        );
         drop(first);
 
-        let (users, orders): (Shared, Shared) = (Arc::new(users()), Arc::new(orders));
+        let users: Shared = Arc::new(users());
+        let orders: Shared = Arc::new(orders);
         let first = Cache::builder(Arc::clone(&users), store().await).build().unwrap();
         let error = Cache::builder(orders, store().await).build().unwrap_err();
         assert!(
@@ -70,12 +79,23 @@ async fn mixed(url: &str) -> Result<(), Failed> {
 
         // Sources of one type, whose fields differ.
         let table = |what: &'static str| ReadOnly::new(Reads::Latest, move |id: u64| row(what, id));
-        let first = Cache::builder(table("user"), store().await).table("users").build().unwrap();
+        let first = Cache::builder(table("user"), store().await)
+            .table("users")
+            .build()
+            .unwrap();
+
         assert_eq!(
-            Cache::builder(table("order"), store().await).build().unwrap_err().kind(),
+            Cache::builder(table("order"), store().await)
+                .build()
+                .unwrap_err()
+                .kind(),
             ErrorKind::Config
         );
-        Cache::builder(table("user"), store().await).table("users").build().unwrap();
+
+        Cache::builder(table("user"), store().await)
+            .table("users")
+            .build()
+            .unwrap();
         drop(first);
     }
 
@@ -86,6 +106,7 @@ async fn mixed(url: &str) -> Result<(), Failed> {
         let config = backends::Config::parse(url).unwrap().connect_timeout(10 * time);
         Entries::new(backends::Redis::connect(&config).await.unwrap())
     };
+
     check(entries).await;
     check(async || Tiered::new(entries().await, 100, LONG).unwrap()).await;
     check(async || Arc::new(entries().await) as Arc<dyn cache::DynStore<u64, String>>).await;
@@ -134,13 +155,17 @@ impl Test<'_> {
         let valid = {
             let key = "valid".to_owned();
             store.put(&key, fill("v", 1)).await?;
-            let Value::BulkString(bytes) = self.ask("GET", "valid", &[]).await? else { panic!() };
+            let Value::BulkString(bytes) = self.ask("GET", "valid", &[]).await? else {
+                panic!()
+            };
             bytes
         };
+
         let mut not_text = valid.clone();
         *not_text.last_mut().unwrap() = 0xff;
         let mut no_tag = valid.clone();
         no_tag[2] = 7;
+
         let foreign: [(&str, &[u8]); 6] = [
             ("text", b"{\"a\": 1}"),
             ("empty", b""),
@@ -149,23 +174,48 @@ impl Test<'_> {
             ("not text", &not_text),
             ("long", &[0x55; 5_000]),
         ];
+
         let mut seen = 0;
         for (key, bytes) in foreign {
             let named = key.to_owned();
             self.ask("SET", key, &[bytes]).await?;
             assert_eq!(store.get(&named).await?, None, "{key}");
-            assert_eq!(store.get_many(&[named.clone(), "valid".to_owned()]).await.remove(0)?, None, "{key}");
+
+            assert_eq!(
+                store
+                    .get_many(&[named.clone(), "valid".to_owned()])
+                    .await
+                    .remove(0)?,
+                None,
+                "{key}"
+            );
+
             assert!(store.stats().undecodable >= seen + 2, "{key}");
             // Such a key has neither a lease nor a floor, and is replaced by the next load.
             let refused = store.fill(&named, token(1), fill("new", 1)).await?;
             assert_eq!(refused, Filled::Refused(Refusal::Revoked), "{key}");
             store.release(&named, token(1)).await?;
             assert_eq!(store.lease(&named, wish(1)).await?, Leased::Granted, "{key}");
-            assert!(matches!(store.lease(&named, wish(2)).await?, Leased::Held { .. }), "{key}");
-            assert_eq!(store.fill(&named, token(1), fill("new", 1)).await?, Filled::Stored, "{key}");
-            assert_eq!(store.get(&named).await?.unwrap().value.as_deref(), Some("new"), "{key}");
+            assert!(
+                matches!(store.lease(&named, wish(2)).await?, Leased::Held { .. }),
+                "{key}"
+            );
+
+            assert_eq!(
+                store.fill(&named, token(1), fill("new", 1)).await?,
+                Filled::Stored,
+                "{key}"
+            );
+
+            assert_eq!(
+                store.get(&named).await?.unwrap().value.as_deref(),
+                Some("new"),
+                "{key}"
+            );
+
             seen = store.stats().undecodable;
         }
+
         // The key has another Redis type.
         let list = "list".to_owned();
         for _ in 0..2 {
@@ -176,11 +226,15 @@ impl Test<'_> {
             assert_eq!(store.lease(&list, wish(1)).await?, Leased::Granted);
             assert_eq!(store.fill(&list, token(1), fill("new", 1)).await?, Filled::Stored);
         }
+
         assert_eq!(store.stats().undecodable, seen + 4);
         self.ask("DEL", "list", &[]).await?;
         self.ask("LPUSH", "list", &[b"item"]).await?;
         store.invalidate(&list, Floor::UNKNOWN, LONG, Ack::None).await?;
-        assert_eq!((store.get(&list).await?, store.stats().undecodable), (None, seen + 4));
+        assert_eq!(
+            (store.get(&list).await?, store.stats().undecodable),
+            (None, seen + 4)
+        );
         Ok(())
     }
 
@@ -192,18 +246,36 @@ impl Test<'_> {
         old.put(&key, fill("old", 5)).await?;
         assert_eq!((new.get(&key).await?, new.stats().undecodable), (None, 1));
         assert_eq!(new.lease(&key, wish(1)).await?, Leased::Granted);
-        assert_eq!(old.get(&key).await?.unwrap().value.as_deref(), Some("old"), "until it is replaced");
+
+        assert_eq!(
+            old.get(&key).await?.unwrap().value.as_deref(),
+            Some("old"),
+            "until it is replaced"
+        );
+
         let older = new.fill(&key, token(1), fill("new", 4)).await?;
-        assert_eq!(older, Filled::Refused(Refusal::Older), "versions are those of the row");
+        assert_eq!(
+            older,
+            Filled::Refused(Refusal::Older),
+            "versions are those of the row"
+        );
+
         assert_eq!(new.lease(&key, wish(2)).await?, Leased::Granted);
         assert_eq!(new.fill(&key, token(2), fill("new", 5)).await?, Filled::Stored);
         assert_eq!(new.get(&key).await?.unwrap().value.as_deref(), Some("new"));
         assert_eq!((old.get(&key).await?, old.stats().undecodable), (None, 1));
         assert_eq!(old.lease(&key, wish(3)).await?, Leased::Granted);
-        new.invalidate(&key, Floor::at(Version::new(6).unwrap()), LONG, Ack::None).await?;
-        assert_eq!(old.fill(&key, token(3), fill("old", 9)).await?, Filled::Refused(Refusal::Revoked));
+        new.invalidate(&key, Floor::at(Version::new(6).unwrap()), LONG, Ack::None)
+            .await?;
+        assert_eq!(
+            old.fill(&key, token(3), fill("old", 9)).await?,
+            Filled::Refused(Refusal::Revoked)
+        );
         assert_eq!(old.lease(&key, wish(4)).await?, Leased::Granted);
-        assert_eq!(old.fill(&key, token(4), fill("old", 6)).await?, Filled::Refused(Refusal::Tie));
+        assert_eq!(
+            old.fill(&key, token(4), fill("old", 6)).await?,
+            Filled::Refused(Refusal::Tie)
+        );
         Ok(())
     }
 
@@ -212,6 +284,7 @@ impl Test<'_> {
         let key = "k".to_owned();
         store.put(&key, fill("v", 1)).await?;
         self.ask("SETRANGE", "k", &[b"1", b"\x02"]).await?;
+
         let newer = self.ask("GET", "k", &[]).await?;
         assert_eq!(store.get(&key).await?, None);
         assert!(store.get_many(slice::from_ref(&key)).await.remove(0)?.is_none());
@@ -227,42 +300,78 @@ impl Test<'_> {
 
     async fn braces(&self) -> Result<(), Failed> {
         let store = self.store(Redis::builder()).await?;
-        let keys = ["", "{", "}", "{}", "{}x", "}{", "a{b}c", "{a}{b}", "{{a}}", "{a", " \r\n\0*$", "é{ü}"];
+        let keys = [
+            "",
+            "{",
+            "}",
+            "{}",
+            "{}x",
+            "}{",
+            "a{b}c",
+            "{a}{b}",
+            "{{a}}",
+            "{a",
+            " \r\n\0*$",
+            "é{ü}",
+        ];
+
         let keys = keys.map(str::to_owned);
         for (key, number) in keys.iter().zip(1..) {
             assert_eq!(store.lease(key, wish(number)).await?, Leased::Granted, "{key}");
-            assert_eq!(store.fill(key, token(number), fill(key, number)).await?, Filled::Stored, "{key}");
+            assert_eq!(
+                store.fill(key, token(number), fill(key, number)).await?,
+                Filled::Stored,
+                "{key}"
+            );
         }
+
         for (key, entry) in keys.iter().zip(store.get_many(&keys).await) {
             assert_eq!(entry?.unwrap().value.as_ref(), Some(key));
             assert_eq!(store.get(key).await?.unwrap().value.as_ref(), Some(key));
         }
+
         for key in &keys {
             store.invalidate(key, Floor::UNKNOWN, LONG, Ack::None).await?;
             assert_eq!(store.get(key).await?, None);
             store.remove(key).await?;
         }
+
         assert!(store.get_many(&[]).await.is_empty());
         Ok(())
     }
 
     async fn large(&self) -> Result<(), Failed> {
         let store = self.store(Redis::builder()).await?;
-        let (key, mib) = ("k".to_owned(), 1 << 20);
+        let key = "k".to_owned();
+        let mib = 1 << 20;
         let most = "x".repeat(8 * mib);
         assert_eq!(store.lease(&key, wish(1)).await?, Leased::Granted);
-        let error = store.fill(&key, token(1), fill(&format!("{most}x"), 1)).await.unwrap_err();
+
+        let error = store
+            .fill(&key, token(1), fill(&format!("{most}x"), 1))
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+
         assert_eq!(
-            store.put(&key, fill(&format!("{most}x"), 1)).await.unwrap_err().kind(),
+            store
+                .put(&key, fill(&format!("{most}x"), 1))
+                .await
+                .unwrap_err()
+                .kind(),
             ErrorKind::Invalid
         );
+
         assert_eq!(store.fill(&key, token(1), fill(&most, 1)).await?, Filled::Stored);
         assert_eq!(store.get(&key).await?.unwrap().value, Some(most));
         store.remove(&key).await?;
+
         let small = self.store(Redis::builder().max_value(3)).await?;
         small.put(&key, fill("abc", 1)).await?;
-        assert_eq!(small.put(&key, fill("abcd", 1)).await.unwrap_err().kind(), ErrorKind::Invalid);
+        assert_eq!(
+            small.put(&key, fill("abcd", 1)).await.unwrap_err().kind(),
+            ErrorKind::Invalid
+        );
         Ok(())
     }
 
@@ -270,12 +379,20 @@ impl Test<'_> {
         let store = self.store(Redis::builder()).await?;
         let silent = self.store(Redis::builder().announce(false)).await?;
         assert_eq!(store.channel(), format!("{}:invalidated", self.prefix).as_bytes());
+
         // On a cluster, every node receives the messages that are published on any other node.
-        let address = self.url.split("://").nth(1).and_then(|rest| rest.split(',').next()).unwrap();
+        let address = self
+            .url
+            .split("://")
+            .nth(1)
+            .and_then(|rest| rest.split(',').next())
+            .unwrap();
+
         let mut connection = redis::Client::open(format!("redis://{address}"))?.get_connection()?;
         connection.set_read_timeout(Some(Duration::from_secs(20)))?;
         let mut subscribed = connection.as_pubsub();
         subscribed.subscribe(store.channel())?;
+
         let keys = ["a", "{b}", "", "c\0d"].map(str::to_owned);
         for (key, version) in keys.iter().zip([1, 2, (1 << 53) - 1, 0]) {
             silent.invalidate(key, Floor::UNKNOWN, LONG, Ack::None).await?;
@@ -285,6 +402,7 @@ impl Test<'_> {
             let announced = decode_announcement(message.get_payload_bytes());
             assert_eq!(announced, Some((key.clone(), floor)));
         }
+
         Ok(())
     }
 
@@ -293,23 +411,38 @@ impl Test<'_> {
         let other = Redis::builder()
             .prefix(format!("{}*", self.prefix))
             .build::<String, String>(connect(self.url).await?);
+
         // These are more keys than a server returns at once.
         let keys: Vec<String> = (0..2_500).map(|number| number.to_string()).collect();
         for key in &keys {
             store.put(key, fill("v", 3)).await?;
         }
+
         let [kept, loading, floored] = ["kept", "loading", "floored"].map(str::to_owned);
         other.put(&kept, fill("v", 3)).await?;
         assert_eq!(store.lease(&loading, wish(1)).await?, Leased::Granted);
-        store.invalidate(&floored, Floor::at(Version::new(9).unwrap()), LONG, Ack::None).await?;
+        store
+            .invalidate(&floored, Floor::at(Version::new(9).unwrap()), LONG, Ack::None)
+            .await?;
         assert!(store.clear().await? >= 2_502);
+
         for entry in store.get_many(&keys).await {
             assert_eq!(entry?, None);
         }
-        assert_eq!(store.fill(&loading, token(1), fill("old", 5)).await?, Filled::Refused(Refusal::Revoked));
+
+        assert_eq!(
+            store.fill(&loading, token(1), fill("old", 5)).await?,
+            Filled::Refused(Refusal::Revoked)
+        );
         assert_eq!(store.lease(&floored, wish(2)).await?, Leased::Granted);
-        assert_eq!(store.fill(&floored, token(2), fill("old", 5)).await?, Filled::Refused(Refusal::Older));
-        assert!(other.get(&kept).await?.is_some(), "its prefix is a glob of the other, and not the same");
+        assert_eq!(
+            store.fill(&floored, token(2), fill("old", 5)).await?,
+            Filled::Refused(Refusal::Older)
+        );
+        assert!(
+            other.get(&kept).await?.is_some(),
+            "its prefix is a glob of the other, and not the same"
+        );
         other.remove(&kept).await?;
         Ok(())
     }
@@ -320,18 +453,33 @@ impl Test<'_> {
         store.health().await?;
         store.close().await?;
         store.close().await?;
+
         let mut errors = vec![
             store.get(&key).await.unwrap_err(),
             store.lease(&key, wish(1)).await.unwrap_err(),
             store.fill(&key, token(1), fill("v", 1)).await.unwrap_err(),
             store.release(&key, token(1)).await.unwrap_err(),
-            store.invalidate(&key, Floor::UNKNOWN, LONG, Ack::None).await.unwrap_err(),
+            store
+                .invalidate(&key, Floor::UNKNOWN, LONG, Ack::None)
+                .await
+                .unwrap_err(),
             store.put(&key, fill("v", 1)).await.unwrap_err(),
             store.remove(&key).await.unwrap_err(),
             store.health().await.unwrap_err(),
         ];
-        errors.extend(store.get_many(&[key.clone(), key]).await.into_iter().map(Result::unwrap_err));
-        assert!(errors.iter().all(|error| error.kind() == ErrorKind::Closed), "{errors:?}");
+
+        errors.extend(
+            store
+                .get_many(&[key.clone(), key])
+                .await
+                .into_iter()
+                .map(Result::unwrap_err),
+        );
+
+        assert!(
+            errors.iter().all(|error| error.kind() == ErrorKind::Closed),
+            "{errors:?}"
+        );
         Ok(())
     }
 }

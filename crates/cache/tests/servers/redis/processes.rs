@@ -16,8 +16,8 @@ use tokio::task::{JoinSet, block_in_place};
 
 use super::faults::connect;
 
-/// The environment variable that marks a process as one of several. It holds the address of the server and the prefix
-/// of keys.
+/// The environment variable that marks a process as one of several. It holds the address of the server and
+/// the prefix of keys.
 const PART: &str = "CACHE_TEST_PART";
 const PROCESSES: u64 = 4;
 const WAITERS: u64 = 250;
@@ -33,7 +33,11 @@ struct Slow {
 impl Slow {
     async fn ask<T: FromRedisValue>(&self, name: &str, key: &str) -> T {
         let mut connection = self.redis.connection().unwrap();
-        cmd(name).arg(format!("{}:{key}", self.prefix)).query_async(&mut connection).await.unwrap()
+        cmd(name)
+            .arg(format!("{}:{key}", self.prefix))
+            .query_async(&mut connection)
+            .await
+            .unwrap()
     }
 }
 
@@ -57,24 +61,39 @@ impl Source<String, String> for Slow {
 pub(crate) fn part() -> Option<ExitCode> {
     let part = env::var(PART).ok()?;
     let (url, prefix) = part.split_once(' ').unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
+
     runtime.block_on(waiters(url, prefix)).unwrap();
     Some(ExitCode::SUCCESS)
 }
 
 async fn waiters(url: &str, prefix: &str) -> Result<(), Failed> {
-    let source = Arc::new(Slow { redis: connect(url).await?, prefix: prefix.to_owned() });
-    let store = RedisStore::<String, String>::builder().prefix(prefix).build(connect(url).await?);
-    let cache: Cache<String, String, _, _> =
-        Cache::builder(Arc::clone(&source), store).lease(PATIENCE).build()?;
+    let source = Arc::new(Slow {
+        redis: connect(url).await?,
+        prefix: prefix.to_owned(),
+    });
+    let store = RedisStore::<String, String>::builder()
+        .prefix(prefix)
+        .build(connect(url).await?);
+    let cache: Cache<String, String, _, _> = Cache::builder(Arc::clone(&source), store)
+        .lease(PATIENCE)
+        .build()?;
+
     let mut waiters = JoinSet::new();
     for _ in 0..WAITERS {
         let cache = cache.clone();
         waiters.spawn(async move { cache.get(&"cold".to_owned()).await });
     }
+
     while cache.stats().misses < WAITERS {
         tokio::task::yield_now().await;
     }
+
     source.ask::<u64>("INCR", "ready").await;
     while let Some(value) = waiters.join_next().await {
         assert_eq!(value??.as_deref(), Some("value of cold"));
@@ -85,18 +104,35 @@ async fn waiters(url: &str, prefix: &str) -> Result<(), Failed> {
 /// A thousand callers in four processes wait for one missing key.
 pub(crate) async fn one_load(url: &str) -> Result<(), Failed> {
     let prefix = testkit::unique("cold");
-    let row = Slow { redis: connect(url).await?, prefix: prefix.clone() };
-    let start = || Command::new(env::current_exe()?).env(PART, format!("{url} {prefix}")).spawn();
-    let mut processes = (0..PROCESSES).map(|_| start()).collect::<std::io::Result<Vec<_>>>()?;
+    let row = Slow {
+        redis: connect(url).await?,
+        prefix: prefix.clone(),
+    };
+
+    let start = || {
+        Command::new(env::current_exe()?)
+            .env(PART, format!("{url} {prefix}"))
+            .spawn()
+    };
+
+    let mut processes = (0..PROCESSES)
+        .map(|_| start())
+        .collect::<std::io::Result<Vec<_>>>()?;
+
     while row.ask::<Option<u64>>("GET", "ready").await.unwrap_or(0) < PROCESSES {
         for process in &mut processes {
-            assert!(process.try_wait()?.is_none(), "a process ended before the row was loaded");
+            assert!(
+                process.try_wait()?.is_none(),
+                "a process ended before the row was loaded"
+            );
         }
     }
+
     row.ask::<u64>("INCR", "go").await;
     for mut process in processes {
         assert!(block_in_place(|| process.wait())?.success());
     }
+
     assert_eq!(row.ask::<u64>("GET", "loads").await, 1);
     Ok(())
 }
@@ -104,7 +140,9 @@ pub(crate) async fn one_load(url: &str) -> Result<(), Failed> {
 type Copying = Tiered<String, String, RedisStore<String, String>>;
 
 async fn copying(url: &str, prefix: &str) -> Result<Copying, Failed> {
-    let store = RedisStore::<String, String>::builder().prefix(prefix).build(connect(url).await?);
+    let store = RedisStore::<String, String>::builder()
+        .prefix(prefix)
+        .build(connect(url).await?);
     let store = Tiered::new(store, 100, Duration::from_secs(3_600))?;
     linked(&store);
     Ok(store)
@@ -130,12 +168,23 @@ async fn read(store: &Copying, key: &String, value: Option<&str>) {
 
 /// An invalidation by one process removes the copies in the others.
 pub(crate) async fn told(url: &str) -> Result<(), Failed> {
-    let (prefix, key) = (testkit::unique("told"), "k".to_owned());
-    let (here, there) = (copying(url, &prefix).await?, copying(url, &prefix).await?);
+    let prefix = testkit::unique("told");
+    let key = "k".to_owned();
+    let here = copying(url, &prefix).await?;
+    let there = copying(url, &prefix).await?;
     copied(&here, &key, "old").await?;
     read(&here, &key, Some("old")).await;
     assert_eq!(here.stats().hits, 1, "from memory");
-    there.invalidate(&key, Floor::at(Version::new(5).unwrap()), PATIENCE, cache::Ack::None).await?;
+
+    there
+        .invalidate(
+            &key,
+            Floor::at(Version::new(5).unwrap()),
+            PATIENCE,
+            cache::Ack::None,
+        )
+        .await?;
+
     read(&there, &key, None).await;
     let gone = || here.stats().entries == here.stats().bare;
     block_in_place(|| eventually(PATIENCE, "the copy is dropped", gone));
@@ -145,10 +194,13 @@ pub(crate) async fn told(url: &str) -> Result<(), Failed> {
 
 /// Clearing the cache in one process removes the copies in the others.
 pub(crate) async fn cleared(url: &str) -> Result<(), Failed> {
-    let (prefix, key) = (testkit::unique("cleared"), "k".to_owned());
-    let (here, there) = (copying(url, &prefix).await?, copying(url, &prefix).await?);
+    let prefix = testkit::unique("cleared");
+    let key = "k".to_owned();
+    let here = copying(url, &prefix).await?;
+    let there = copying(url, &prefix).await?;
     copied(&here, &key, "old").await?;
     there.shared().clear().await?;
+
     let gone = || here.stats().entries == here.stats().bare;
     block_in_place(|| eventually(PATIENCE, "the copy is dropped", gone));
     linked(&here);
@@ -160,12 +212,16 @@ pub(crate) async fn cleared(url: &str) -> Result<(), Failed> {
 pub(crate) async fn unlinked(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let url = format!("{}?timeout=3s", server.url());
-    let (store, key) = (copying(&url, "unlinked").await?, "k".to_owned());
+    let store = copying(&url, "unlinked").await?;
+    let key = "k".to_owned();
     copied(&store, &key, "old").await?;
     server.freeze()?;
     block_in_place(|| eventually(PATIENCE, "the link is lost", || !store.is_linked()));
     assert_eq!(store.stats().entries, 0, "any copy may be stale");
-    assert!(store.get(&key).await.is_err(), "nothing is served that may be stale");
+    assert!(
+        store.get(&key).await.is_err(),
+        "nothing is served that may be stale"
+    );
     server.thaw()?;
     linked(&store);
     while store.health().await.is_err() {}

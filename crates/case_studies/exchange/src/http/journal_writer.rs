@@ -16,7 +16,10 @@ pub(super) struct JournalWriter {
 
 impl JournalWriter {
     pub(super) const fn new(journal: JournalFile) -> Self {
-        Self { journal, shortening: None }
+        Self {
+            journal,
+            shortening: None,
+        }
     }
 
     /// The length of the journal in bytes.
@@ -36,16 +39,28 @@ impl JournalWriter {
             self.finish();
         } else if self.shortening.is_none() && self.journal.is_long() {
             let write = self.journal.snapshot(market);
-            self.shortening = thread::Builder::new().name("snapshot".to_owned()).spawn(write).ok();
+            self.shortening = thread::Builder::new()
+                .name("snapshot".to_owned())
+                .spawn(write)
+                .ok();
         }
     }
 
     /// Waits for the end of a replacement.
     fn finish(&mut self) {
-        let Some(thread) = self.shortening.take() else { return };
+        let Some(thread) = self.shortening.take() else {
+            return;
+        };
+
         let ended = thread.join().unwrap_or_else(|_| {
-            Err(Error::new(ErrorKind::Unavailable, "disk", "shorten", "the thread that writes it has failed"))
+            Err(Error::new(
+                ErrorKind::Unavailable,
+                "disk",
+                "shorten",
+                "the thread that writes it has failed",
+            ))
         });
+
         if let Err(error) = ended.and_then(|snapshot| self.journal.replace(snapshot)) {
             // The journal stays as it is. The next attempt follows when it has grown further.
             #[cfg(feature = "tracing")]

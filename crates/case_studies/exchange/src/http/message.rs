@@ -63,44 +63,79 @@ impl OrderRequest {
     pub(super) fn request(&self, service: &Inner) -> Result<Request, Problem> {
         let wrong = |detail: String| Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail);
         let missing = |what: &str| wrong(format!("the order has no {what}"));
+
         if let Some(id) = &self.id {
             let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
             // The service gives ids like ~17 to orders that come without one.
-            let own = id.strip_prefix('~').filter(|_| self.action != Action::Place).unwrap_or(&**id);
+            let own = id
+                .strip_prefix('~')
+                .filter(|_| self.action != Action::Place)
+                .unwrap_or(&**id);
+
             if !(1..=64).contains(&own.len()) || !own.bytes().all(is_letter) {
                 return Err(wrong("an id has 1 to 64 letters, digits, - and _".to_owned()));
             }
         }
+
         let price = || match self.price {
             Some(price) if (1..=service.highest).contains(&price) => Ok(price),
             Some(_) => Err(wrong(format!("a price must be from 1 to {}", service.highest))),
             None => Err(missing("price")),
         };
+
         let quantity = || match self.quantity {
             Some(0) => Err(wrong("an order must be for 1 share or more".to_owned())),
             Some(quantity) => Ok(quantity),
             None => Err(missing("quantity")),
         };
+
         if self.action == Action::Place {
-            let Some(name) = &self.symbol else { return Err(missing("symbol")) };
+            let Some(name) = &self.symbol else {
+                return Err(missing("symbol"));
+            };
+
             let Some(symbol) = service.symbol(name) else {
                 return Err(wrong(format!("there is no symbol {name:?}")));
             };
-            let Some(side) = self.side else { return Err(missing("side")) };
+
+            let Some(side) = self.side else {
+                return Err(missing("side"));
+            };
+
             let kind = self.kind.into();
             let price = match (kind, self.price) {
                 (Kind::Market, None) => 0,
                 (Kind::Market, Some(_)) => return Err(wrong("a market order has no price".to_owned())),
                 _ => price()?,
             };
-            let order = Order { side: side.into(), kind, price, quantity: quantity()? };
-            return Ok(Request::Place { id: self.id.clone(), symbol, order });
+
+            let order = Order {
+                side: side.into(),
+                kind,
+                price,
+                quantity: quantity()?,
+            };
+
+            return Ok(Request::Place {
+                id: self.id.clone(),
+                symbol,
+                order,
+            });
         }
-        let Some(id) = self.id.clone() else { return Err(missing("id")) };
+
+        let Some(id) = self.id.clone() else {
+            return Err(missing("id"));
+        };
+
         if self.action == Action::Cancel {
             return Ok(Request::Cancel { id });
         }
-        Ok(Request::Replace { id, price: price()?, quantity: quantity()? })
+
+        Ok(Request::Replace {
+            id,
+            price: price()?,
+            quantity: quantity()?,
+        })
     }
 }
 
@@ -168,13 +203,20 @@ pub(super) struct OrderView<'a> {
 
 impl<'a> OrderView<'a> {
     pub(super) fn new(service: &'a Inner, order: &'a ClientOrder) -> Self {
-        let Order { side, kind, price, quantity } = order.order;
+        let Order {
+            side,
+            kind,
+            price,
+            quantity,
+        } = order.order;
+
         let (status, refusal) = match order.status {
             Status::Open => ("open", None),
             Status::Filled => ("filled", None),
             Status::Cancelled => ("cancelled", None),
             Status::Refused(refusal) => ("refused", Some(refusal)),
         };
+
         Self {
             id: &order.id,
             number: order.number,
@@ -211,9 +253,15 @@ impl<'a> BookView<'a> {
             let depth = |book: &Book| book.depth(side).take(depth).collect();
             market.exchange().book(symbol).map(depth).unwrap_or_default()
         };
+
         let quote = market.quote(symbol).unwrap_or_default();
         Self {
-            symbol: market.exchange().setup().symbols.get(symbol as usize).map_or("", String::as_str),
+            symbol: market
+                .exchange()
+                .setup()
+                .symbols
+                .get(symbol as usize)
+                .map_or("", String::as_str),
             bids: levels(Side::Buy),
             asks: levels(Side::Sell),
             last: Some(quote.last).filter(|last| *last > 0),
@@ -224,7 +272,10 @@ impl<'a> BookView<'a> {
 
     /// Adds these trades, the oldest first.
     pub(super) fn trades<'t>(self, trades: impl Iterator<Item = &'t PastTrade>) -> Self {
-        Self { trades: Some(trades.map(Into::into).collect()), ..self }
+        Self {
+            trades: Some(trades.map(Into::into).collect()),
+            ..self
+        }
     }
 }
 
@@ -239,8 +290,21 @@ pub(super) struct TradeView {
 
 impl From<&PastTrade> for TradeView {
     fn from(trade: &PastTrade) -> Self {
-        let PastTrade { number, time, side, price, quantity } = *trade;
-        Self { number, side: side.into(), price, quantity, time }
+        let PastTrade {
+            number,
+            time,
+            side,
+            price,
+            quantity,
+        } = *trade;
+
+        Self {
+            number,
+            side: side.into(),
+            price,
+            quantity,
+            time,
+        }
     }
 }
 

@@ -7,8 +7,8 @@ use crate::ClientOrder;
 
 /// What a WebSocket has to tell its trader about orders.
 ///
-/// Answers are never dropped: a socket reads no further requests while too many of them wait. Other changes are, if the client is
-/// too slow: then it gets all its open orders again.
+/// Answers are never dropped: a socket reads no further requests while too many of them wait. Other changes
+/// are, if the client is too slow: then it gets all its open orders again.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
@@ -53,13 +53,18 @@ impl Outbox {
             if queue.is_behind {
                 return;
             }
+
             queue.changes += 1;
+
             if queue.changes > CHANGES {
                 queue.is_behind = true;
-                queue.items.retain(|item| matches!(item, Item::Answer(_) | Item::Problem(..)));
+                queue
+                    .items
+                    .retain(|item| matches!(item, Item::Answer(_) | Item::Problem(..)));
                 return;
             }
         }
+
         self.push(Item::Change(order.clone()));
     }
 
@@ -75,7 +80,8 @@ impl Outbox {
     pub(super) async fn take(&self) -> (Vec<Item>, bool) {
         self.wake.notified().await;
         let mut queue = self.queue.lock();
-        (queue.is_awake, queue.changes) = (false, 0);
+        queue.is_awake = false;
+        queue.changes = 0;
         (std::mem::take(&mut queue.items), queue.is_behind)
     }
 
@@ -85,6 +91,7 @@ impl Outbox {
             queue.items.push(item);
             std::mem::replace(&mut queue.is_awake, true)
         };
+
         if !was_awake {
             self.wake.notify_one();
         }

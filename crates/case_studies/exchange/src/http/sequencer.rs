@@ -31,12 +31,23 @@ pub(super) struct Sequencer {
 /// What a trader asks for.
 #[derive(Debug)]
 pub(super) enum Request {
-    Place { id: Option<Box<str>>, symbol: u32, order: Order },
-    Replace { id: Box<str>, price: u32, quantity: u32 },
-    Cancel { id: Box<str> },
+    Place {
+        id: Option<Box<str>>,
+        symbol: u32,
+        order: Order,
+    },
+    Replace {
+        id: Box<str>,
+        price: u32,
+        quantity: u32,
+    },
+    Cancel {
+        id: Box<str>,
+    },
 }
 
-/// The order that a request was about, and whether it is a new one; or its id, and the reason why nothing was done.
+/// The order that a request was about, and whether it is a new one; or its id, and the reason why nothing was
+/// done.
 pub(super) type Answer = Result<(ClientOrder, bool), (Option<Box<str>>, Rejection)>;
 
 /// Where the answers to requests go.
@@ -102,29 +113,46 @@ impl Sequencer {
         let (failed, failure) = watch::channel(None);
         let books = Followed::new();
         let worker = Worker::new(market, journal, page, books.clone());
+
         let run = move || {
             if let Err(error) = worker.run(queue) {
                 failed.send_replace(Some(error));
             }
         };
-        thread::Builder::new().name("exchange".to_owned()).spawn(run).map_err(|error| {
-            Error::new(ErrorKind::Unavailable, "exchange", "start", "no thread can be started")
+
+        thread::Builder::new()
+            .name("exchange".to_owned())
+            .spawn(run)
+            .map_err(|error| {
+                Error::new(
+                    ErrorKind::Unavailable,
+                    "exchange",
+                    "start",
+                    "no thread can be started",
+                )
                 .with_source(error)
-        })?;
+            })?;
+
         let ticking = jobs.downgrade();
         tokio::spawn(async move {
             let mut ticks = interval(TICK);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
             while let Some(jobs) = ticking.upgrade() {
                 // A busy worker shows the market a little later.
-                let is_open = !matches!(jobs.try_send(Job::Tick), Err(mpsc::error::TrySendError::Closed(_)));
+                let is_open = !matches!(
+                    jobs.try_send(Job::Tick),
+                    Err(mpsc::error::TrySendError::Closed(_))
+                );
                 drop(jobs);
+
                 if !is_open {
                     break;
                 }
                 ticks.tick().await;
             }
         });
+
         Ok(Self { jobs, books, failure })
     }
 
@@ -139,7 +167,12 @@ impl Sequencer {
 
     /// Sends requests. Their answers go to `reply`.
     pub(super) async fn submit(&self, trader: Arc<str>, requests: Vec<Request>, reply: Reply) -> Result<()> {
-        self.send(Job::Orders { trader, requests, reply }).await
+        self.send(Job::Orders {
+            trader,
+            requests,
+            reply,
+        })
+        .await
     }
 
     /// Sends the open orders of a trader to a socket, and every change of an order from then on.
@@ -170,6 +203,7 @@ impl Sequencer {
             if let Some(error) = &*failure.borrow_and_update() {
                 return Error::new(error.kind(), "exchange", "write", error.to_string());
             }
+
             if failure.changed().await.is_err() {
                 // It has ended as it was asked to.
                 return pending().await;
@@ -191,7 +225,12 @@ impl Sequencer {
 }
 
 fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "exchange", "send", "the exchange accepts no more orders")
+    Error::new(
+        ErrorKind::Closed,
+        "exchange",
+        "send",
+        "the exchange accepts no more orders",
+    )
 }
 
 impl fmt::Debug for Job {
@@ -223,17 +262,33 @@ impl Worker {
     fn new(market: Market, journal: Option<JournalFile>, page: Page, books: Followed<Books, Books>) -> Self {
         let published = Published::new(&market, page, books);
         let journal = journal.map(JournalWriter::new);
-        Self { market, journal, entries: Vec::new(), results: Vec::new(), sockets: HashMap::new(), published }
+
+        Self {
+            market,
+            journal,
+            entries: Vec::new(),
+            results: Vec::new(),
+            sockets: HashMap::new(),
+            published,
+        }
     }
 
     /// Runs until it is told to end, or until all senders are gone.
     fn run(mut self, mut jobs: mpsc::Receiver<Job>) -> Result<()> {
         while let Some(first) = jobs.blocking_recv() {
-            let (mut next, mut count) = (Some(first), 0);
-            let (mut reads, mut is_tick, mut closing) = (Vec::new(), false, None);
+            let mut next = Some(first);
+            let mut count = 0;
+            let mut reads = Vec::new();
+            let mut is_tick = false;
+
+            let mut closing = None;
             while let Some(job) = next.take() {
                 match job {
-                    Job::Orders { trader, requests, reply } => {
+                    Job::Orders {
+                        trader,
+                        requests,
+                        reply,
+                    } => {
                         count += requests.len();
                         self.execute(&trader, requests, reply);
                     }
@@ -253,21 +308,29 @@ impl Worker {
                         jobs.close();
                     }
                 }
+
                 if count < TOGETHER {
                     next = jobs.try_recv().ok();
                 }
             }
+
             self.commit()?;
             self.send_results();
             let journal = self.journal.as_ref().map_or(0, JournalWriter::len);
-            let observed = Observed { market: &self.market, journal };
+            let observed = Observed {
+                market: &self.market,
+                journal,
+            };
+
             reads.into_iter().for_each(|read| read(&observed));
+
             if is_tick {
                 self.published.publish(&self.market);
                 if let Some(journal) = &mut self.journal {
                     journal.shorten(&self.market);
                 }
             }
+
             if let Some(sender) = closing {
                 // A caller of `close` may open the journal as soon as the channel is closed.
                 drop(self.journal.take());
@@ -275,10 +338,12 @@ impl Worker {
                 break;
             }
         }
+
         Ok(())
     }
 
-    /// The number of a trader, who is added if the name is new; `None` if the exchange supports no more traders.
+    /// The number of a trader, who is added if the name is new; `None` if the exchange supports no more
+    /// traders.
     fn admit(&mut self, trader: &str) -> Option<u32> {
         if self.entries.is_empty() {
             let now = WallClock.now().as_micros() / 1_000;
@@ -293,28 +358,35 @@ impl Worker {
             Reply::Socket(outbox) => Some(Arc::clone(outbox)),
             Reply::Once(_) => None,
         };
+
         let mut once = Some(reply);
         for request in requests {
             let answer = match trader {
                 Some(trader) => carry_out(&mut self.market, trader, request, &mut self.entries),
                 None => Err((request.into_id(), Rejection::Refused(Refusal::Trader))),
             };
+
             let own = answer.as_ref().ok().map(|(order, _)| order.number);
             for change in self.market.take_changes() {
                 self.published.changed(change.order.symbol);
                 let is_answer = Some(change.trader) == trader && Some(change.order.number) == own;
+
                 // The trader knows a refused order from the answer alone.
                 let is_refused = matches!(change.order.status, Status::Refused(_));
                 if !is_refused && self.sockets.contains_key(&change.trader) {
-                    self.results.push(Event::Change(change, origin.clone().filter(|_| is_answer)));
+                    self.results
+                        .push(Event::Change(change, origin.clone().filter(|_| is_answer)));
                 }
             }
+
             let reply = match &origin {
                 Some(outbox) => Some(Reply::Socket(Arc::clone(outbox))),
                 None => once.take(),
             };
+
             self.published.orders += 1;
-            self.results.extend(reply.map(|reply| Event::Answer(reply, answer)));
+            self.results
+                .extend(reply.map(|reply| Event::Answer(reply, answer)));
         }
     }
 
@@ -333,32 +405,46 @@ impl Worker {
             Event::Answer(_, answer) => Some(answer.is_ok()),
             _ => None,
         };
+
         let accepted = self.results.iter().filter_map(is_accepted);
-        count(accepted.clone().filter(|is| *is).count(), accepted.filter(|is| !is).count());
+        count(
+            accepted.clone().filter(|is| *is).count(),
+            accepted.filter(|is| !is).count(),
+        );
+
         for event in self.results.drain(..) {
             match event {
                 // A client that has gone asks again, with the same id.
                 Event::Answer(Reply::Once(sender), answer) => drop(sender.send(answer)),
                 Event::Answer(Reply::Socket(outbox), answer) => outbox.answer(answer),
                 Event::Change(change, origin) => {
-                    let Some(sockets) = self.sockets.get_mut(&change.trader) else { continue };
+                    let Some(sockets) = self.sockets.get_mut(&change.trader) else {
+                        continue;
+                    };
+
                     // Only the table has a socket that was closed.
                     sockets.retain(|socket| Arc::strong_count(socket) > 1);
                     if sockets.is_empty() {
                         self.sockets.remove(&change.trader);
                         continue;
                     }
+
                     let is_origin = |socket: &Arc<Outbox>| {
                         origin.as_ref().is_some_and(|origin| Arc::ptr_eq(origin, socket))
                     };
+
                     sockets
                         .iter()
                         .filter(|socket| !is_origin(socket))
                         .for_each(|socket| socket.change(&change.order));
                 }
                 Event::Follow(trader, outbox) => {
-                    let open = self.market.orders(trader).filter(|order| order.status == Status::Open);
+                    let open = self
+                        .market
+                        .orders(trader)
+                        .filter(|order| order.status == Status::Open);
                     outbox.open(open.cloned().collect());
+
                     let sockets = self.sockets.entry(trader).or_default();
                     sockets.retain(|socket| Arc::strong_count(socket) > 1 && !Arc::ptr_eq(socket, &outbox));
                     sockets.push(outbox);
@@ -373,11 +459,14 @@ fn carry_out(market: &mut Market, trader: u32, request: Request, entries: &mut V
         Request::Place { id, symbol, order } => market
             .place(trader, id.as_deref(), *symbol, *order, entries)
             .map(|(order, is_new)| (order.clone(), is_new)),
-        Request::Replace { id, price, quantity } => {
-            market.replace(trader, id, *price, *quantity, entries).map(|order| (order.clone(), false))
-        }
-        Request::Cancel { id } => market.cancel(trader, id, entries).map(|order| (order.clone(), false)),
+        Request::Replace { id, price, quantity } => market
+            .replace(trader, id, *price, *quantity, entries)
+            .map(|order| (order.clone(), false)),
+        Request::Cancel { id } => market
+            .cancel(trader, id, entries)
+            .map(|order| (order.clone(), false)),
     };
+
     done.map_err(|rejection| (request.into_id(), rejection))
 }
 
@@ -412,7 +501,9 @@ impl Published {
         Self {
             books,
             page,
-            newest: (0..symbols as u32).map(|symbol| (symbol, Utf8Bytes::default())).collect(),
+            newest: (0..symbols as u32)
+                .map(|symbol| (symbol, Utf8Bytes::default()))
+                .collect(),
             is_changed: vec![true; symbols],
             told: vec![0; symbols],
             shown: vec![0; symbols],
@@ -435,21 +526,30 @@ impl Published {
             if !std::mem::take(&mut self.is_changed[at]) {
                 continue;
             }
+
             let trades = market.trades(*symbol);
             let old = trades.len().saturating_sub(TRADES);
+
             let json = |after| {
-                let new = market.trades(*symbol).skip(old).filter(|trade| trade.number > after);
+                let new = market
+                    .trades(*symbol)
+                    .skip(old)
+                    .filter(|trade| trade.number > after);
                 let book = BookView::new(market, *symbol, DEPTH).trades(new);
+
                 // Numbers and names can always be written as JSON.
                 Utf8Bytes::from(serde_json::to_string(&book).unwrap_or_default())
             };
+
             *book = json(0);
             changes.push((*symbol, json(self.told[at])));
             self.told[at] = trades.last().map_or(0, |trade| trade.number);
         }
+
         if !changes.is_empty() {
             self.books.advance(self.newest.clone(), changes);
         }
+
         if self.ticks.is_multiple_of(TICKS_OF_PAGE) {
             self.show(market);
         }
@@ -458,19 +558,29 @@ impl Published {
 
     fn show(&mut self, market: &Market) {
         const SECOND: u64 = 20;
+
         if self.ticks.is_multiple_of(SECOND) {
             self.second = (self.orders, self.orders - self.second.0);
         }
+
         let quotes = self.newest.iter().filter_map(|(symbol, _)| market.quote(*symbol));
         let mut trades = Vec::new();
         for ((symbol, _), shown) in self.newest.iter().zip(&mut self.shown) {
             trades.extend(
-                market.trades(*symbol).filter(|trade| trade.number > *shown).map(|trade| trade.of(*symbol)),
+                market
+                    .trades(*symbol)
+                    .filter(|trade| trade.number > *shown)
+                    .map(|trade| trade.of(*symbol)),
             );
+
             *shown = market.trades(*symbol).last().map_or(0, |trade| trade.number);
         }
-        let figures: [Figure; 2] =
-            [("Orders a second", self.second.1.to_string()), ("Traders", market.traders().to_string())];
+
+        let figures: [Figure; 2] = [
+            ("Orders a second", self.second.1.to_string()),
+            ("Traders", market.traders().to_string()),
+        ];
+
         // Numbers and names can always be written as JSON.
         let _ = self.page.show(market.exchange(), quotes, &trades, &figures);
     }

@@ -52,15 +52,31 @@ pub(super) async fn open(
         None => None,
         Some(names) => {
             let names = names.split(',').filter(|name| !name.is_empty());
-            Some(names.map(|name| service.known_symbol(name)).collect::<Result<_, _>>()?)
+            Some(
+                names
+                    .map(|name| service.known_symbol(name))
+                    .collect::<Result<_, _>>()?,
+            )
         }
     };
+
     let (mut parts, _) = request.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
     let upgrade =
         upgrade.map_err(|_| Problem::new(StatusCode::UPGRADE_REQUIRED, "open this path as a WebSocket"))?;
-    let socket = Socket { service, trader, may_trade, symbols, outbox: Arc::default(), in_flight: 0 };
-    Ok(upgrade.max_message_size(LONGEST).on_upgrade(|stream| socket.run(stream)))
+
+    let socket = Socket {
+        service,
+        trader,
+        may_trade,
+        symbols,
+        outbox: Arc::default(),
+        in_flight: 0,
+    };
+
+    Ok(upgrade
+        .max_message_size(LONGEST)
+        .on_upgrade(|stream| socket.run(stream)))
 }
 
 impl Socket {
@@ -69,12 +85,15 @@ impl Socket {
         let (mut sink, mut stream) = socket.split();
         let mut books = self.service.sequencer.books();
         let wants_books = self.symbols.as_ref().is_none_or(|symbols| !symbols.is_empty());
+
         if !self.follow().await {
             return;
         }
+
         let mut silence = interval(SILENCE);
         silence.set_missed_tick_behavior(MissedTickBehavior::Delay);
         silence.reset();
+
         loop {
             let messages = tokio::select! {
                 received = stream.next(), if self.in_flight < IN_FLIGHT => match received {
@@ -103,6 +122,7 @@ impl Socket {
                     last.into_iter().flatten().chain([Message::Close(Some(frame))]).collect()
                 }
             };
+
             let is_last = matches!(messages.last(), Some(Message::Close(_)));
             let sending = async {
                 for message in messages {
@@ -110,6 +130,7 @@ impl Socket {
                 }
                 sink.flush().await
             };
+
             if !matches!(timeout(PATIENCE, sending).await, Ok(Ok(()))) || is_last {
                 break;
             }
@@ -118,12 +139,19 @@ impl Socket {
 
     /// Asks for all open orders, and for every change from then on.
     async fn follow(&self) -> bool {
-        self.service.sequencer.follow(Arc::clone(&self.trader), Arc::clone(&self.outbox)).await.is_ok()
+        self.service
+            .sequencer
+            .follow(Arc::clone(&self.trader), Arc::clone(&self.outbox))
+            .await
+            .is_ok()
     }
 
     /// Takes a message and those that have arrived behind it. Returns whether the connection stays open.
     async fn receive(&mut self, first: Message, stream: &mut SplitStream<WebSocket>) -> bool {
-        let (mut requests, mut next, mut goes_on) = (Vec::new(), Some(first), true);
+        let mut requests = Vec::new();
+        let mut next = Some(first);
+
+        let mut goes_on = true;
         while let Some(message) = next.take() {
             match message {
                 Message::Text(text) => self.parse(&text, &mut requests),
@@ -131,6 +159,7 @@ impl Socket {
                 Message::Close(_) => goes_on = false,
                 Message::Ping(_) | Message::Pong(_) => {}
             }
+
             if goes_on && self.in_flight < IN_FLIGHT {
                 match stream.next().now_or_never() {
                     Some(Some(Ok(message))) => next = Some(message),
@@ -139,11 +168,18 @@ impl Socket {
                 }
             }
         }
+
         if requests.is_empty() {
             return goes_on;
         }
+
         let reply = Reply::Socket(Arc::clone(&self.outbox));
-        self.service.sequencer.submit(Arc::clone(&self.trader), requests, reply).await.is_ok() && goes_on
+        self.service
+            .sequencer
+            .submit(Arc::clone(&self.trader), requests, reply)
+            .await
+            .is_ok()
+            && goes_on
     }
 
     /// Reads a request or a list of them.
@@ -153,19 +189,27 @@ impl Socket {
         } else {
             serde_json::from_str::<OrderRequest>(text).map(|ask| vec![ask])
         };
+
         let asks = match asks {
             Ok(asks) => asks,
             Err(error) => {
-                return self
-                    .refuse(None, Problem::bad_request(format!("this is not a valid order: {error}")));
+                return self.refuse(
+                    None,
+                    Problem::bad_request(format!("this is not a valid order: {error}")),
+                );
             }
         };
+
         for ask in asks {
             let request = if self.may_trade {
                 ask.request(&self.service)
             } else {
-                Err(Problem::new(StatusCode::FORBIDDEN, "this needs a token with the role write"))
+                Err(Problem::new(
+                    StatusCode::FORBIDDEN,
+                    "this needs a token with the role write",
+                ))
             };
+
             match request {
                 Ok(request) => {
                     self.in_flight += 1;
@@ -184,35 +228,59 @@ impl Socket {
 
     /// The messages about orders.
     fn updates(&mut self, items: &[Item]) -> Vec<Message> {
-        let (mut messages, mut update) = (Vec::new(), Update::default());
+        let mut messages = Vec::new();
+        let mut update = Update::default();
         for item in items {
             self.in_flight -= usize::from(matches!(item, Item::Answer(_) | Item::Problem(..)));
+
             match item {
                 Item::Answer(Ok((order, _))) | Item::Change(order) => {
                     update.orders.push(OrderView::new(&self.service, order));
                 }
                 Item::Answer(Err((id, rejection))) => {
-                    update.errors.push(Failure::new(id.as_deref(), &(*rejection).into()));
+                    update
+                        .errors
+                        .push(Failure::new(id.as_deref(), &(*rejection).into()));
                 }
                 Item::Problem(id, problem) => update.errors.push(Failure::new(id.as_deref(), problem)),
                 Item::Open(orders) => {
                     // What follows in a message of its own is newer.
                     messages.extend(update.message());
-                    let open = orders.iter().map(|order| OrderView::new(&self.service, order)).collect();
-                    messages.extend(Update { open: Some(open), ..Update::default() }.message());
+                    let open = orders
+                        .iter()
+                        .map(|order| OrderView::new(&self.service, order))
+                        .collect();
+
+                    messages.extend(
+                        Update {
+                            open: Some(open),
+                            ..Update::default()
+                        }
+                        .message(),
+                    );
+
                     update = Update::default();
                 }
             }
         }
+
         messages.extend(update.message());
         messages
     }
 
     /// The message with those of the books that the client wants.
     fn books(&self, books: &Books) -> Option<Message> {
-        let is_wanted = |symbol| self.symbols.as_ref().is_none_or(|symbols| symbols.contains(symbol));
-        let wanted: Vec<_> =
-            books.iter().filter(|(symbol, _)| is_wanted(symbol)).map(|(_, book)| book.as_str()).collect();
+        let is_wanted = |symbol| {
+            self.symbols
+                .as_ref()
+                .is_none_or(|symbols| symbols.contains(symbol))
+        };
+
+        let wanted: Vec<_> = books
+            .iter()
+            .filter(|(symbol, _)| is_wanted(symbol))
+            .map(|(_, book)| book.as_str())
+            .collect();
         (!wanted.is_empty()).then(|| Message::Text(format!("{{\"books\":[{}]}}", wanted.join(",")).into()))
     }
 }
@@ -243,7 +311,9 @@ impl Update<'_> {
         if self.open.is_none() && self.orders.is_empty() && self.errors.is_empty() {
             return None;
         }
-        serde_json::to_string(self).ok().map(|text| Message::Text(text.into()))
+        serde_json::to_string(self)
+            .ok()
+            .map(|text| Message::Text(text.into()))
     }
 }
 

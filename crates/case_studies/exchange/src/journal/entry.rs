@@ -1,7 +1,8 @@
-//! What a journal contains after the setup: plain commands, as format version 1 has them, or a snapshot; then frames.
+//! What a journal contains after the setup: plain commands, as format version 1 has them, or a snapshot; then
+//! frames.
 //!
-//! A frame is what was written at once: its length, the complement of the length and a checksum, in four bytes each, and then plain
-//! commands or entries. A snapshot is a state in several frames.
+//! A frame is what was written at once: its length, the complement of the length and a checksum, in four
+//! bytes each, and then plain commands or entries. A snapshot is a state in several frames.
 
 use backends::Result;
 use xxhash_rust::xxh3::xxh3_64;
@@ -43,8 +44,12 @@ pub(super) enum Content {
     EndOfSnapshot,
 }
 
-const CONTENTS: [Content; 4] =
-    [Content::Commands, Content::Entries, Content::Snapshot, Content::EndOfSnapshot];
+const CONTENTS: [Content; 4] = [
+    Content::Commands,
+    Content::Entries,
+    Content::Snapshot,
+    Content::EndOfSnapshot,
+];
 const LATER: &str = "the journal has entries of a later release";
 
 const TIME: u8 = 0;
@@ -115,8 +120,11 @@ pub(super) fn write_frame(content: Content, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; HEAD]);
     out.push(content as u8);
     out.extend_from_slice(bytes);
+
     let payload = &out[start + HEAD..];
-    let (len, sum) = (payload.len() as u32, checksum(payload));
+    let len = payload.len() as u32;
+
+    let sum = checksum(payload);
     for (at, number) in [len, !len, sum].into_iter().enumerate() {
         out[start + 4 * at..][..4].copy_from_slice(&number.to_le_bytes());
     }
@@ -132,25 +140,51 @@ pub(super) struct Frame<'a> {
 
 /// Reads the next frame; `None` if it is incomplete.
 pub(super) fn read_frame(bytes: &[u8]) -> Result<Option<Frame<'_>>> {
-    let Some((head, body)) = bytes.split_at_checked(HEAD) else { return Ok(None) };
-    let number =
-        |at: usize| head[at..at + 4].iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte));
-    let (len, sum) = (number(0), number(8));
-    // After a power cut, the file may be longer than what was written of the last frame; the rest is zeros then.
+    let Some((head, body)) = bytes.split_at_checked(HEAD) else {
+        return Ok(None);
+    };
+
+    let number = |at: usize| {
+        head[at..at + 4]
+            .iter()
+            .rev()
+            .fold(0, |number, byte| number << 8 | u32::from(*byte))
+    };
+
+    let len = number(0);
+    let sum = number(8);
+
+    // After a power cut, the file may be longer than what was written of the last frame; the rest is zeros
+    // then.
     let incomplete = |rest: &[u8]| {
         let is_last = rest.iter().all(|byte| *byte == 0);
-        if is_last { Ok(None) } else { Err(corrupt("the journal is damaged")) }
+        if is_last {
+            Ok(None)
+        } else {
+            Err(corrupt("the journal is damaged"))
+        }
     };
+
     if len == 0 || number(4) != !len {
         return incomplete(body);
     }
-    let Some((payload, rest)) = body.split_at_checked(len as usize) else { return Ok(None) };
+
+    let Some((payload, rest)) = body.split_at_checked(len as usize) else {
+        return Ok(None);
+    };
+
     if checksum(payload) != sum {
         return incomplete(rest);
     }
+
     let content = CONTENTS.iter().find(|content| **content as u8 == payload[0]);
     let content = content.ok_or_else(|| corrupt(LATER))?;
-    Ok(Some(Frame { content: *content, bytes: &payload[1..], rest }))
+
+    Ok(Some(Frame {
+        content: *content,
+        bytes: &payload[1..],
+        rest,
+    }))
 }
 
 /// Passes the entries of a frame to `take`.
@@ -167,6 +201,7 @@ pub(super) fn read_entries<'a>(
         };
         take(entry.map_err(|_| corrupt(LATER))?)?;
     }
+
     Ok(())
 }
 

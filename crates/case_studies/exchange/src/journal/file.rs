@@ -20,8 +20,8 @@ pub(crate) use snapshot::Snapshot;
 
 /// A journal in a file, which one process at a time can write. Feature `journal`.
 ///
-/// What was written before [`sync`](Self::sync) survives `kill -9` and a power cut. A record that was not written completely is cut off when
-/// the file is opened again.
+/// What was written before [`sync`](Self::sync) survives `kill -9` and a power cut. A record that was not
+/// written completely is cut off when the file is opened again.
 ///
 /// ```
 /// # let folder = testkit::Scratch::new().map_err(|_| backends::Error::never("no folder"))?;
@@ -67,32 +67,44 @@ const PIECE: u64 = 1 << 20;
 const GROWTH: u64 = 64_000_000;
 
 impl JournalFile {
-    /// Opens a journal, or creates it with this setup, and rebuilds the exchange. An existing journal keeps its own setup.
-    /// Calls `tell` for each event since its beginning, or since the snapshot with which it begins. Blocks the thread.
+    /// Opens a journal, or creates it with this setup, and rebuilds the exchange. An existing journal keeps
+    /// its own setup. Calls `tell` for each event since its beginning, or since the snapshot with which it
+    /// begins. Blocks the thread.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if another process has the journal open; `Corrupt` if it cannot be read; `Config` if the file cannot be opened or
-    /// created.
+    /// `Unavailable` if another process has the journal open; `Corrupt` if it cannot be read; `Config` if the
+    /// file cannot be opened or created.
     pub fn open(path: impl Into<PathBuf>, setup: &Setup, tell: impl FnMut(Event)) -> Result<(Self, Market)> {
         let path = path.into();
         let failed = |error| failed("open", ErrorKind::Config, &path, error);
+
         let file = loop {
-            let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+            let options = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&path);
+
             let file = options.map_err(failed)?;
             if let Err(error) = lock(&file) {
                 let text = format!("another process has the journal {} open", path.display());
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text).with_source(error));
             }
+
             // Its former owner may have replaced the file meanwhile.
-            let (own, named) = (file.metadata().map_err(failed)?, fs::metadata(&path));
+            let own = file.metadata().map_err(failed)?;
+            let named = fs::metadata(&path);
             if named.is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
                 break file;
             }
         };
+
         // The new file has to be in the folder of the journal itself.
         let path = path.canonicalize().map_err(failed)?;
         snapshot::remove_new(&path).map_err(failed)?;
+
         let mut journal = Self {
             file,
             path: path.clone(),
@@ -104,21 +116,29 @@ impl JournalFile {
             growth: GROWTH,
             is_renamed: false,
         };
+
         if !journal.is_unfinished().map_err(failed)? {
             let (replay, rest) = journal.read(tell)?;
             let has_frames = matches!(replay.part, Part::Frames);
+
             let Some(market) = replay.into_market() else {
-                return Err(super::corrupt("the journal ends within its setup or its snapshot"));
+                return Err(super::corrupt(
+                    "the journal ends within its setup or its snapshot",
+                ));
             };
+
             journal.cut = rest;
             journal.file.set_len(journal.len).map_err(failed)?;
             journal.file.seek(SeekFrom::End(0)).map_err(failed)?;
+
             if !has_frames {
                 journal.append(FRAMES)?;
             }
+
             journal.sync()?;
             return Ok((journal, market));
         }
+
         let market = Market::new(setup.clone())?;
         journal.file.set_len(0).map_err(failed)?;
         journal.file.seek(SeekFrom::Start(0)).map_err(failed)?;
@@ -128,17 +148,19 @@ impl JournalFile {
         Ok((journal, market))
     }
 
-    /// Appends executed commands, as [`note`](super::note) encodes them. They are one record: after a crash, all of them are there or none.
-    /// Blocks the thread.
+    /// Appends executed commands, as [`note`](super::note) encodes them. They are one record: after a crash,
+    /// all of them are there or none. Blocks the thread.
     ///
     /// # Errors
     ///
-    /// `Unavailable` if the disk fails. The record may then be incomplete, so open the journal again before the next one.
+    /// `Unavailable` if the disk fails. The record may then be incomplete, so open the journal again before
+    /// the next one.
     pub fn write(&mut self, commands: &[u8]) -> Result<()> {
         self.write_frame(Content::Commands, commands)
     }
 
-    /// Adds a symbol to the market, of which each trader gets the initial shares. Blocks the thread until it is on disk.
+    /// Adds a symbol to the market, of which each trader gets the initial shares. Blocks the thread until it
+    /// is on disk.
     ///
     /// # Errors
     ///
@@ -161,10 +183,13 @@ impl JournalFile {
     ///
     /// `Unavailable` if the disk fails: what was written since the last call may be lost.
     pub fn sync(&self) -> Result<()> {
-        self.file.sync_data().map_err(|error| failed("sync", ErrorKind::Unavailable, &self.path, error))
+        self.file
+            .sync_data()
+            .map_err(|error| failed("sync", ErrorKind::Unavailable, &self.path, error))
     }
 
-    /// Rebuilds the exchange from the beginning of the journal, and calls `tell` for each event. Blocks the thread.
+    /// Rebuilds the exchange from the beginning of the journal, and calls `tell` for each event. Blocks the
+    /// thread.
     ///
     /// # Errors
     ///
@@ -196,39 +221,59 @@ impl JournalFile {
         self.cut
     }
 
-    /// Whether the file is new, or the process that created it died before it accepted orders. After a power cut, the file may have its
-    /// length and only zeros as content.
+    /// Whether the file is new, or the process that created it died before it accepted orders. After a power
+    /// cut, the file may have its length and only zeros as content.
     fn is_unfinished(&mut self) -> io::Result<bool> {
         /// Longer than every setup.
         const MOST: u64 = 1 << 20;
+
         let mut bytes = Vec::new();
         self.file.seek(SeekFrom::Start(0))?;
         (&self.file).take(MOST).read_to_end(&mut bytes)?;
-        let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let (written, mut replay) = (&bytes[..end], Replay::default());
-        let Ok(rest) = replay.read(written, |_| {}) else { return Ok(false) };
-        let Some(market) = &replay.market else { return Ok(bytes.len() < MOST as usize) };
+
+        let end = bytes
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .map_or(0, |last| last + 1);
+        let written = &bytes[..end];
+
+        let mut replay = Replay::default();
+        let Ok(rest) = replay.read(written, |_| {}) else {
+            return Ok(false);
+        };
+
+        let Some(market) = &replay.market else {
+            return Ok(bytes.len() < MOST as usize);
+        };
+
         let is_start = begin(market.exchange().setup()).len() + rest.len() == end;
         let is_cut = !rest.is_empty() || end < bytes.len();
         Ok(is_start && is_cut && matches!(replay.part, Part::Commands) && FRAMES.starts_with(rest))
     }
 
-    /// Replays the file. Returns the length of what follows its last complete record, and sets `len` to the end of that record.
+    /// Replays the file. Returns the length of what follows its last complete record, and sets `len` to the
+    /// end of that record.
     fn read(&mut self, mut tell: impl FnMut(Event)) -> Result<(Replay, u64)> {
         let failed = |error| failed("read", ErrorKind::Unavailable, &self.path, error);
         self.file.seek(SeekFrom::Start(0)).map_err(failed)?;
-        let (mut replay, mut bytes, mut total) = (Replay::default(), Vec::new(), 0);
+        let mut replay = Replay::default();
+        let mut bytes = Vec::new();
+
+        let mut total = 0;
         loop {
             let read = (&self.file).take(PIECE).read_to_end(&mut bytes).map_err(failed)?;
             total += read as u64;
             let rest = replay.read(&bytes, &mut tell)?.len();
             bytes.drain(..bytes.len() - rest);
+
             if read == 0 {
                 break;
             }
         }
+
         let rest = bytes.len() as u64;
-        (self.len, self.state) = (total - rest, replay.snapshot);
+        self.len = total - rest;
+        self.state = replay.snapshot;
         Ok((replay, rest))
     }
 
@@ -238,9 +283,11 @@ impl JournalFile {
             synced.map_err(|error| failed("write", ErrorKind::Unavailable, &self.path, error))?;
             self.is_renamed = false;
         }
+
         let mut frame = std::mem::take(&mut self.frame);
         frame.clear();
         write_frame(content, bytes, &mut frame);
+
         let written = self.append(&frame);
         self.frame = frame;
         written

@@ -78,7 +78,8 @@ struct OwnOrders {
     finished: VecDeque<u64>,
 }
 
-/// The finished orders of a trader that are kept. As long as an order is there, a repetition of it counts once.
+/// The finished orders of a trader that are kept. As long as an order is there, a repetition of it counts
+/// once.
 const FINISHED: usize = 10_000;
 
 impl ClientOrders {
@@ -87,7 +88,10 @@ impl ClientOrders {
     }
 
     pub(super) fn of(&self, trader: u32) -> impl DoubleEndedIterator<Item = &ClientOrder> {
-        self.traders.get(trader as usize).into_iter().flat_map(|own| own.by_number.values())
+        self.traders
+            .get(trader as usize)
+            .into_iter()
+            .flat_map(|own| own.by_number.values())
     }
 
     pub(super) fn find(&self, trader: u32, id: &str) -> Option<&ClientOrder> {
@@ -99,7 +103,10 @@ impl ClientOrders {
     pub(super) fn placed(&mut self, trader: u32, mut order: ClientOrder, outcome: Outcome) {
         match outcome {
             Outcome::Placed(placed) => {
-                (order.filled, order.value, order.resting) = (placed.filled, placed.value, placed.resting);
+                order.filled = placed.filled;
+                order.value = placed.value;
+                order.resting = placed.resting;
+
                 order.status = match placed.resting {
                     Some(_) => Status::Open,
                     None if placed.filled == order.order.quantity => Status::Filled,
@@ -109,11 +116,17 @@ impl ClientOrders {
             Outcome::Refused(refusal) => order.status = Status::Refused(refusal),
             Outcome::Cancelled(_) => order.status = Status::Cancelled,
         }
-        let Some(own) = self.traders.get_mut(trader as usize) else { return };
+
+        let Some(own) = self.traders.get_mut(trader as usize) else {
+            return;
+        };
+
         own.ids.insert(Arc::clone(&order.id), order.number);
         if let Some(resting) = order.resting {
-            self.resting.insert((order.symbol, resting), (trader, order.number));
+            self.resting
+                .insert((order.symbol, resting), (trader, order.number));
         }
+
         let number = order.number;
         own.by_number.insert(number, order);
         self.changed(trader, number);
@@ -137,12 +150,25 @@ impl ClientOrders {
     /// Updates an order that its trader has replaced or cancelled.
     pub(super) fn answered(&mut self, symbol: u32, action: Action, outcome: Outcome) {
         match (action, outcome) {
-            (Action::Replace { order, price, quantity }, Outcome::Placed(placed)) => {
+            (
+                Action::Replace {
+                    order,
+                    price,
+                    quantity,
+                },
+                Outcome::Placed(placed),
+            ) => {
                 self.update(symbol, order, |order| {
                     order.filled += placed.filled;
                     order.value += placed.value;
+
                     // An order that has already traded the new quantity leaves the book.
-                    order.order = Order { price, quantity: quantity.max(order.filled), ..order.order };
+                    order.order = Order {
+                        price,
+                        quantity: quantity.max(order.filled),
+                        ..order.order
+                    };
+
                     if placed.resting.is_none() {
                         order.status = Status::Filled;
                     }
@@ -157,35 +183,59 @@ impl ClientOrders {
 
     /// Updates a resting order, if it has an id of its trader.
     fn update(&mut self, symbol: u32, resting: OrderId, update: impl FnOnce(&mut ClientOrder)) {
-        let Some((trader, number)) = self.resting.get(&(symbol, resting)).copied() else { return };
+        let Some((trader, number)) = self.resting.get(&(symbol, resting)).copied() else {
+            return;
+        };
+
         let own = self.traders.get_mut(trader as usize);
-        let Some(order) = own.and_then(|own| own.by_number.get_mut(&number)) else { return };
+        let Some(order) = own.and_then(|own| own.by_number.get_mut(&number)) else {
+            return;
+        };
+
         update(order);
         if order.status != Status::Open {
             order.resting = None;
             self.resting.remove(&(symbol, resting));
         }
+
         self.changed(trader, number);
     }
 
     /// Notes that an order has changed, and keeps a finished one for a while.
     fn changed(&mut self, trader: u32, number: u64) {
-        let Some(own) = self.traders.get_mut(trader as usize) else { return };
-        let Some(order) = own.by_number.get(&number) else { return };
-        self.changes.push(Change { trader, order: order.clone() });
+        let Some(own) = self.traders.get_mut(trader as usize) else {
+            return;
+        };
+
+        let Some(order) = own.by_number.get(&number) else {
+            return;
+        };
+
+        self.changes.push(Change {
+            trader,
+            order: order.clone(),
+        });
+
         if order.status == Status::Open {
             return;
         }
+
         own.finished.push_back(number);
+
         if own.finished.len() > FINISHED
-            && let Some(oldest) = own.finished.pop_front().and_then(|oldest| own.by_number.remove(&oldest))
+            && let Some(oldest) = own
+                .finished
+                .pop_front()
+                .and_then(|oldest| own.by_number.remove(&oldest))
         {
             own.ids.remove(&oldest.id);
         }
     }
 
     pub(super) fn write(&self, trader: u32, out: &mut Vec<u8>) {
-        let Some(own) = self.traders.get(trader as usize) else { return };
+        let Some(own) = self.traders.get(trader as usize) else {
+            return;
+        };
         (own.by_number.len() as u64).write(out);
         own.by_number.values().for_each(|order| order.write(out));
         own.finished.iter().for_each(|number| number.write(out));
@@ -193,17 +243,25 @@ impl ClientOrders {
 
     /// Adds a trader with the orders that [`write`](Self::write) has written.
     pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), Unreadable> {
-        let (trader, mut own) = (self.traders.len() as u32, OwnOrders::default());
+        let trader = self.traders.len() as u32;
+        let mut own = OwnOrders::default();
+
         let mut orders = Vec::new();
         for _ in 0..u64::read(from)? {
             let order = ClientOrder::read(from)?;
             own.ids.insert(Arc::clone(&order.id), order.number);
+
             if let Some(resting) = order.resting {
-                self.resting.insert((order.symbol, resting), (trader, order.number));
+                self.resting
+                    .insert((order.symbol, resting), (trader, order.number));
             }
             orders.push((order.number, order));
         }
-        let finished = orders.iter().filter(|(_, order)| order.status != Status::Open).count();
+
+        let finished = orders
+            .iter()
+            .filter(|(_, order)| order.status != Status::Open)
+            .count();
         own.by_number = orders.into_iter().collect();
         own.finished = (0..finished).map(|_| u64::read(from)).collect::<Result<_, _>>()?;
         self.traders.push(own);
@@ -216,9 +274,18 @@ impl ClientOrder {
         write_text(&self.id, out);
         [self.order, self.first].iter().for_each(|order| order.write(out));
         let resting = self.resting.map_or(0, |resting| resting.0 + 1);
-        for number in [self.number, self.symbol.into(), self.filled.into(), self.value, self.time, resting] {
+
+        for number in [
+            self.number,
+            self.symbol.into(),
+            self.filled.into(),
+            self.value,
+            self.time,
+            resting,
+        ] {
             number.write(out);
         }
+
         out.push(match self.status {
             Status::Open => 0,
             Status::Filled => 1,
@@ -229,9 +296,15 @@ impl ClientOrder {
 
     fn read(from: &mut &[u8]) -> Result<Self, Unreadable> {
         let id = read_text(from)?.into();
-        let (order, first) = (Order::read(from)?, Order::read(from)?);
-        let (number, symbol, filled) = (u64::read(from)?, u32::read(from)?, u32::read(from)?);
-        let (value, time, resting) = (u64::read(from)?, u64::read(from)?, u64::read(from)?);
+        let order = Order::read(from)?;
+        let first = Order::read(from)?;
+        let number = u64::read(from)?;
+        let symbol = u32::read(from)?;
+        let filled = u32::read(from)?;
+        let value = u64::read(from)?;
+        let time = u64::read(from)?;
+
+        let resting = u64::read(from)?;
         let status = match u8::read(from)? {
             0 => Status::Open,
             1 => Status::Filled,
@@ -241,7 +314,19 @@ impl ClientOrder {
                 Status::Refused(*refusal.ok_or(Unreadable::Wrong)?)
             }
         };
+
         let resting = resting.checked_sub(1).map(OrderId);
-        Ok(Self { id, number, symbol, order, filled, value, status, time, first, resting })
+        Ok(Self {
+            id,
+            number,
+            symbol,
+            order,
+            filled,
+            value,
+            status,
+            time,
+            first,
+            resting,
+        })
     }
 }

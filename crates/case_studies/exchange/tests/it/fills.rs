@@ -24,9 +24,14 @@ struct Known {
 
 #[test]
 fn every_fill_is_that_of_the_reference_book() {
-    let (mut book, mut reference, mut random) = (Book::new(1 << 20), Reference::default(), SplitMix64(2026));
-    let (mut known, mut names) = (vec![None::<Known>; KNOWN], HashMap::new());
-    let (mut middle, mut trades) = (500_000_i64, 0_u64);
+    let mut book = Book::new(1 << 20);
+    let mut reference = Reference::default();
+    let mut random = SplitMix64(2026);
+    let mut known = vec![None::<Known>; KNOWN];
+    let mut names = HashMap::new();
+    let mut middle = 500_000_i64;
+
+    let mut trades = 0_u64;
     for name in 0..orders() {
         // The market moves, sometimes by a lot.
         middle += random.below(7) as i64 - 3 + if random.below(50_000) == 0 { 5_000 } else { 0 };
@@ -34,25 +39,46 @@ fn every_fill_is_that_of_the_reference_book() {
         let owner = random.below(OWNERS) as u32;
         let side = random.of(&[Side::Buy, Side::Sell]);
         let away = (random.below(60) * random.below(60) / 40) as i64 - 12;
-        let price = if side == Side::Buy { middle - away } else { middle + away } as u32;
+
+        let price = if side == Side::Buy {
+            middle - away
+        } else {
+            middle + away
+        } as u32;
+
         let quantity = 1 + random.below(100) as u32;
         let pick = known[random.below(KNOWN as u64) as usize];
+
         let mut fills = Vec::new();
         let mut hear = |met| {
             let (order, price, quantity) = match met {
-                Met::Trade { order, price, quantity, .. } => (order, price, quantity),
+                Met::Trade {
+                    order,
+                    price,
+                    quantity,
+                    ..
+                } => (order, price, quantity),
                 Met::Own { order, price, .. } => (order, price, 0),
             };
+
             fills.push((names[&order], price, quantity));
         };
+
         let (expected, placed, who): (Option<Vec<Fill>>, _, _) = match (random.below(100), pick) {
             (0..30, Some(Known { name, owner, id })) => {
-                assert_eq!(book.cancel(owner, id).map(|order| order.left), reference.cancel(name));
+                assert_eq!(
+                    book.cancel(owner, id).map(|order| order.left),
+                    reference.cancel(name)
+                );
                 continue;
             }
             (30..38, Some(pick)) => {
                 let expected = reference.replace(pick.name, price, quantity);
-                (expected, book.replace(pick.owner, pick.id, price, quantity, &mut hear), pick)
+                (
+                    expected,
+                    book.replace(pick.owner, pick.id, price, quantity, &mut hear),
+                    pick,
+                )
             }
             (kind, _) => {
                 let kind = match kind {
@@ -62,24 +88,49 @@ fn every_fill_is_that_of_the_reference_book() {
                     55..60 => Kind::Market,
                     _ => Kind::Limit,
                 };
-                let order = Order { side, kind, price, quantity };
+
+                let order = Order {
+                    side,
+                    kind,
+                    price,
+                    quantity,
+                };
+
                 let placed = book.place(owner, order, &mut hear);
-                (reference.place(name, owner, order), placed, Known { name, owner, id: OrderId(0) })
+                (
+                    reference.place(name, owner, order),
+                    placed,
+                    Known {
+                        name,
+                        owner,
+                        id: OrderId(0),
+                    },
+                )
             }
         };
-        assert_eq!(placed.is_ok().then_some(&fills), expected.as_ref(), "order {name}");
+
+        assert_eq!(
+            placed.is_ok().then_some(&fills),
+            expected.as_ref(),
+            "order {name}"
+        );
+
         trades += fills.len() as u64;
         if let Some(id) = placed.ok().and_then(|placed| placed.resting) {
             names.insert(id, who.name);
             known[who.name as usize % KNOWN] = Some(Known { id, ..who });
         }
+
         if name % 10_000 == 9_999 {
             same(&book, &reference);
             // Drop the ids of orders that are gone.
-            let resting = [Side::Buy, Side::Sell].into_iter().flat_map(|side| book.orders(side));
+            let resting = [Side::Buy, Side::Sell]
+                .into_iter()
+                .flat_map(|side| book.orders(side));
             names = resting.map(|(id, ..)| (id, names[&id])).collect();
         }
     }
+
     same(&book, &reference);
     assert!(trades > orders() / 5, "{trades} fills");
 }
@@ -87,8 +138,11 @@ fn every_fill_is_that_of_the_reference_book() {
 #[track_caller]
 fn same(book: &Book, reference: &Reference) {
     for side in [Side::Buy, Side::Sell] {
-        let ours = book.orders(side).map(|(_, owner, order)| (owner, order.price, order.left));
+        let ours = book
+            .orders(side)
+            .map(|(_, owner, order)| (owner, order.price, order.left));
         assert!(ours.eq(reference.side(side)), "{side:?}");
+
         let mut depth: Vec<(u32, u64)> = Vec::new();
         for (_, price, left) in reference.side(side) {
             match depth.last_mut().filter(|level| level.0 == price) {
@@ -96,6 +150,7 @@ fn same(book: &Book, reference: &Reference) {
                 None => depth.push((price, left.into())),
             }
         }
+
         assert!(book.depth(side).eq(depth), "{side:?}");
     }
 }

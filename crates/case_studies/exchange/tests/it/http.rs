@@ -31,12 +31,26 @@ struct Answer {
 
 fn setup() -> Setup {
     let symbols = ["OAK", "ELM"].map(String::from).to_vec();
-    Setup { traders: 1, symbols, highest: 100_000, cash: 1_000_000, shares: 500 }
+    Setup {
+        traders: 1,
+        symbols,
+        highest: 100_000,
+        cash: 1_000_000,
+        shares: 500,
+    }
 }
 
 fn access(tokens: &str) -> Access {
-    let access = Access::new(PublicUrl::parse("https://example.com/market").unwrap(), "exchange-token");
-    if tokens.is_empty() { access } else { access.tokens(Tokens::parse(tokens).unwrap()) }
+    let access = Access::new(
+        PublicUrl::parse("https://example.com/market").unwrap(),
+        "exchange-token",
+    );
+
+    if tokens.is_empty() {
+        access
+    } else {
+        access.tokens(Tokens::parse(tokens).unwrap())
+    }
 }
 
 impl Site {
@@ -53,16 +67,29 @@ impl Site {
     async fn ask(&self, trader: &str, what: &str, body: &Value) -> Answer {
         let (method, path) = what.split_once(' ').unwrap();
         let token = token(trader);
-        let mut request = Request::builder().method(method).uri(path).header("host", "example.com");
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", "example.com");
+
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
+
         let request = request.header("content-type", "application/json");
         let mut request = request.body(Body::from(body.to_string())).unwrap();
-        request.extensions_mut().insert(ConnectInfo(SocketAddr::from(([192, 0, 2, 1], 40_000))));
+        request
+            .extensions_mut()
+            .insert(ConnectInfo(SocketAddr::from(([192, 0, 2, 1], 40_000))));
+
         let (parts, body) = self.0.router().call(request).await.unwrap().into_parts();
         let text = String::from_utf8(to_bytes(body, 1 << 20).await.unwrap().to_vec()).unwrap();
-        Answer { status: parts.status.as_u16(), headers: parts.headers, text }
+
+        Answer {
+            status: parts.status.as_u16(),
+            headers: parts.headers,
+            text,
+        }
     }
 
     async fn get(&self, trader: &str, path: &str) -> Value {
@@ -80,7 +107,9 @@ impl Answer {
 
 /// The token of a trader; none for the trader without a name.
 fn token(trader: &str) -> Option<&'static str> {
-    let line = TOKENS.lines().find(|line| line.split(' ').next() == Some(trader))?;
+    let line = TOKENS
+        .lines()
+        .find(|line| line.split(' ').next() == Some(trader))?;
     line.split(' ').nth(1)
 }
 
@@ -95,29 +124,86 @@ async fn an_order_counts_once_also_after_a_restart() {
     let mut site = Site::with_journal(&path);
     let sell = order("a", "sell", 1_000, 10);
     assert_eq!(site.ask("ann", "POST /orders", &sell).await.status, 201);
+
     // Another trader has ids of their own.
-    assert_eq!(site.ask("ben", "POST /orders", &order("a", "buy", 1_005, 4)).await.json()["filled"], 4);
-    let fund = site.ask("ben", "POST /orders", &order("b", "buy", 1_005, 4_000)).await;
-    assert_eq!((fund.status, fund.json()["status"].as_u64()), (422, Some(422)), "{}", fund.text);
+    assert_eq!(
+        site.ask("ben", "POST /orders", &order("a", "buy", 1_005, 4))
+            .await
+            .json()["filled"],
+        4
+    );
+
+    let fund = site
+        .ask("ben", "POST /orders", &order("b", "buy", 1_005, 4_000))
+        .await;
+
+    assert_eq!(
+        (fund.status, fund.json()["status"].as_u64()),
+        (422, Some(422)),
+        "{}",
+        fund.text
+    );
+
     for round in 0..3 {
         let again = site.ask("ann", "POST /orders", &sell).await;
-        assert_eq!((again.status, again.json()["filled"].as_u64()), (200, Some(4)), "{}", again.text);
+        assert_eq!(
+            (again.status, again.json()["filled"].as_u64()),
+            (200, Some(4)),
+            "{}",
+            again.text
+        );
+
         // It was refused, and is not tried again.
-        assert_eq!(site.ask("ben", "POST /orders", &order("b", "buy", 1_005, 4_000)).await.text, fund.text);
-        assert_eq!(site.ask("ann", "POST /orders", &order("a", "sell", 1_001, 10)).await.status, 409);
+        assert_eq!(
+            site.ask("ben", "POST /orders", &order("b", "buy", 1_005, 4_000))
+                .await
+                .text,
+            fund.text
+        );
+
+        assert_eq!(
+            site.ask("ann", "POST /orders", &order("a", "sell", 1_001, 10))
+                .await
+                .status,
+            409
+        );
+
         let account = site.get("ben", "/account").await;
         assert_eq!(account["cash"], json!({"free": 996_000, "held": 0}));
         assert_eq!(account["shares"]["OAK"]["free"], 504);
-        assert_eq!(site.get("ben", "/trades/OAK").await["trades"].as_array().unwrap().len(), 1);
-        assert_eq!(site.get("ben", "/orders").await["orders"], json!([]), "the order of ann is hers");
+
+        assert_eq!(
+            site.get("ben", "/trades/OAK").await["trades"]
+                .as_array()
+                .unwrap()
+                .len(),
+            1
+        );
+
+        assert_eq!(
+            site.get("ben", "/orders").await["orders"],
+            json!([]),
+            "the order of ann is hers"
+        );
 
         let state = site.get("ops", "/state").await;
         site.0.close().await;
-        assert_eq!(site.ask("ann", "POST /orders", &order("late", "sell", 1_000, 1)).await.status, 503);
+
+        assert_eq!(
+            site.ask("ann", "POST /orders", &order("late", "sell", 1_000, 1))
+                .await
+                .status,
+            503
+        );
+
         site = Site::with_journal(&path);
         assert_eq!(site.get("ops", "/state").await, state, "restart {round}");
     }
-    assert_eq!(site.ask("ann", "DELETE /orders/a", &Value::Null).await.json()["status"], "cancelled");
+
+    assert_eq!(
+        site.ask("ann", "DELETE /orders/a", &Value::Null).await.json()["status"],
+        "cancelled"
+    );
     assert_eq!(site.get("eve", "/book/OAK").await["asks"], json!([]));
 }
 
@@ -125,16 +211,38 @@ async fn an_order_counts_once_also_after_a_restart() {
 async fn a_trader_sees_what_becomes_of_the_orders() {
     let site = Site::open(TOKENS);
     for (id, price) in [("a", 1_000), ("b", 1_001), ("c", 1_002)] {
-        assert_eq!(site.ask("ann", "POST /orders", &order(id, "sell", price, 10)).await.status, 201);
+        assert_eq!(
+            site.ask("ann", "POST /orders", &order(id, "sell", price, 10))
+                .await
+                .status,
+            201
+        );
     }
-    let changed = site.ask("ann", "PATCH /orders/c", &json!({"price": 999, "quantity": 5})).await;
+
+    let changed = site
+        .ask("ann", "PATCH /orders/c", &json!({"price": 999, "quantity": 5}))
+        .await;
     assert_eq!(changed.json()["price"], 999);
-    assert_eq!(site.ask("ben", "POST /orders", &order("x", "buy", 1_000, 12)).await.json()["value"], 11_995);
+
+    assert_eq!(
+        site.ask("ben", "POST /orders", &order("x", "buy", 1_000, 12))
+            .await
+            .json()["value"],
+        11_995
+    );
+
     let unnamed = json!({"symbol": "ELM", "side": "buy", "price": 7, "quantity": 1});
     let own = site.ask("ann", "POST /orders", &unnamed).await;
     let location = own.headers["location"].to_str().unwrap().to_owned();
+
     assert_eq!(
-        site.ask("ann", &format!("DELETE {}", &location["/market".len()..]), &Value::Null).await.status,
+        site.ask(
+            "ann",
+            &format!("DELETE {}", &location["/market".len()..]),
+            &Value::Null
+        )
+        .await
+        .status,
         200
     );
 
@@ -142,36 +250,83 @@ async fn a_trader_sees_what_becomes_of_the_orders() {
         let page = site.get("ann", path).await;
         let orders = page["orders"].as_array().unwrap().iter();
         let text = |value: &Value| value.as_str().unwrap().to_owned();
+
         orders
-            .map(|order| (text(&order["id"]), order["filled"].as_u64().unwrap(), text(&order["status"])))
+            .map(|order| {
+                (
+                    text(&order["id"]),
+                    order["filled"].as_u64().unwrap(),
+                    text(&order["status"]),
+                )
+            })
             .collect()
     };
+
     let row = |id: &str, filled, status: &str| (id.to_owned(), filled, status.to_owned());
     assert_eq!(list("/orders").await, [row("b", 0, "open"), row("a", 7, "open")]);
+
     let all = list("/orders?status=all").await;
-    assert_eq!(all[1..], [row("c", 5, "filled"), row("b", 0, "open"), row("a", 7, "open")]);
+    assert_eq!(
+        all[1..],
+        [row("c", 5, "filled"), row("b", 0, "open"), row("a", 7, "open")]
+    );
     assert_eq!(all[0].2, "cancelled");
+
     let first = site.get("ann", "/orders?limit=1").await;
-    assert_eq!(list(&format!("/orders?limit=1&before={}", first["next"])).await, [row("a", 7, "open")]);
+    assert_eq!(
+        list(&format!("/orders?limit=1&before={}", first["next"])).await,
+        [row("a", 7, "open")]
+    );
 
     // An order never trades with another one of its trader: the resting one leaves the book.
-    assert_eq!(site.ask("ann", "POST /orders", &order("d", "buy", 1_000, 1)).await.json()["status"], "open");
+    assert_eq!(
+        site.ask("ann", "POST /orders", &order("d", "buy", 1_000, 1))
+            .await
+            .json()["status"],
+        "open"
+    );
+
     assert_eq!(site.get("ann", "/orders/a").await["status"], "cancelled");
 }
 
 #[tokio::test]
 async fn without_tokens_a_request_names_its_trader() {
     let site = Site::open("");
-    assert_eq!(site.ask("", "POST /orders?trader=ann", &order("a", "sell", 1_000, 10)).await.status, 201);
     assert_eq!(
-        site.ask("", "POST /orders?trader=ben", &order("a", "buy", 1_000, 10)).await.json()["filled"],
+        site.ask("", "POST /orders?trader=ann", &order("a", "sell", 1_000, 10))
+            .await
+            .status,
+        201
+    );
+
+    assert_eq!(
+        site.ask("", "POST /orders?trader=ben", &order("a", "buy", 1_000, 10))
+            .await
+            .json()["filled"],
         10
     );
+
     assert_eq!(site.get("", "/account").await["trader"], "anyone");
-    assert_eq!(site.ask("", "GET /account?trader=", &Value::Null).await.status, 400);
+    assert_eq!(
+        site.ask("", "GET /account?trader=", &Value::Null).await.status,
+        400
+    );
+
     let site = Site::open(TOKENS);
-    assert_eq!(site.ask("ann", "GET /account?trader=ben", &Value::Null).await.status, 403);
-    assert_eq!(site.ask("eve", "POST /orders", &order("a", "sell", 1_000, 10)).await.status, 403);
+    assert_eq!(
+        site.ask("ann", "GET /account?trader=ben", &Value::Null)
+            .await
+            .status,
+        403
+    );
+
+    assert_eq!(
+        site.ask("eve", "POST /orders", &order("a", "sell", 1_000, 10))
+            .await
+            .status,
+        403
+    );
+
     assert_eq!(site.ask("", "GET /book/OAK", &Value::Null).await.status, 401);
 }
 
@@ -179,11 +334,13 @@ async fn without_tokens_a_request_names_its_trader() {
 async fn orders_that_make_no_sense_are_refused_with_a_reason() {
     let site = Site::open(TOKENS);
     let good = order("a", "sell", 1_000, 10);
+
     let with = |name: &str, value: Value| {
         let mut order = good.clone();
         order[name] = value;
         order
     };
+
     for (order, status, why) in [
         (with("symbol", json!("FIR")), 422, "no symbol \"FIR\""),
         (with("quantity", json!(0)), 422, "1 share or more"),
@@ -202,29 +359,54 @@ async fn orders_that_make_no_sense_are_refused_with_a_reason() {
     ] {
         let answer = site.ask("ann", "POST /orders", &order).await;
         assert_eq!(answer.status, status, "{order}: {}", answer.text);
-        assert!(answer.json()["detail"].as_str().unwrap().contains(why), "{order}: {}", answer.text);
+
+        assert!(
+            answer.json()["detail"].as_str().unwrap().contains(why),
+            "{order}: {}",
+            answer.text
+        );
     }
-    assert_eq!(site.get("ann", "/account").await["shares"]["OAK"], json!({"free": 500, "held": 0}));
+
+    assert_eq!(
+        site.get("ann", "/account").await["shares"]["OAK"],
+        json!({"free": 500, "held": 0})
+    );
+
     let answer = site.ask("ann", "GET /orders/%ff", &Value::Null).await;
-    assert_eq!((answer.status, answer.json()["status"].as_u64()), (400, Some(400)));
+    assert_eq!(
+        (answer.status, answer.json()["status"].as_u64()),
+        (400, Some(400))
+    );
 }
 
 #[tokio::test]
 async fn orders_from_many_clients_are_executed_once_each() {
-    let (folder, clients) = (Scratch::new().unwrap(), 64);
+    let folder = Scratch::new().unwrap();
+    let clients = 64;
     let site = Arc::new(Site::with_journal(&folder.path().join("x.journal")));
+
     let tasks = (0..clients).map(|client| {
         let site = Arc::clone(&site);
         tokio::spawn(async move {
             for number in 0..10 {
                 // Two clients send each order.
                 let id = format!("{}-{number}", client / 2);
-                assert!(site.ask("ann", "POST /orders", &order(&id, "sell", 1_000, 1)).await.status < 300);
+                assert!(
+                    site.ask("ann", "POST /orders", &order(&id, "sell", 1_000, 1))
+                        .await
+                        .status
+                        < 300
+                );
             }
         })
     });
+
     for task in tasks.collect::<Vec<_>>() {
         task.await.unwrap();
     }
-    assert_eq!(site.get("ann", "/book/OAK").await["asks"], json!([[1_000, clients / 2 * 10]]));
+
+    assert_eq!(
+        site.get("ann", "/book/OAK").await["asks"],
+        json!([[1_000, clients / 2 * 10]])
+    );
 }

@@ -15,14 +15,29 @@ use super::engine::{action, setup};
 fn trade(exchange: &mut Exchange, random: &mut SplitMix64, commands: usize) -> Vec<u8> {
     let mut journal = Vec::new();
     for _ in 0..commands {
-        let (trader, symbol) = (random.below(4) as u32, random.below(3) as u32);
+        let trader = random.below(4) as u32;
+        let symbol = random.below(3) as u32;
         let number = exchange.last(trader).unwrap().number + 1;
-        let resting = exchange.book(symbol).unwrap().orders(random.of(&[Side::Buy, Side::Sell]));
-        let own: Vec<_> = resting.filter(|(_, owner, _)| *owner == trader).map(|(id, ..)| id).collect();
-        let command = Command { trader, number, symbol, action: action(random, &own) };
+        let resting = exchange
+            .book(symbol)
+            .unwrap()
+            .orders(random.of(&[Side::Buy, Side::Sell]));
+        let own: Vec<_> = resting
+            .filter(|(_, owner, _)| *owner == trader)
+            .map(|(id, ..)| id)
+            .collect();
+
+        let command = Command {
+            trader,
+            number,
+            symbol,
+            action: action(random, &own),
+        };
+
         assert!(matches!(exchange.apply(&command, |_| {}), Reply::New(_)));
         note(&command, &mut journal);
     }
+
     journal
 }
 
@@ -32,22 +47,37 @@ fn open(path: &Path) -> Result<(JournalFile, Exchange)> {
 
 #[test]
 fn it_continues_from_the_last_complete_record() {
-    let (folder, mut random) = (Scratch::new().unwrap(), SplitMix64(3));
+    let folder = Scratch::new().unwrap();
+    let mut random = SplitMix64(3);
     let path = folder.path().join("x.journal");
     let (mut journal, mut exchange) = open(&path).unwrap();
+
     // The length of the file after each record, with the state.
     let mut states = vec![(journal.len(), exchange.state())];
     for commands in [1, 2, 7, 3] {
-        journal.write(&trade(&mut exchange, &mut random, commands)).unwrap();
+        journal
+            .write(&trade(&mut exchange, &mut random, commands))
+            .unwrap();
         states.push((journal.len(), exchange.state()));
     }
+
     journal.sync().unwrap();
-    assert_eq!(open(&path).unwrap_err().kind(), ErrorKind::Unavailable, "one process at a time");
+
+    assert_eq!(
+        open(&path).unwrap_err().kind(),
+        ErrorKind::Unavailable,
+        "one process at a time"
+    );
+
     drop(journal);
 
     let whole = fs::read(&path).unwrap();
     for len in 0..=whole.len() {
-        let complete = states.iter().rfind(|(end, _)| *end <= len as u64).unwrap_or(&states[0]);
+        let complete = states
+            .iter()
+            .rfind(|(end, _)| *end <= len as u64)
+            .unwrap_or(&states[0]);
+
         // After a power cut, the file may have its new length and not yet its content.
         for zeros in [0, whole.len() - len] {
             fs::write(&path, [&whole[..len], &vec![0; zeros]].concat()).unwrap();
@@ -55,6 +85,7 @@ fn it_continues_from_the_last_complete_record() {
                 open(&path).unwrap_or_else(|error| panic!("{len} {zeros}: {error}"));
             assert!(exchange.state() == complete.1, "{len} of {} bytes", whole.len());
             assert_eq!(journal.len(), complete.0);
+
             let mut exchange = exchange;
             journal.write(&trade(&mut exchange, &mut random, 5)).unwrap();
             assert!(journal.replay(|_| {}).unwrap().exchange().state() == exchange.state());
@@ -72,17 +103,20 @@ fn it_continues_from_the_last_complete_record() {
 
 #[test]
 fn a_journal_of_an_earlier_release_is_continued() {
-    let (folder, mut random) = (Scratch::new().unwrap(), SplitMix64(4));
+    let folder = Scratch::new().unwrap();
+    let mut random = SplitMix64(4);
     let path = folder.path().join("x.journal");
     let mut exchange = Exchange::new(setup(4)).unwrap();
     let mut old = begin(&setup(4));
     old.extend(trade(&mut exchange, &mut random, 100));
     fs::write(&path, &old).unwrap();
+
     for round in 0..3 {
         let (mut journal, again) = open(&path).unwrap();
         assert!(again.state() == exchange.state(), "{round}");
         journal.write(&trade(&mut exchange, &mut random, 100)).unwrap();
     }
+
     assert!(fs::read(&path).unwrap().starts_with(&old));
     // Its last command may be incomplete.
     fs::write(&path, &old[..old.len() - 1]).unwrap();
@@ -91,9 +125,11 @@ fn a_journal_of_an_earlier_release_is_continued() {
 
 #[test]
 fn a_snapshot_replaces_what_led_to_it() {
-    let (folder, mut random) = (Scratch::new().unwrap(), SplitMix64(5));
+    let folder = Scratch::new().unwrap();
+    let mut random = SplitMix64(5);
     let path = folder.path().join("x.journal");
     let (mut journal, mut exchange) = open(&path).unwrap();
+
     let mut snapshot = 0;
     for round in 0..5 {
         journal.write(&trade(&mut exchange, &mut random, 3_000)).unwrap();
@@ -101,10 +137,20 @@ fn a_snapshot_replaces_what_led_to_it() {
         let before = journal.len() as usize;
         journal.shorten(&market).unwrap();
         snapshot = journal.len() as usize;
-        assert!(snapshot < before, "round {round}: {snapshot} bytes instead of {before}");
-        assert_eq!(open(&path).unwrap_err().kind(), ErrorKind::Unavailable, "one process at a time");
+        assert!(
+            snapshot < before,
+            "round {round}: {snapshot} bytes instead of {before}"
+        );
+
+        assert_eq!(
+            open(&path).unwrap_err().kind(),
+            ErrorKind::Unavailable,
+            "one process at a time"
+        );
+
         journal.write(&trade(&mut exchange, &mut random, 100)).unwrap();
         drop(journal);
+
         // What a process leaves that was killed while it wrote a snapshot.
         fs::write(folder.path().join("x.journal.new"), "exchange").unwrap();
         let again;
@@ -112,6 +158,7 @@ fn a_snapshot_replaces_what_led_to_it() {
         assert!(again.state() == exchange.state(), "round {round}");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
+
     drop(journal);
 
     // A part of a snapshot is no exchange, and neither is a damaged one.

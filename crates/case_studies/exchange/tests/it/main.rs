@@ -15,7 +15,12 @@ mod way;
 use exchange::{Book, Kind, Met, Order, OrderId, Placed, Refusal, Side};
 
 fn order(side: Side, kind: Kind, price: u32, quantity: u32) -> Order {
-    Order { side, kind, price, quantity }
+    Order {
+        side,
+        kind,
+        price,
+        quantity,
+    }
 }
 
 /// Places an order; also returns its trades as price and quantity.
@@ -32,5 +37,9 @@ fn place(book: &mut Book, owner: u32, order: Order) -> (Result<Placed, Refusal>,
 /// Places an order that must rest.
 #[track_caller]
 fn rest(book: &mut Book, owner: u32, side: Side, price: u32, quantity: u32) -> OrderId {
-    place(book, owner, order(side, Kind::Limit, price, quantity)).0.unwrap().resting.unwrap()
+    place(book, owner, order(side, Kind::Limit, price, quantity))
+        .0
+        .unwrap()
+        .resting
+        .unwrap()
 }

@@ -25,40 +25,88 @@ struct Rest {
 }
 
 fn rank(side: Side, price: u32) -> i64 {
-    if side == Side::Buy { -i64::from(price) } else { price.into() }
+    if side == Side::Buy {
+        -i64::from(price)
+    } else {
+        price.into()
+    }
 }
 
 impl Reference {
     /// Returns `None` if the order is refused.
     pub(super) fn place(&mut self, name: u64, owner: u32, order: Order) -> Option<Vec<Fill>> {
-        let Order { side, kind, price, quantity } = order;
-        let limit = if kind == Kind::Market { i64::MAX } else { rank(side.opposite(), price) };
+        let Order {
+            side,
+            kind,
+            price,
+            quantity,
+        } = order;
+
+        let limit = if kind == Kind::Market {
+            i64::MAX
+        } else {
+            rank(side.opposite(), price)
+        };
+
         let makers = &mut self.sides[side.opposite() as usize];
-        let reach = || makers.iter().take_while(|(key, _)| key.0 <= limit).map(|(_, maker)| maker);
-        let others = || reach().filter(|maker| maker.owner != owner).map(|maker| u64::from(maker.left)).sum();
+        let reach = || {
+            makers
+                .iter()
+                .take_while(|(key, _)| key.0 <= limit)
+                .map(|(_, maker)| maker)
+        };
+
+        let others = || {
+            reach()
+                .filter(|maker| maker.owner != owner)
+                .map(|maker| u64::from(maker.left))
+                .sum()
+        };
+
         if kind == Kind::PostOnly && reach().next().is_some()
             || kind == Kind::FillOrKill && u64::from(quantity) > others()
         {
             return None;
         }
-        let (mut left, mut fills) = (quantity, Vec::new());
+
+        let mut left = quantity;
+        let mut fills = Vec::new();
         while left > 0
             && let Some(mut first) = makers.first_entry().filter(|first| first.key().0 <= limit)
         {
-            let (price, maker) = (first.key().0.unsigned_abs() as u32, first.get_mut());
-            let traded = if maker.owner == owner { 0 } else { left.min(maker.left) };
+            let price = first.key().0.unsigned_abs() as u32;
+            let maker = first.get_mut();
+            let traded = if maker.owner == owner {
+                0
+            } else {
+                left.min(maker.left)
+            };
+
             (left, maker.left) = (left - traded, maker.left - traded);
             fills.push((maker.name, price, traded));
+
             if traded == 0 || maker.left == 0 {
                 self.places.remove(&first.remove().name);
             }
         }
+
         if left > 0 && [Kind::Limit, Kind::PostOnly].contains(&kind) {
             self.time += 1;
             let key = (rank(side, price), self.time);
             self.places.insert(name, (side, key));
-            self.sides[side as usize].insert(key, Rest { name, owner, left, whole: quantity, kind });
+
+            self.sides[side as usize].insert(
+                key,
+                Rest {
+                    name,
+                    owner,
+                    left,
+                    whole: quantity,
+                    kind,
+                },
+            );
         }
+
         Some(fills)
     }
 
@@ -71,12 +119,17 @@ impl Reference {
     pub(super) fn replace(&mut self, name: u64, price: u32, quantity: u32) -> Option<Vec<Fill>> {
         let (side, key) = *self.places.get(&name)?;
         let rest = self.sides[side as usize].get_mut(&key)?;
-        let (owner, kind, traded) = (rest.owner, rest.kind, rest.whole - rest.left);
+        let owner = rest.owner;
+        let kind = rest.kind;
+        let traded = rest.whole - rest.left;
+
         let left = quantity.saturating_sub(traded);
         if key.0 == rank(side, price) && (1..=rest.left).contains(&left) {
-            (rest.left, rest.whole) = (left, quantity);
+            rest.left = left;
+            rest.whole = quantity;
             return Some(Vec::new());
         }
+
         let best = self.sides[side.opposite() as usize].keys().next();
         if left > 0
             && kind == Kind::PostOnly
@@ -84,12 +137,24 @@ impl Reference {
         {
             return None;
         }
+
         self.cancel(name);
+
         let fills = if left > 0 {
-            self.place(name, owner, Order { side, kind, price, quantity: left })?
+            self.place(
+                name,
+                owner,
+                Order {
+                    side,
+                    kind,
+                    price,
+                    quantity: left,
+                },
+            )?
         } else {
             Vec::new()
         };
+
         if let Some((_, key)) = self.places.get(&name) {
             self.sides[side as usize].get_mut(key)?.whole = quantity;
         }

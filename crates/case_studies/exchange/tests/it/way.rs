@@ -67,21 +67,33 @@ impl Bus for Lossy {
 async fn every_order_is_answered_once_though_messages_get_lost_and_the_venue_starts_again() {
     const TRADERS: u32 = 12;
     const ORDERS: u64 = 40;
+
     let bus = Lossy(Memory::new(), Arc::default());
     let exchange = Exchange::new(setup(TRADERS)).unwrap();
     let mut journal = begin(exchange.setup());
     let mut venue = Venue::open(bus.clone(), "test", exchange).await.unwrap();
+
     let gateways = [0, 1].map(|gateway| {
         let bus = bus.clone();
-        async move { Arc::new(Gateway::open(bus, "test", &format!("g{gateway}"), PATIENCE).await.unwrap()) }
+        async move {
+            Arc::new(
+                Gateway::open(bus, "test", &format!("g{gateway}"), PATIENCE)
+                    .await
+                    .unwrap(),
+            )
+        }
     });
+
     let [one, other] = gateways;
     let gateways = [one.await, other.await];
+
     let trading = (0..TRADERS).map(|number| {
         let gateway = Arc::clone(&gateways[number as usize % 2]);
         tokio::spawn(async move {
-            let (mut trader, mut random, mut known) =
-                (gateway.trader(number).unwrap(), SplitMix64(number.into()), vec![]);
+            let mut trader = gateway.trader(number).unwrap();
+            let mut random = SplitMix64(number.into());
+
+            let mut known = vec![];
             for order in 1..=ORDERS {
                 let answer = trader.say(number % 3, action(&mut random, &known)).await.unwrap();
                 assert_eq!((answer.trader, answer.number), (number, order));
@@ -91,37 +103,53 @@ async fn every_order_is_answered_once_though_messages_get_lost_and_the_venue_sta
             }
         })
     });
+
     let trading: Vec<_> = trading.collect();
-    let (mut repeated, mut lives) = (0, 1);
+    let mut repeated = 0;
+    let mut lives = 1;
     let all = u64::from(TRADERS) * ORDERS;
+
     let done = |exchange: &Exchange| -> u64 {
-        (0..TRADERS).map(|trader| exchange.last(trader).unwrap().number).sum()
+        (0..TRADERS)
+            .map(|trader| exchange.last(trader).unwrap().number)
+            .sum()
     };
+
     let venue = timeout(LONG, async {
         while !trading.iter().all(tokio::task::JoinHandle::is_finished) {
-            let Ok(batch) = timeout(PATIENCE, venue.receive()).await else { continue };
+            let Ok(batch) = timeout(PATIENCE, venue.receive()).await else {
+                continue;
+            };
+
             let batch = batch.unwrap();
             journal.extend_from_slice(&batch.journal);
             repeated += batch.repeated;
+
             if done(venue.exchange()) > all / 2 && lives == 1 {
                 // The venue stops before it publishes this batch, and is rebuilt from its journal.
                 let mut replay = Replay::default();
                 assert!(replay.read(&journal, |_| {}).unwrap().is_empty());
                 drop(venue);
-                venue = Venue::open(bus.clone(), "test", replay.into_exchange().unwrap()).await.unwrap();
+                venue = Venue::open(bus.clone(), "test", replay.into_exchange().unwrap())
+                    .await
+                    .unwrap();
                 lives = 2;
                 continue;
             }
+
             venue.tell(batch).await.unwrap();
             venue.quote(false).await.unwrap();
         }
+
         venue
     })
     .await
     .unwrap();
+
     for trading in trading {
         trading.await.unwrap();
     }
+
     assert_eq!((done(venue.exchange()), lives), (all, 2));
     assert!(repeated > 0);
     venue.exchange().audit().unwrap();
@@ -130,28 +158,42 @@ async fn every_order_is_answered_once_though_messages_get_lost_and_the_venue_sta
 #[tokio::test]
 async fn a_slow_reader_of_prices_gets_the_newest() {
     let bus = Memory::new();
-    let mut venue = Venue::open(bus.clone(), "test", Exchange::new(setup(2)).unwrap()).await.unwrap();
+    let mut venue = Venue::open(bus.clone(), "test", Exchange::new(setup(2)).unwrap())
+        .await
+        .unwrap();
     let mut prices = Prices::follow(&bus, "test").await.unwrap();
     let gateway = Gateway::open(bus.clone(), "test", "g", LONG).await.unwrap();
+
     let trading = tokio::spawn(async move {
         let mut trader = gateway.trader(0).unwrap();
         for price in 1_000..1_050 {
-            let order = Order { side: Side::Buy, kind: Kind::Limit, price, quantity: 1 };
+            let order = Order {
+                side: Side::Buy,
+                kind: Kind::Limit,
+                price,
+                quantity: 1,
+            };
             trader.say(1, Action::Place(order)).await.unwrap();
         }
     });
+
     while !trading.is_finished() {
-        let Ok(batch) = timeout(PATIENCE, venue.receive()).await else { continue };
+        let Ok(batch) = timeout(PATIENCE, venue.receive()).await else {
+            continue;
+        };
         venue.tell(batch.unwrap()).await.unwrap();
         venue.quote(false).await.unwrap();
     }
+
     trading.await.unwrap();
     bus.close().await.unwrap();
+
     // The newest quote of each symbol.
     let mut newest = Vec::new();
     while let Some(quote) = prices.next().await {
         newest.push((quote.symbol, quote.bid));
     }
+
     newest.sort_unstable();
     assert_eq!(newest, [(0, 0), (1, 1_049), (2, 0)]);
     assert!(prices.skipped() > 40);
@@ -163,15 +205,21 @@ async fn traders_are_told_when_the_way_is_closed() {
     let gateway = Gateway::open(bus.clone(), "test", "g", PATIENCE).await.unwrap();
     let mut trader = gateway.trader(0).unwrap();
     assert_eq!(gateway.trader(0).unwrap_err().kind(), ErrorKind::Conflict);
+
     let waiting = tokio::spawn(async move { trader.say(0, Action::Resume).await });
     // There is no venue to answer.
     tokio::task::yield_now().await;
     bus.close().await.unwrap();
+
     let error = timeout(LONG, waiting).await.unwrap().unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Closed);
     assert!(gateway.trader(0).is_ok());
+
     assert_eq!(
-        Gateway::open(Memory::new(), "a.b", "g", PATIENCE).await.unwrap_err().kind(),
+        Gateway::open(Memory::new(), "a.b", "g", PATIENCE)
+            .await
+            .unwrap_err()
+            .kind(),
         ErrorKind::Invalid
     );
 }

@@ -3,7 +3,7 @@
 use exchange::{Action, Command, Exchange, Kind, Order, Quote, Setup, Side};
 use service::{Access, PublicUrl, Tokens};
 use testkit::{
-    Browser, Failed, SplitMix64, Trials,
+    Browser, Failed, Page, SplitMix64, Trials,
     pages::{self, below, look, serve},
 };
 
@@ -13,29 +13,60 @@ pub(crate) fn trials() -> Trials {
 
 fn exchange(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let symbols = ["OAK", "ELM", "ASH"].map(str::to_owned).to_vec();
-    let setup = Setup { traders: 50, symbols, highest: 1 << 20, cash: 10_000_000_000, shares: 100_000 };
+    let setup = Setup {
+        traders: 50,
+        symbols,
+        highest: 1 << 20,
+        cash: 10_000_000_000,
+        shares: 100_000,
+    };
+
     let mut exchange = Exchange::new(setup)?;
     let mut random = SplitMix64(5);
     let page = exchange::page::Page::new();
     let address = serve(|_| page.router())?;
-    let mut quotes = [0, 1, 2].map(|symbol| Quote { symbol, ..Quote::default() });
+    let mut quotes = [0, 1, 2].map(|symbol| Quote {
+        symbol,
+        ..Quote::default()
+    });
+
     let mut trade = |number| {
         let mut trades = Vec::new();
         for trader in 0..50 {
             let symbol = random.below(3) as u32;
             let price = 10_000 + 100 * symbol + random.below(60) as u32;
             let side = random.of(&[Side::Buy, Side::Sell]);
-            let order = Order { side, kind: Kind::Limit, price, quantity: 1 + random.below(100) as u32 };
-            let command = Command { trader, number, symbol, action: Action::Place(order) };
+
+            let order = Order {
+                side,
+                kind: Kind::Limit,
+                price,
+                quantity: 1 + random.below(100) as u32,
+            };
+
+            let command = Command {
+                trader,
+                number,
+                symbol,
+                action: Action::Place(order),
+            };
             exchange.apply(&command, |trade| trades.push(trade));
         }
+
         for trade in &trades {
             let quote = &mut quotes[trade.symbol as usize];
             quote.last = trade.price;
             quote.volume += u64::from(trade.quantity);
         }
-        page.show(&exchange, quotes.into_iter(), &trades, &[("Orders", (50 * number).to_string())])
+
+        page.show(
+            &exchange,
+            quotes.into_iter(),
+            &trades,
+            &[("Orders", (50 * number).to_string())],
+        )
     };
+
     (1..=40).try_for_each(&mut trade)?;
 
     let mut shown = browser.open(&address, width)?;
@@ -52,6 +83,7 @@ fn exchange(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 /// Two traders use the service below a path.
 fn exchange_service(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     const TOKENS: &str = "ann 6fd1c0a8f1e94d0b\nben 0e5d1f7c66aa4d3c";
+
     let address = exchange_below_a_path(TOKENS)?;
     let mut page = browser.open(&address, width)?;
     let log_in = |page: &mut Page<'_>, trader: usize| {
@@ -63,19 +95,26 @@ fn exchange_service(browser: &mut Browser, width: u32) -> Result<(), Failed> {
         page.until("document.querySelectorAll('#symbols button').length === 2")?;
         look(page)
     };
+
     let mut order = |trader: usize, side: &str, price: &str, symbol: u32| {
         log_in(&mut page, trader)?;
         page.click(&format!("#symbols button:nth-child({symbol})"))?;
+
         if !price.is_empty() {
             page.write("#price", price)?;
         }
+
         page.click(&format!("#order button[value={side}]"))?;
         page.until("document.querySelector('#sent').textContent.includes('traded')")?;
         look(&mut page)?;
-        let said = page.value("document.querySelector('#sent').textContent")?.to_string();
+
+        let said = page
+            .value("document.querySelector('#sent').textContent")?
+            .to_string();
         page.click(".trader form button")?;
         Ok::<_, Failed>(said)
     };
+
     assert_eq!(order(0, "sell", "10.05", 2)?, "\"sell 10 ELM: open, 0 traded\"");
     assert_eq!(order(1, "buy", "", 2)?, "\"buy 10 ELM: filled, 10 traded\"");
     assert_eq!(order(0, "buy", "9.5", 1)?, "\"buy 10 OAK: open, 0 traded\"");
@@ -103,7 +142,14 @@ fn exchange_service(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 /// Serves an exchange without orders, and returns its URL.
 fn exchange_below_a_path(tokens: &str) -> Result<String, Failed> {
     let symbols = ["OAK", "ELM"].map(str::to_owned).to_vec();
-    let setup = Setup { traders: 1, symbols, highest: 1 << 20, cash: 10_000_000, shares: 1_000 };
+    let setup = Setup {
+        traders: 1,
+        symbols,
+        highest: 1 << 20,
+        cash: 10_000_000,
+        shares: 1_000,
+    };
+
     let market = exchange::Market::new(setup)?;
     let address = serve(|address| {
         let public = PublicUrl::parse(&format!("{address}/market")).unwrap();
@@ -111,8 +157,10 @@ fn exchange_below_a_path(tokens: &str) -> Result<String, Failed> {
         if !tokens.is_empty() {
             access = access.tokens(Tokens::parse(tokens).unwrap());
         }
+
         let service = exchange::http::Service::start(market, None, access).unwrap();
         below("/market", service.router())
     })?;
+
     Ok(format!("{address}/market"))
 }

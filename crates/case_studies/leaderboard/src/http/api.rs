@@ -77,7 +77,11 @@ impl<'a> From<&'a BoardInfo> for ShownBoard<'a> {
         Self {
             name: &board.name,
             title: title(board),
-            scoring: if board.scoring == Scoring::Sum { ScoringName::Sum } else { ScoringName::Highest },
+            scoring: if board.scoring == Scoring::Sum {
+                ScoringName::Sum
+            } else {
+                ScoringName::Highest
+            },
             season: ShownSeason {
                 number: board.season.number,
                 began: utc(board.season.began),
@@ -99,8 +103,22 @@ struct ShownRow<'a> {
 }
 
 impl<'a> From<&'a Row> for ShownRow<'a> {
-    fn from(Row { place, rank, id, name, points }: &'a Row) -> Self {
-        Self { place: *place, rank: *rank, id, name: name.as_deref(), points: *points }
+    fn from(
+        Row {
+            place,
+            rank,
+            id,
+            name,
+            points,
+        }: &'a Row,
+    ) -> Self {
+        Self {
+            place: *place,
+            rank: *rank,
+            id,
+            name: name.as_deref(),
+            points: *points,
+        }
     }
 }
 
@@ -110,14 +128,32 @@ pub(super) async fn list(State(app): State<App>, headers: HeaderMap, uri: Uri) -
         boards: Vec<ShownBoard<'a>>,
         next: Option<&'a str>,
     }
+
     if wants_page(&headers) {
         return Ok(pages::home(State(app), uri).await);
     }
+
     let most = number(&uri, "limit", 50, 1..=500)?;
     let after = parameter(&uri, "after").unwrap_or_default();
-    let boards = app.boards.boards(&after, most as usize, app.now()).await.map_err(problem)?;
-    let next = boards.last().filter(|_| boards.len() as u64 == most).map(|board| &*board.name);
-    Ok(json(StatusCode::OK, &Page { boards: boards.iter().map(ShownBoard::from).collect(), next }))
+
+    let boards = app
+        .boards
+        .boards(&after, most as usize, app.now())
+        .await
+        .map_err(problem)?;
+
+    let next = boards
+        .last()
+        .filter(|_| boards.len() as u64 == most)
+        .map(|board| &*board.name);
+
+    Ok(json(
+        StatusCode::OK,
+        &Page {
+            boards: boards.iter().map(ShownBoard::from).collect(),
+            next,
+        },
+    ))
 }
 
 pub(super) async fn board(
@@ -133,45 +169,92 @@ pub(super) async fn board(
         leaders: Vec<ShownRow<'a>>,
         next: Option<u64>,
     }
+
     let is_page = wants_page(&headers);
     let answer = async {
         let info = app.board(&name).await?;
         let season = season(&uri, &info)?;
         let after = number(&uri, "after", 0, 0..=u64::from(u32::MAX))?;
+
         if is_page {
             return pages::board(&app, &info, season, after, parameter(&uri, "participant")).await;
         }
+
         let most = number(&uri, "limit", 50, 1..=1_000)?;
-        let rows = app.boards.rows(&name, season, after, most as usize).await.map_err(problem)?;
-        let next = rows.last().filter(|_| rows.len() as u64 == most).map(|row| row.place);
+        let rows = app
+            .boards
+            .rows(&name, season, after, most as usize)
+            .await
+            .map_err(problem)?;
+
+        let next = rows
+            .last()
+            .filter(|_| rows.len() as u64 == most)
+            .map(|row| row.place);
         let leaders = rows.iter().map(ShownRow::from).collect();
-        Ok(json(StatusCode::OK, &Leaders { board: (&info).into(), season, leaders, next }))
+
+        Ok(json(
+            StatusCode::OK,
+            &Leaders {
+                board: (&info).into(),
+                season,
+                leaders,
+                next,
+            },
+        ))
     };
+
     let answer = answer.await;
     finish(is_page, &app, answer)
 }
 
 pub(super) async fn save(State(app): State<App>, Names(name): Names<String>, request: Request) -> Answer {
     let body = body(request).await?;
-    let body = if body.trim_ascii().is_empty() { b"{}" } else { &body[..] };
+    let body = if body.trim_ascii().is_empty() {
+        b"{}"
+    } else {
+        &body[..]
+    };
+
     let new: NewSettings = serde_json::from_slice(body)
         .map_err(|error| Problem::bad_request(format!("these settings are not valid: {error}")))?;
-    if new.season_length.is_some_and(|length| !(1..=LONGEST).contains(&length)) {
-        return Err(Problem::bad_request(format!("season_length takes from 1 to {LONGEST} seconds")));
+    if new
+        .season_length
+        .is_some_and(|length| !(1..=LONGEST).contains(&length))
+    {
+        return Err(Problem::bad_request(format!(
+            "season_length takes from 1 to {LONGEST} seconds"
+        )));
     }
+
     let ends = new.season_ends.map(|ends| {
-        let ends = ends.parse::<Timestamp>().ok().and_then(|ends| u64::try_from(ends.as_nanosecond()).ok());
+        let ends = ends
+            .parse::<Timestamp>()
+            .ok()
+            .and_then(|ends| u64::try_from(ends.as_nanosecond()).ok());
         ends.map(Time::from_nanos)
             .ok_or_else(|| Problem::bad_request("season_ends takes a time like 2030-12-31T23:59:59Z"))
     });
+
     let settings = Settings {
         title: new.title.into(),
         scoring: new.scoring.into(),
         season_ends: ends.transpose()?,
         season_length: new.season_length.map(Duration::from_secs),
     };
-    let is_new = app.boards.save(&name, &settings, app.now()).await.map_err(problem)?;
-    let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+
+    let is_new = app
+        .boards
+        .save(&name, &settings, app.now())
+        .await
+        .map_err(problem)?;
+
+    let status = if is_new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+
     Ok(json(status, &ShownBoard::from(&app.board(&name).await?)))
 }
 
@@ -197,9 +280,14 @@ pub(super) async fn report(
         drop(body);
         app.report(&name, &batch, key).await
     };
-    let answer = answer
-        .await
-        .map(|reported| if is_page { pages::redirect(&app, &format!("boards/{name}")) } else { reported });
+
+    let answer = answer.await.map(|reported| {
+        if is_page {
+            pages::redirect(&app, &format!("boards/{name}"))
+        } else {
+            reported
+        }
+    });
     finish(is_page, &app, answer)
 }
 
@@ -210,6 +298,7 @@ impl Service {
             counted: usize,
             repeated: bool,
         }
+
         let reported = self.boards.report(board, batch, key, self.now()).await;
         let reported = reported.map_err(|error| match error.retry() {
             Retry::Ambiguous if key.is_none() => Problem::unavailable(
@@ -217,10 +306,17 @@ impl Service {
             ),
             _ => problem(error),
         })?;
+
         match reported {
             Reported::Counted(_) | Reported::Repeated => {
                 let repeated = reported == Reported::Repeated;
-                Ok(json(StatusCode::OK, &Body { counted: batch.len(), repeated }))
+                Ok(json(
+                    StatusCode::OK,
+                    &Body {
+                        counted: batch.len(),
+                        repeated,
+                    },
+                ))
             }
             Reported::RequestDiffers => {
                 let detail = "the Idempotency-Key belongs to a request with other points";
@@ -244,19 +340,44 @@ pub(super) async fn participant(
         row: ShownRow<'a>,
         neighbours: Vec<ShownRow<'a>>,
     }
+
     let is_page = wants_page(&headers);
     let answer = async {
         let info = app.board(&name).await?;
         let season = season(&uri, &info)?;
+
         if is_page {
             return pages::board(&app, &info, season, 0, Some(id)).await;
         }
+
         let near = number(&uri, "neighbours", 2, 0..=100)?;
-        let rows = app.boards.around(&name, season, &id, near as usize).await.map_err(problem)?;
-        let row = rows.iter().find(|row| *row.id == *id).ok_or_else(|| no_points(&id))?;
-        let neighbours = rows.iter().filter(|row| *row.id != *id).map(ShownRow::from).collect();
-        Ok(json(StatusCode::OK, &Participant { season, row: row.into(), neighbours }))
+        let rows = app
+            .boards
+            .around(&name, season, &id, near as usize)
+            .await
+            .map_err(problem)?;
+
+        let row = rows
+            .iter()
+            .find(|row| *row.id == *id)
+            .ok_or_else(|| no_points(&id))?;
+
+        let neighbours = rows
+            .iter()
+            .filter(|row| *row.id != *id)
+            .map(ShownRow::from)
+            .collect();
+
+        Ok(json(
+            StatusCode::OK,
+            &Participant {
+                season,
+                row: row.into(),
+                neighbours,
+            },
+        ))
     };
+
     let answer = answer.await;
     finish(is_page, &app, answer)
 }
@@ -265,7 +386,12 @@ pub(super) async fn remove_participant(
     State(app): State<App>,
     Names((name, id)): Names<(String, String)>,
 ) -> Answer {
-    match app.boards.remove_participant(&name, &id, app.now()).await.map_err(problem)? {
+    match app
+        .boards
+        .remove_participant(&name, &id, app.now())
+        .await
+        .map_err(problem)?
+    {
         true => Ok(StatusCode::NO_CONTENT.into_response()),
         false => Err(no_points(&id)),
     }
@@ -287,7 +413,11 @@ fn season(uri: &Uri, board: &BoardInfo) -> Result<u32, Problem> {
 
 /// The title of a board, or its name if it has none.
 pub(super) fn title(board: &BoardInfo) -> &str {
-    if board.title.is_empty() { &board.name } else { &board.title }
+    if board.title.is_empty() {
+        &board.name
+    } else {
+        &board.title
+    }
 }
 
 /// Formats a time as `2026-12-21T13:30:00Z`.

@@ -37,8 +37,12 @@ const NEAR: usize = 5;
 const BOARDS: usize = 100;
 
 /// The lengths of seasons to choose from, in seconds.
-const LENGTHS: [(&str, &str); 4] =
-    [("", "no end"), ("86400", "a day"), ("604800", "a week"), ("2592000", "30 days")];
+const LENGTHS: [(&str, &str); 4] = [
+    ("", "no end"),
+    ("86400", "a day"),
+    ("604800", "a week"),
+    ("2592000", "30 days"),
+];
 
 /// What open pages get.
 #[derive(Serialize)]
@@ -50,7 +54,11 @@ pub(super) struct PageUpdate {
 }
 
 pub(super) async fn script() -> Response {
-    negotiated(answer(StatusCode::OK, "text/javascript; charset=utf-8", format!("{FOLLOW}{SCRIPT}").into()))
+    negotiated(answer(
+        StatusCode::OK,
+        "text/javascript; charset=utf-8",
+        format!("{FOLLOW}{SCRIPT}").into(),
+    ))
 }
 
 pub(super) async fn events(State(app): State<App>, Names(name): Names<String>) -> Answer {
@@ -60,6 +68,7 @@ pub(super) async fn events(State(app): State<App>, Names(name): Names<String>) -
 pub(super) async fn state(app: &Service, board: &BoardInfo) -> backends::Result<PageUpdate> {
     let season = board.season.number;
     let rows = app.boards.rows(&board.name, season, 0, ROWS).await?;
+
     Ok(PageUpdate {
         season,
         participants: grouped(board.participants),
@@ -75,11 +84,17 @@ pub(super) async fn home(State(app): State<App>, uri: Uri) -> Response {
 }
 
 async fn list(app: &Service, after: &str, note: &str) -> Answer {
-    let boards = app.boards.boards(after, BOARDS, app.now()).await.map_err(refused)?;
+    let boards = app
+        .boards
+        .boards(after, BOARDS, app.now())
+        .await
+        .map_err(refused)?;
+
     let mut html = "<header><h1>Leaderboards</h1></header>\n".to_owned();
     if !boards.is_empty() {
         html += "<section class=\"card\"><div class=\"scroll\"><table>\n<tr><th>Board</th><th class=\"number\">Participants</th>\
                  <th>Season</th><th>Ends</th></tr>\n";
+
         for board in &boards {
             let _ = writeln!(
                 html,
@@ -91,17 +106,26 @@ async fn list(app: &Service, after: &str, note: &str) -> Answer {
                 ends(board),
             );
         }
+
         html += "</table></div>";
+
         if let Some(last) = boards.last().filter(|_| boards.len() == BOARDS) {
-            let _ = write!(html, "<p><a href=\"boards?after={}\">More boards</a></p>", last.name);
+            let _ = write!(
+                html,
+                "<p><a href=\"boards?after={}\">More boards</a></p>",
+                last.name
+            );
         }
+
         html += "</section>\n";
     }
+
     let options: String = LENGTHS
         .iter()
         .map(|(seconds, name)| format!("<option value=\"{seconds}\">{name}</option>"))
         .collect();
     let url = Text(app.access.public_url());
+
     let _ = write!(
         html,
         "<div class=\"cards\">\n<form class=\"card\" method=\"post\" action=\"./\">\n<h2>New board</h2>\n{note}\
@@ -116,12 +140,14 @@ async fn list(app: &Service, after: &str, note: &str) -> Answer {
          curl {url}/boards/game/points \\\n  -d 'id=ann&amp;points=300'\ncurl {url}/boards/game</pre>\n\
          <p><a href=\"openapi.json\">Description of the API</a></p></section>\n</div>"
     );
+
     Ok(page(app, "Leaderboards", &html))
 }
 
 pub(super) async fn create(State(app): State<App>, request: Request) -> Response {
     let answer = async {
-        let (mut name, mut settings) = (String::new(), Settings::default());
+        let mut name = String::new();
+        let mut settings = Settings::default();
         for (field, value) in url::form_urlencoded::parse(&body(request).await?) {
             match &*field {
                 "name" => value.trim().clone_into(&mut name),
@@ -135,6 +161,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> Response
                 _ => {}
             }
         }
+
         let now = app.now();
         if app.boards.board(&name, now).await.map_err(refused)?.is_some() {
             let note = format!("<p class=\"bad\">There is a board {} already.</p>", Text(&name));
@@ -142,9 +169,11 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> Response
             *page.status_mut() = StatusCode::CONFLICT;
             return Ok(page);
         }
+
         app.boards.save(&name, &settings, now).await.map_err(refused)?;
         Ok(redirect(&app, &format!("boards/{name}")))
     };
+
     let answer = answer.await;
     finish(true, &app, answer)
 }
@@ -163,12 +192,15 @@ pub(super) async fn board(
         Some(id) => app.boards.around(name, season, id, NEAR).await,
         None => app.boards.rows(name, season, after, ROWS).await,
     };
+
     let rows = rows.map_err(refused)?;
-    let (is_present, shown) = (season == board.season.number, Text(title(board)));
+    let is_present = season == board.season.number;
+    let shown = Text(title(board));
     let is_live = is_present && after == 0 && sought.is_none();
     let mut html = format!(
         "<header><h1>{shown}</h1><span id=\"link\" class=\"soft\" role=\"status\"></span><a href=\"./\">All boards</a></header>\n"
     );
+
     if is_present {
         let _ = writeln!(
             html,
@@ -183,7 +215,13 @@ pub(super) async fn board(
             "<p>Final table of season {season}. <a href=\"boards/{name}\">Present season</a></p>"
         );
     }
-    let live = if is_live { format!(" data-events=\"boards/{name}/events\"") } else { String::new() };
+
+    let live = if is_live {
+        format!(" data-events=\"boards/{name}/events\"")
+    } else {
+        String::new()
+    };
+
     let heading = if sought.is_some() { "Neighbours" } else { "Leaders" };
     let _ = write!(
         html,
@@ -191,11 +229,13 @@ pub(super) async fn board(
          <th class=\"number\">Points</th></tr></thead>\n<tbody id=\"rows\" data-season=\"{season}\"{live}>{}</tbody>\n</table></div>\n",
         table(&rows, sought)
     );
+
     let more = match sought {
         Some(id) if rows.is_empty() => format!("<p>{} has no points.</p>", Text(id)),
         Some(_) => format!("<a href=\"boards/{name}?season={season}\">First page</a>"),
         None => more(board, season, after, &rows),
     };
+
     let _ = write!(html, "<div id=\"more\">{more}</div>");
     let _ = write!(
         html,
@@ -204,6 +244,7 @@ pub(super) async fn board(
          <label for=\"participant\">Id</label><input id=\"participant\" name=\"participant\" required autocomplete=\"off\">\
          <p><button>Find</button></p></form>\n"
     );
+
     if is_present {
         let _ = writeln!(
             html,
@@ -214,6 +255,7 @@ pub(super) async fn board(
              <p><button>Report</button></p></form>"
         );
     }
+
     if season > 1 {
         let _ = writeln!(
             html,
@@ -221,16 +263,20 @@ pub(super) async fn board(
             season - 1
         );
     }
+
     html += "</div>\n<script src=\"boards.js\"></script>";
     Ok(page(app, title(board), &html))
 }
 
 /// What follows the rows after the place `after`: links to other pages, or a note that there are none.
 fn more(board: &BoardInfo, season: u32, after: u64, rows: &[Row]) -> String {
-    let (mut html, name) = (String::new(), &board.name);
+    let mut html = String::new();
+    let name = &board.name;
+
     if after > 0 {
         let _ = write!(html, "<a href=\"boards/{name}?season={season}\">First page</a> ");
     }
+
     match rows.last() {
         Some(last) if rows.len() == ROWS => {
             let _ = write!(
@@ -245,14 +291,27 @@ fn more(board: &BoardInfo, season: u32, after: u64, rows: &[Row]) -> String {
         }
         _ => {}
     }
+
     html
 }
 
 /// The rows of a table, as HTML.
 fn table(rows: &[Row], sought: Option<&str>) -> String {
     let mut html = String::new();
-    for Row { rank, id, name, points, .. } in rows {
-        let (open, close) = if sought == Some(&**id) { ("<strong>", "</strong>") } else { ("", "") };
+    for Row {
+        rank,
+        id,
+        name,
+        points,
+        ..
+    } in rows
+    {
+        let (open, close) = if sought == Some(&**id) {
+            ("<strong>", "</strong>")
+        } else {
+            ("", "")
+        };
+
         let _ = write!(
             html,
             "<tr><td class=\"number\">{}</td><td>{open}{}{close}</td><td class=\"number\">{}</td></tr>",
@@ -261,6 +320,7 @@ fn table(rows: &[Row], sought: Option<&str>) -> String {
             grouped(*points),
         );
     }
+
     html
 }
 

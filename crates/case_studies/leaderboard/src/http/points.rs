@@ -27,7 +27,13 @@ pub(super) enum Format {
 
 impl Format {
     pub(super) fn new(content_type: &str, body: &[u8]) -> Result<Self, Problem> {
-        let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        let kind = content_type
+            .split(';')
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .to_ascii_lowercase();
+
         let is_json = || matches!(body.trim_ascii_start().first(), Some(b'{' | b'['));
         Ok(match &*kind {
             "application/json" => Self::Json,
@@ -50,7 +56,11 @@ impl Format {
 
     pub(super) fn read(self, body: &[u8]) -> Result<Batch, Problem> {
         let batch = match self {
-            Self::Json => serde_json::from_slice::<Points>(body).map_err(|error| wrong(&error))?.0,
+            Self::Json => {
+                serde_json::from_slice::<Points>(body)
+                    .map_err(|error| wrong(&error))?
+                    .0
+            }
             Self::Lines => lines(body, |line, batch| {
                 let item: Item<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
                 item.push(batch).map_err(|error| reason(&error))
@@ -58,6 +68,7 @@ impl Format {
             Self::Csv => csv(body)?,
             Self::Form => form(body)?,
         };
+
         if batch.is_empty() {
             return Err(wrong(&"the request contains no points"));
         }
@@ -80,7 +91,11 @@ struct Item<'a> {
 
 impl Item<'_> {
     fn push(&self, batch: &mut Batch) -> backends::Result<()> {
-        batch.push(Entry { id: &self.id, points: self.points, name: self.name.as_deref() })
+        batch.push(Entry {
+            id: &self.id,
+            points: self.points,
+            name: self.name.as_deref(),
+        })
     }
 }
 
@@ -101,7 +116,8 @@ impl<'de> Deserialize<'de> for Points {
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Batch, A::Error> {
                 let mut batch = Batch::default();
                 while let Some(item) = items.next_element::<Item<'de>>()? {
-                    item.push(&mut batch).map_err(|error| A::Error::custom(reason(&error)))?;
+                    item.push(&mut batch)
+                        .map_err(|error| A::Error::custom(reason(&error)))?;
                 }
                 Ok(batch)
             }
@@ -109,7 +125,8 @@ impl<'de> Deserialize<'de> for Points {
             fn visit_map<A: serde::de::MapAccess<'de>>(self, fields: A) -> Result<Batch, A::Error> {
                 let item = Item::deserialize(serde::de::value::MapAccessDeserializer::new(fields))?;
                 let mut batch = Batch::default();
-                item.push(&mut batch).map_err(|error| A::Error::custom(reason(&error)))?;
+                item.push(&mut batch)
+                    .map_err(|error| A::Error::custom(reason(&error)))?;
                 Ok(batch)
             }
         }
@@ -130,6 +147,7 @@ fn lines(
             read(line, &mut batch).map_err(|why| wrong(&format!("line {}: {why}", number + 1)))?;
         }
     }
+
     Ok(batch)
 }
 
@@ -140,19 +158,33 @@ fn csv(body: &[u8]) -> Result<Batch, Problem> {
         let may_be_head = std::mem::take(&mut is_first);
         let line = str::from_utf8(line).map_err(|_| "it is not UTF-8".to_owned())?;
         let mut fields = Fields(Some(line));
-        let (id, points, name) = (fields.next(), fields.next(), fields.next());
+        let id = fields.next();
+        let points = fields.next();
+        let name = fields.next();
+
         if fields.0.is_some() {
             return Err("it has more than id, points and name".to_owned());
         }
+
         let (Some(id), Some(points)) = (id, points) else {
             return Err("it needs an id and points, separated by a comma".to_owned());
         };
+
         let Ok(points) = points.trim().parse() else {
             // The first line may have the names of the columns.
             let is_head = may_be_head && points.trim().eq_ignore_ascii_case("points");
-            return if is_head { Ok(()) } else { Err(format!("{points:?} is not a whole number of points")) };
+            return if is_head {
+                Ok(())
+            } else {
+                Err(format!("{points:?} is not a whole number of points"))
+            };
         };
-        let entry = Entry { id: &id, points, name: name.as_deref() };
+
+        let entry = Entry {
+            id: &id,
+            points,
+            name: name.as_deref(),
+        };
         batch.push(entry).map_err(|error| reason(&error))
     })
 }
@@ -173,15 +205,22 @@ impl<'a> Iterator for Fields<'a> {
             self.0 = rest;
             return Some(Cow::Borrowed(field));
         };
+
         // A quote ends the field, unless it is doubled.
-        let (mut field, mut rest) = (String::new(), quoted);
+        let mut field = String::new();
+        let mut rest = quoted;
         while let Some((part, after)) = rest.split_once('"') {
             field += part;
             rest = after;
-            let Some(after) = rest.strip_prefix('"') else { break };
+
+            let Some(after) = rest.strip_prefix('"') else {
+                break;
+            };
+
             field.push('"');
             rest = after;
         }
+
         // What follows a quote without a comma is taken for another field, which is then refused.
         self.0 = (!rest.is_empty()).then(|| rest.strip_prefix(',').unwrap_or(rest));
         Some(Cow::Owned(field))
@@ -189,7 +228,10 @@ impl<'a> Iterator for Fields<'a> {
 }
 
 fn form(body: &[u8]) -> Result<Batch, Problem> {
-    let (mut id, mut points, mut name) = (None, None, None);
+    let mut id = None;
+    let mut points = None;
+
+    let mut name = None;
     for (field, value) in url::form_urlencoded::parse(body) {
         match &*field {
             "id" => id = Some(value),
@@ -198,10 +240,23 @@ fn form(body: &[u8]) -> Result<Batch, Problem> {
             _ => return Err(wrong(&format!("{field:?} is not one of id, points and name"))),
         }
     }
-    let (Some(id), Some(points)) = (id, points) else { return Err(wrong(&"a form needs id and points")) };
-    let points = points.trim().parse().map_err(|_| wrong(&format!("{points:?} is not a whole number")))?;
+
+    let (Some(id), Some(points)) = (id, points) else {
+        return Err(wrong(&"a form needs id and points"));
+    };
+
+    let points = points
+        .trim()
+        .parse()
+        .map_err(|_| wrong(&format!("{points:?} is not a whole number")))?;
     let mut batch = Batch::default();
-    let entry = Entry { id: id.trim(), points, name: name.as_deref().map(str::trim) };
+
+    let entry = Entry {
+        id: id.trim(),
+        points,
+        name: name.as_deref().map(str::trim),
+    };
+
     batch.push(entry).map_err(|error| wrong(&reason(&error)))?;
     Ok(batch)
 }
@@ -213,12 +268,19 @@ mod tests {
     fn read(kind: &str, body: &str) -> Result<Vec<(String, i64, Option<String>)>, String> {
         let batch = Format::new(kind, body.as_bytes()).and_then(|format| format.read(body.as_bytes()));
         let batch = batch.map_err(|problem| problem.detail().to_owned())?;
-        Ok(batch.iter().map(|entry| (entry.id.into(), entry.points, entry.name.map(Into::into))).collect())
+        Ok(batch
+            .iter()
+            .map(|entry| (entry.id.into(), entry.points, entry.name.map(Into::into)))
+            .collect())
     }
 
     #[test]
     fn all_formats_have_the_same_points() {
-        let both = vec![("ann".to_owned(), 3, Some("Ann \"A\", x".to_owned())), ("ben".to_owned(), -4, None)];
+        let both = vec![
+            ("ann".to_owned(), 3, Some("Ann \"A\", x".to_owned())),
+            ("ben".to_owned(), -4, None),
+        ];
+
         for (kind, body) in [
             (
                 "application/json",
@@ -228,14 +290,21 @@ mod tests {
                 "application/x-ndjson",
                 "{\"id\":\"ann\",\"points\":3,\"name\":\"Ann \\\"A\\\", x\"}\n\n{\"id\":\"b\\u0065n\",\"points\":-4}\r\n",
             ),
-            ("text/csv; charset=utf-8", "\u{feff}id,points,name\r\nann,3,\"Ann \"\"A\"\", x\"\r\nben,-4\r\n"),
+            (
+                "text/csv; charset=utf-8",
+                "\u{feff}id,points,name\r\nann,3,\"Ann \"\"A\"\", x\"\r\nben,-4\r\n",
+            ),
             ("TEXT/CSV", "ann,3,\"Ann \"\"A\"\", x\"\n\"ben\", -4,"),
         ] {
             assert_eq!(read(kind, body), Ok(both.clone()), "{kind}");
         }
+
         for (kind, body) in [
             ("", r#"{"id":"ben","points":-4}"#),
-            ("application/x-www-form-urlencoded", " {\"points\":-4,\"id\":\"ben\"}"),
+            (
+                "application/x-www-form-urlencoded",
+                " {\"points\":-4,\"id\":\"ben\"}",
+            ),
             ("application/x-www-form-urlencoded", "id=ben&points=-4"),
             ("application/x-www-form-urlencoded", "id=+ben+&points=-4&name="),
         ] {
@@ -248,22 +317,50 @@ mod tests {
         for (kind, body, why) in [
             ("application/json", "[]", "contains no points"),
             ("application/json", "7", "an object with id and points"),
-            ("application/json", r#"[{"id":"ann","points":3.5}]"#, "line 1 column"),
-            ("application/json", r#"[{"id":"ann","points":3},{"id":"","points":3}]"#, "not a valid id"),
-            ("application/json", r#"{"id":"ann","points":3,"score":1}"#, "unknown field `score`"),
+            (
+                "application/json",
+                r#"[{"id":"ann","points":3.5}]"#,
+                "line 1 column",
+            ),
+            (
+                "application/json",
+                r#"[{"id":"ann","points":3},{"id":"","points":3}]"#,
+                "not a valid id",
+            ),
+            (
+                "application/json",
+                r#"{"id":"ann","points":3,"score":1}"#,
+                "unknown field `score`",
+            ),
             (
                 "application/x-ndjson",
                 "{\"id\":\"ann\",\"points\":3}\n{\"id\":\"ann\"}",
                 "line 2: missing field `points`",
             ),
             ("text/csv", "ann,3\nben", "line 2: it needs an id and points"),
-            ("text/csv", "ann,3\nid,points", "line 2: \"points\" is not a whole number"),
+            (
+                "text/csv",
+                "ann,3\nid,points",
+                "line 2: \"points\" is not a whole number",
+            ),
             ("text/csv", "ann,3\nben,4,Ben,x", "line 2: it has more"),
             ("text/csv", "ann,3,\"Ann\"x", "line 1: it has more"),
             ("text/csv", "\"ann,3", "line 1: \"ann\" is not a whole number"),
-            ("text/csv", "ann,3\nben,99999999999999999", "line 2: 99999999999999999 points are too many"),
-            ("application/x-www-form-urlencoded", "id=ann", "a form needs id and points"),
-            ("application/x-www-form-urlencoded", "id=ann&points=1&score=2", "\"score\" is not one of"),
+            (
+                "text/csv",
+                "ann,3\nben,99999999999999999",
+                "line 2: 99999999999999999 points are too many",
+            ),
+            (
+                "application/x-www-form-urlencoded",
+                "id=ann",
+                "a form needs id and points",
+            ),
+            (
+                "application/x-www-form-urlencoded",
+                "id=ann&points=1&score=2",
+                "\"score\" is not one of",
+            ),
             ("application/xml", "<a/>", "send application/json"),
         ] {
             let error = read(kind, body).unwrap_err();

@@ -4,10 +4,11 @@
 //!
 //! # Compaction
 //!
-//! A process writes a mark, then a copy of all boards as of the mark, in parts, and then a record that the copy is complete. After that,
-//! it deletes all records before the mark. Other processes write meanwhile. A reader that begins after a gap sets commands aside until it
-//! has read a complete copy, and continues from its mark: it gets the same boards as all others, since the copy has the effect of exactly
-//! the commands before the mark. An incomplete copy is ignored, and nothing was deleted for it.
+//! A process writes a mark, then a copy of all boards as of the mark, in parts, and then a record that the
+//! copy is complete. After that, it deletes all records before the mark. Other processes write meanwhile. A
+//! reader that begins after a gap sets commands aside until it has read a complete copy, and continues from
+//! its mark: it gets the same boards as all others, since the copy has the effect of exactly the commands
+//! before the mark. An incomplete copy is ignored, and nothing was deleted for it.
 
 use std::{collections::BTreeMap, mem};
 
@@ -77,7 +78,8 @@ pub(super) struct Progress {
     pub(super) gap: Option<u64>,
 }
 
-/// A copy is made each time when this many bytes of commands have been added, if it is smaller than the commands.
+/// A copy is made each time when this many bytes of commands have been added, if it is smaller than the
+/// commands.
 const STEP: u64 = 64 << 20;
 /// The approximate overhead of a record in the topic.
 const FRAME: u64 = 40;
@@ -85,7 +87,10 @@ const UNREADABLE: &str = "is damaged, or from a later release";
 
 impl Log {
     pub(super) fn progress(&self) -> Progress {
-        Progress { read: self.next, gap: self.gap.as_ref().map(|gap| gap.first) }
+        Progress {
+            read: self.next,
+            gap: self.gap.as_ref().map(|gap| gap.first),
+        }
     }
 
     /// Takes the record at this offset. Returns whether this process has to make a copy.
@@ -102,17 +107,32 @@ impl Log {
         if offset < self.next {
             return Err("comes again: the topic was created again, or has lost records");
         }
+
         let key = key.and_then(Key::read).ok_or(UNREADABLE)?;
         if offset > self.next {
-            self.gap = Some(Gap { first: offset, copies: BTreeMap::new(), later: Vec::new() });
+            self.gap = Some(Gap {
+                first: offset,
+                copies: BTreeMap::new(),
+                later: Vec::new(),
+            });
         }
+
         self.next = offset + 1;
-        let Some(gap) = &mut self.gap else { return self.apply(offset, key, value) };
-        let Some((mark, copy)) = gap.take(offset, key, value) else { return Ok(false) };
+        let Some(gap) = &mut self.gap else {
+            return self.apply(offset, key, value);
+        };
+
+        let Some((mark, copy)) = gap.take(offset, key, value) else {
+            return Ok(false);
+        };
+
         let later = mem::take(&mut gap.later);
         self.gap = None;
         self.boards = State::of_copy(&copy).ok_or(UNREADABLE)?;
-        (self.bytes, self.marked, self.copied) = (0, None, copy.len() as u64);
+        self.bytes = 0;
+        self.marked = None;
+        self.copied = copy.len() as u64;
+
         let mut is_long = false;
         for (offset, key, value) in later.into_iter().filter(|(offset, ..)| *offset > mark) {
             is_long |= self.apply(offset, key, &value)?;
@@ -127,6 +147,7 @@ impl Log {
                 self.bytes += value.len() as u64 + FRAME;
                 let outcome = self.boards.apply(offset, value).map_err(|_| UNREADABLE)?;
                 self.boards.saved(offset);
+
                 // One process makes the copy: the one whose command was the last.
                 if let Some(caller) = self.waiting.remove(&call) {
                     // The caller may be gone.
@@ -136,8 +157,12 @@ impl Log {
             }
             Key::Mark { call } => {
                 self.marked = Some((offset, self.bytes));
+
                 if let Some(caller) = self.waiting.remove(&call) {
-                    let _ = caller.send(Answer::Copy { mark: offset, boards: self.boards.copy() });
+                    let _ = caller.send(Answer::Copy {
+                        mark: offset,
+                        boards: self.boards.copy(),
+                    });
                 }
             }
             Key::Part { number, .. } => {
@@ -150,6 +175,7 @@ impl Log {
                 }
             }
         }
+
         Ok(false)
     }
 }
@@ -174,6 +200,7 @@ impl Gap {
                     .map(|(_, copy)| (mark, copy));
             }
         }
+
         // Commands before the first mark are in every copy.
         if !self.copies.is_empty() {
             self.later.push((offset, key, value.into()));
@@ -190,6 +217,7 @@ impl Key {
             Self::Part { mark, number } => (2, mark, number),
             Self::Whole { mark, parts } => (3, mark, parts),
         };
+
         let mut key = [kind; 17];
         key[1..9].copy_from_slice(&first.to_le_bytes());
         key[9..].copy_from_slice(&second.to_le_bytes());
@@ -199,12 +227,20 @@ impl Key {
     fn read(key: &[u8]) -> Option<Self> {
         let (kind, numbers) = key.split_first()?;
         let (first, second) = numbers.split_first_chunk()?;
-        let (first, second) = (u64::from_le_bytes(*first), u64::from_le_bytes(second.try_into().ok()?));
+        let first = u64::from_le_bytes(*first);
+        let second = u64::from_le_bytes(second.try_into().ok()?);
+
         Some(match kind {
             0 => Self::Command { call: first },
             1 => Self::Mark { call: first },
-            2 => Self::Part { mark: first, number: second },
-            3 => Self::Whole { mark: first, parts: second },
+            2 => Self::Part {
+                mark: first,
+                number: second,
+            },
+            3 => Self::Whole {
+                mark: first,
+                parts: second,
+            },
             _ => return None,
         })
     }
@@ -225,20 +261,38 @@ mod tests {
     fn batch(entries: usize, points: i64) -> Batch {
         let mut batch = Batch::default();
         for number in 0..entries {
-            let (id, name) = (format!("{number:0128}"), "n".repeat(200));
-            batch.push(Entry { id: &id, points, name: Some(&name) }).unwrap();
+            let id = format!("{number:0128}");
+            let name = "n".repeat(200);
+
+            batch
+                .push(Entry {
+                    id: &id,
+                    points,
+                    name: Some(&name),
+                })
+                .unwrap();
         }
+
         batch
     }
 
     fn report(request: &str, points: i64) -> Vec<u8> {
         let points = batch(3, points);
         let request = Some(RequestId::new(request, &points));
-        Command::Report { request, points: points.as_bytes() }.write("game", NOW)
+
+        Command::Report {
+            request,
+            points: points.as_bytes(),
+        }
+        .write("game", NOW)
     }
 
     fn save(scoring: Scoring) -> Vec<u8> {
-        Command::Save(Settings { scoring, ..Settings::default() }).write("game", NOW)
+        Command::Save(Settings {
+            scoring,
+            ..Settings::default()
+        })
+        .write("game", NOW)
     }
 
     /// A log with a board, in which the mark has the offset 3.
@@ -247,16 +301,22 @@ mod tests {
         let mut log = Log::default();
         let (caller, mut copy) = oneshot::channel();
         log.waiting.insert(7, caller);
+
         let mut records = vec![
             command(save(Scoring::Sum)),
             command(report("a", 5)),
             command(report("b", 6)),
             (Key::Mark { call: 7 }, Vec::new()),
         ];
+
         for (offset, (key, value)) in (0..).zip(&records) {
             assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
         }
-        let Ok(Answer::Copy { mark: 3, boards }) = copy.try_recv() else { panic!("no copy") };
+
+        let Ok(Answer::Copy { mark: 3, boards }) = copy.try_recv() else {
+            panic!("no copy")
+        };
+
         let (one, other) = boards.split_at(boards.len() / 2);
         records.extend([
             (Key::Part { mark: 3, number: 0 }, one.to_vec()),
@@ -267,6 +327,7 @@ mod tests {
             command(report("a", 5)),
             command(report("d", 8)),
         ]);
+
         records
     }
 
@@ -280,8 +341,13 @@ mod tests {
                 let is_gap = first > 0 && offset < 7;
                 assert_eq!(log.progress().gap, is_gap.then_some(first as u64), "{offset}");
             }
+
             let rows = log.boards.rows("game", 1, 0, 9);
-            assert_eq!(rows.iter().map(|row| row.points).collect::<Vec<_>>(), [26; 3], "from {first}");
+            assert_eq!(
+                rows.iter().map(|row| row.points).collect::<Vec<_>>(),
+                [26; 3],
+                "from {first}"
+            );
         }
     }
 
@@ -290,10 +356,16 @@ mod tests {
         for lost in [4, 6] {
             let mut log = Log::default();
             for (offset, (key, value)) in (0..).zip(&records()).skip(1) {
-                let key = if offset == lost { Key::Command { call: 0 } } else { *key };
+                let key = if offset == lost {
+                    Key::Command { call: 0 }
+                } else {
+                    *key
+                };
+
                 let value = if offset == lost { &report("x", 1) } else { value };
                 assert_eq!(log.take(offset, Some(&key.write()), value), Ok(false));
             }
+
             assert_eq!(log.progress().gap, Some(1));
         }
     }
@@ -302,31 +374,52 @@ mod tests {
     fn unknown_records_and_a_new_topic_are_refused() {
         let key = Key::Command { call: 0 }.write();
         let mut log = Log::default();
+
         let later = [4; 17];
         for key in [None, Some(&[][..]), Some(&key[..16]), Some(&later[..])] {
             assert_eq!(log.take(0, key, &save(Scoring::Sum)), Err(UNREADABLE));
         }
-        assert_eq!(log.take(0, Some(&key), b"\x02 of a later release"), Err(UNREADABLE));
-        assert!(log.take(0, Some(&key), &save(Scoring::Sum)).unwrap_err().contains("comes again"));
+
+        assert_eq!(
+            log.take(0, Some(&key), b"\x02 of a later release"),
+            Err(UNREADABLE)
+        );
+
+        assert!(
+            log.take(0, Some(&key), &save(Scoring::Sum))
+                .unwrap_err()
+                .contains("comes again")
+        );
     }
 
     #[test]
     fn the_writer_of_the_last_command_copies_when_the_topic_is_long() {
         let mut logs = [Log::default(), Log::default()];
         let points = batch(Batch::MOST, 1);
-        let command = Command::Report { request: None, points: points.as_bytes() }.write("game", NOW);
+
+        let command = Command::Report {
+            request: None,
+            points: points.as_bytes(),
+        }
+        .write("game", NOW);
+
         let mut copies = Vec::new();
         for offset in 0..50 {
             let writer = offset as usize % 2;
             let (caller, _answer) = oneshot::channel();
             logs[writer].waiting.insert(offset, caller);
+
             let key = Key::Command { call: offset }.write();
-            let copy = logs.each_mut().map(|log| log.take(offset, Some(&key), &command).unwrap());
+            let copy = logs
+                .each_mut()
+                .map(|log| log.take(offset, Some(&key), &command).unwrap());
+
             if copy != [false; 2] {
                 assert!(copy[writer] && !copy[1 - writer]);
                 copies.push(offset);
             }
         }
+
         // Each command has 3.4 MB.
         assert_eq!(copies, [19, 39]);
     }

@@ -12,7 +12,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn open(brokers: &str) -> KafkaStore {
     let config = Config::parse(&format!("kafka://{brokers}?timeout=4s")).unwrap();
-    KafkaStore::on(Kafka::connect_later(&config).unwrap(), "shop.leaderboard1".to_owned()).await.unwrap()
+    KafkaStore::on(
+        Kafka::connect_later(&config).unwrap(),
+        "shop.leaderboard1".to_owned(),
+    )
+    .await
+    .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,8 +25,17 @@ async fn boards_are_read_without_brokers_and_go_on_with_them() {
     let brokers = MockCluster::new(1).unwrap();
     brokers.create_topic("shop.leaderboard1", 1, 1).unwrap();
     let boards = open(&brokers.bootstrap_servers()).await;
-    let (now, mut points) = (clock::Time::from_nanos(1), Batch::default());
-    points.push(Entry { id: "ann", points: 3, name: None }).unwrap();
+    let now = clock::Time::from_nanos(1);
+
+    let mut points = Batch::default();
+    points
+        .push(Entry {
+            id: "ann",
+            points: 3,
+            name: None,
+        })
+        .unwrap();
+
     boards.save("game", &Settings::default(), now).await.unwrap();
     let report = async |request| boards.report("game", &points, Some(request), now).await;
     assert_eq!(report("one").await.unwrap(), Reported::Counted(1));
@@ -35,10 +49,15 @@ async fn boards_are_read_without_brokers_and_go_on_with_them() {
 
     brokers.broker_up(1).unwrap();
     let until = Instant::now() + PATIENCE;
+
     while Journal::health(&boards).await.is_err() {
         assert!(Instant::now() < until, "the brokers are not found again");
     }
+
     // Whether the second report has arrived is open, so only its id makes it safe to repeat it.
-    assert!(matches!(report("two").await.unwrap(), Reported::Counted(1) | Reported::Repeated));
+    assert!(matches!(
+        report("two").await.unwrap(),
+        Reported::Counted(1) | Reported::Repeated
+    ));
     assert_eq!(report("two").await.unwrap(), Reported::Repeated);
 }

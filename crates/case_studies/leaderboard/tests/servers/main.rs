@@ -14,10 +14,17 @@ mod pages;
 #[cfg(feature = "kafka")]
 mod topics;
 
-const SHAPE: Shape = Shape { participants: 3_000, highest: 100_000, leaders: 20 };
+const SHAPE: Shape = Shape {
+    participants: 3_000,
+    highest: 100_000,
+    leaders: 20,
+};
 
-const CASES: [&str; 3] =
-    ["it_is_that_of_a_sort", "equals_share_a_rank", "late_and_repeated_reports_change_nothing"];
+const CASES: [&str; 3] = [
+    "it_is_that_of_a_sort",
+    "equals_share_a_rank",
+    "late_and_repeated_reports_change_nothing",
+];
 
 fn main() -> ExitCode {
     let mut trials = Trials::default();
@@ -33,6 +40,7 @@ fn boards_trials() -> Trials {
         (Backend::Redis, cfg!(feature = "redis")),
         (Backend::Kafka, cfg!(feature = "kafka")),
     ];
+
     Suite::new(CASES.to_vec(), |case| case)
         .on(
             Backend::Memory,
@@ -49,13 +57,21 @@ fn boards_trials() -> Trials {
                 .on(Backend::Disk, boards(Backend::Disk, cfg!(feature = "disk")))
                 .on(Backend::Redis, boards(Backend::Redis, cfg!(feature = "redis")))
                 .on(Backend::Valkey, boards(Backend::Valkey, cfg!(feature = "redis")))
-                .on(Backend::RedisCluster, boards(Backend::RedisCluster, cfg!(feature = "redis")))
+                .on(
+                    Backend::RedisCluster,
+                    boards(Backend::RedisCluster, cfg!(feature = "redis")),
+                )
                 .on(Backend::Kafka, boards(Backend::Kafka, cfg!(feature = "kafka")))
-                .on(Backend::KafkaCluster, boards(Backend::KafkaCluster, cfg!(feature = "kafka"))),
+                .on(
+                    Backend::KafkaCluster,
+                    boards(Backend::KafkaCluster, cfg!(feature = "kafka")),
+                ),
         )
-        .and(on_storages("boards_are_there_again", &durable, async |text: &str| {
-            Ok(named::opens_again(text).await?)
-        }))
+        .and(on_storages(
+            "boards_are_there_again",
+            &durable,
+            async |text: &str| Ok(named::opens_again(text).await?),
+        ))
         .and(topics())
         .deadline(std::time::Duration::from_secs(180))
         .into()
@@ -69,33 +85,54 @@ async fn run(case: &str, board: &impl Board) -> Result<()> {
             let mut points = vec![0; SHAPE.participants as usize];
             for _ in 0..10 {
                 // More than fit in one command.
-                let scores: Vec<_> =
-                    (0..700).map(|_| score(random.below(3_000) as u32, random.below(5_000) as u32)).collect();
+                let scores: Vec<_> = (0..700)
+                    .map(|_| score(random.below(3_000) as u32, random.below(5_000) as u32))
+                    .collect();
                 board.report(&scores).await?;
                 scores.iter().for_each(|score| {
                     let most = &mut points[score.participant as usize];
                     *most = score.points.max(*most);
                 });
             }
-            let mut sorted: Vec<_> =
-                (0..).zip(&points).map(|(participant, points)| score(participant, *points)).collect();
+
+            let mut sorted: Vec<_> = (0..)
+                .zip(&points)
+                .map(|(participant, points)| score(participant, *points))
+                .collect();
             sorted.retain(|score| score.points > 0);
             sorted.sort_by(|a, b| b.cmp(a));
             assert_eq!(board.leaders().await?, sorted[..20]);
             assert_eq!(board.ranked().await?, sorted.len() as u64);
+
             for Score { points, participant } in sorted.iter().step_by(97).copied() {
                 let rank = sorted.iter().filter(|other| other.points > points).count() as u64 + 1;
-                assert_eq!(board.standing(participant).await?, Some(Standing { rank, points }));
+                assert_eq!(
+                    board.standing(participant).await?,
+                    Some(Standing { rank, points })
+                );
             }
         }
         "equals_share_a_rank" => {
-            board.report(&[score(1, 10), score(2, 20), score(3, 20), score(4, 30), score(5, 0)]).await?;
+            board
+                .report(&[
+                    score(1, 10),
+                    score(2, 20),
+                    score(3, 20),
+                    score(4, 30),
+                    score(5, 0),
+                ])
+                .await?;
+
             let mut ranks = Vec::new();
             for participant in 1..=5 {
                 ranks.push(board.standing(participant).await?.map(|standing| standing.rank));
             }
+
             assert_eq!(ranks, [Some(4), Some(2), Some(2), Some(1), None]);
-            assert_eq!(board.leaders().await?, [score(4, 30), score(3, 20), score(2, 20), score(1, 10)]);
+            assert_eq!(
+                board.leaders().await?,
+                [score(4, 30), score(3, 20), score(2, 20), score(1, 10)]
+            );
         }
         _ => {
             board.report(&[score(1, 10)]).await?;
@@ -105,6 +142,7 @@ async fn run(case: &str, board: &impl Board) -> Result<()> {
             assert_eq!(board.ranked().await?, 1);
         }
     }
+
     Ok(())
 }
 
@@ -113,9 +151,15 @@ fn boards(storage: Backend, is_compiled: bool) -> Setup<&'static str> {
     if !is_compiled {
         return Setup::not_compiled(storage.name());
     }
+
     Setup::asynchronous(async move |case: &&str, url| {
         let scratch = Scratch::new()?;
-        let text = if storage == Backend::Disk { &*scratch.path().to_string_lossy() } else { url };
+        let text = if storage == Backend::Disk {
+            &*scratch.path().to_string_lossy()
+        } else {
+            url
+        };
+
         let backend = backends::Backend::open(text).await?;
         let name = unique("boards");
         named::run(case, leaderboard::open(&backend, &name).await?).await?;
@@ -151,11 +195,15 @@ impl<B: pubsub::Bus> Board for Read<B> {
     async fn report(&self, scores: &[Score]) -> Result<()> {
         self.board.report(scores).await?;
         let mut replica = self.replica.lock().await;
+
         let mut read = 0;
         while read < scores.len() {
-            let Some(reported) = replica.next().await? else { break };
+            let Some(reported) = replica.next().await? else {
+                break;
+            };
             read += reported.len();
         }
+
         Ok(())
     }
 
@@ -179,16 +227,22 @@ fn kafka() -> Setup<&'static str> {
     Setup::asynchronous(async |case: &&str, url| {
         let config = backends::Config::parse(url)?.request_timeout(std::time::Duration::from_secs(20));
         let prefix = format!("{}.", unique("board"));
-        let bus =
-            pubsub::KafkaBus::builder().prefix(&prefix).build(backends::Kafka::connect(&config).await?)?;
+        let bus = pubsub::KafkaBus::builder()
+            .prefix(&prefix)
+            .build(backends::Kafka::connect(&config).await?)?;
         let (board, replica) = BusBoard::join(bus.clone(), "season".parse()?, SHAPE).await?;
-        let board = Read { board, replica: replica.into() };
+        let board = Read {
+            board,
+            replica: replica.into(),
+        };
+
         run(case, &board).await?;
         // A later member reads all reports.
         let (again, mut replica) = BusBoard::join(bus.clone(), "season".parse()?, SHAPE).await?;
         while again.leaders().await? != board.leaders().await? {
             replica.next().await?;
         }
+
         Ok(bus.remove_topics().await?)
     })
 }

@@ -35,18 +35,30 @@ pub(crate) fn at(seconds: u64) -> Time {
 pub(crate) fn batch(points: &[(&str, i64)]) -> Batch {
     let mut batch = Batch::default();
     for (id, points) in points {
-        batch.push(Entry { id, points: *points, name: None }).unwrap();
+        batch
+            .push(Entry {
+                id,
+                points: *points,
+                name: None,
+            })
+            .unwrap();
     }
+
     batch
 }
 
 /// The places, ranks, ids and points of rows.
 fn short(rows: &[Row]) -> Vec<(u64, u64, &str, i64)> {
-    rows.iter().map(|row| (row.place, row.rank, &*row.id, row.points)).collect()
+    rows.iter()
+        .map(|row| (row.place, row.rank, &*row.id, row.points))
+        .collect()
 }
 
 async fn create(boards: &Boards, scoring: Scoring) -> Result<()> {
-    let settings = Settings { scoring, ..Settings::default() };
+    let settings = Settings {
+        scoring,
+        ..Settings::default()
+    };
     assert!(boards.save("game", &settings, at(0)).await?);
     Ok(())
 }
@@ -63,6 +75,7 @@ pub(crate) async fn run(case: &str, boards: Boards) -> Result<()> {
         "what_no_board_can_have_is_refused" => refused(&boards).await?,
         _ => concurrent(&boards).await?,
     }
+
     for BoardInfo { name, .. } in boards.boards("", 100, at(0)).await? {
         boards.remove(&name).await?;
     }
@@ -72,22 +85,48 @@ pub(crate) async fn run(case: &str, boards: Boards) -> Result<()> {
 async fn sorted(boards: &Boards) -> Result<()> {
     let mut random = SplitMix64(7);
     for (name, scoring) in [("highest", Scoring::Highest), ("sum", Scoring::Sum)] {
-        boards.save(name, &Settings { scoring, ..Settings::default() }, at(0)).await?;
+        boards
+            .save(
+                name,
+                &Settings {
+                    scoring,
+                    ..Settings::default()
+                },
+                at(0),
+            )
+            .await?;
+
         let mut totals = BTreeMap::<String, i64>::new();
         // Many participants at first, then few between two reads.
         for reports in [1_500, 1, 10, 700, 3, 40] {
             let mut points = Batch::default();
             for _ in 0..reports {
-                let (id, new) = (format!("p{}", random.below(900)), random.below(400) as i64 - 50);
-                points.push(Entry { id: &id, points: new, name: None })?;
+                let id = format!("p{}", random.below(900));
+                let new = random.below(400) as i64 - 50;
+
+                points.push(Entry {
+                    id: &id,
+                    points: new,
+                    name: None,
+                })?;
+
                 let total = totals.entry(id);
                 total
                     .and_modify(|total| {
-                        *total = if scoring == Scoring::Sum { *total + new } else { new.max(*total) };
+                        *total = if scoring == Scoring::Sum {
+                            *total + new
+                        } else {
+                            new.max(*total)
+                        };
                     })
                     .or_insert(new);
             }
-            assert_eq!(boards.report(name, &points, None, at(1)).await?, Reported::Counted(1));
+
+            assert_eq!(
+                boards.report(name, &points, None, at(1)).await?,
+                Reported::Counted(1)
+            );
+
             let mut expected: Vec<_> = totals.iter().map(|(id, points)| (&**id, *points)).collect();
             expected.sort_by_key(|(id, points)| (-points, *id));
             let expected = expected.iter().zip(1..).map(|((id, points), place)| {
@@ -96,107 +135,213 @@ async fn sorted(boards: &Boards) -> Result<()> {
             });
             let expected: Vec<_> = expected.collect();
             let len = expected.len();
+
             assert_eq!(boards.board(name, at(1)).await?.unwrap().participants, len as u64);
             let mut rows = Vec::new();
             while rows.len() < len {
                 rows.extend(boards.rows(name, 1, rows.len() as u64, 333).await?);
             }
+
             assert_eq!(short(&rows), expected);
             assert!(boards.rows(name, 1, len as u64, 10).await?.is_empty());
+
             for place in [0, 1, len / 2, len - 1] {
                 let near = boards.around(name, 1, expected[place].2, 2).await?;
-                assert_eq!(short(&near), expected[place.saturating_sub(2)..(place + 3).min(len)]);
+                assert_eq!(
+                    short(&near),
+                    expected[place.saturating_sub(2)..(place + 3).min(len)]
+                );
             }
         }
+
         assert!(boards.around(name, 1, "unknown", 2).await?.is_empty());
     }
+
     Ok(())
 }
 
 async fn once(boards: &Boards) -> Result<()> {
     create(boards, Scoring::Sum).await?;
     let points = batch(&[("ann", 10), ("ben", 5), ("ann", 1)]);
-    assert_eq!(boards.report("game", &points, Some("one"), at(1)).await?, Reported::Counted(1));
-    assert_eq!(boards.report("game", &points, Some("one"), at(2)).await?, Reported::Repeated);
+    assert_eq!(
+        boards.report("game", &points, Some("one"), at(1)).await?,
+        Reported::Counted(1)
+    );
+    assert_eq!(
+        boards.report("game", &points, Some("one"), at(2)).await?,
+        Reported::Repeated
+    );
+
     let other = batch(&[("ann", 99)]);
-    assert_eq!(boards.report("game", &other, Some("one"), at(2)).await?, Reported::RequestDiffers);
-    assert_eq!(boards.report("game", &points, Some("two"), at(2)).await?, Reported::Counted(1));
-    assert_eq!(boards.report("game", &points, None, at(2)).await?, Reported::Counted(1));
+    assert_eq!(
+        boards.report("game", &other, Some("one"), at(2)).await?,
+        Reported::RequestDiffers
+    );
+    assert_eq!(
+        boards.report("game", &points, Some("two"), at(2)).await?,
+        Reported::Counted(1)
+    );
+    assert_eq!(
+        boards.report("game", &points, None, at(2)).await?,
+        Reported::Counted(1)
+    );
+
     let rows = boards.rows("game", 1, 0, 10).await?;
     assert_eq!(short(&rows), [(1, 1, "ann", 33), (2, 2, "ben", 15)]);
-    assert_eq!(boards.report("no-game", &points, Some("one"), at(2)).await?, Reported::NoBoard);
+    assert_eq!(
+        boards.report("no-game", &points, Some("one"), at(2)).await?,
+        Reported::NoBoard
+    );
     Ok(())
 }
 
 async fn seasons(boards: &Boards) -> Result<()> {
-    let weekly = Settings { season_ends: Some(at(100)), season_length: Some(WEEK), ..Settings::default() };
+    let weekly = Settings {
+        season_ends: Some(at(100)),
+        season_length: Some(WEEK),
+        ..Settings::default()
+    };
+
     boards.save("game", &weekly, at(0)).await?;
     let report = async |points: i64, now| boards.report("game", &batch(&[("ann", points)]), None, now).await;
     assert_eq!(report(10, at(99)).await?, Reported::Counted(1));
+
     let season = async |now| {
-        Ok::<_, Error>(boards.board("game", now).await?.map(|board| (board.season, board.participants)))
+        Ok::<_, Error>(
+            boards
+                .board("game", now)
+                .await?
+                .map(|board| (board.season, board.participants)),
+        )
     };
-    assert_eq!(season(at(99)).await?, Some((Season { number: 1, began: at(0), ends: Some(at(100)) }, 1)));
-    let second = Season { number: 2, began: at(100), ends: Some(at(100 + WEEK.as_secs())) };
+
+    assert_eq!(
+        season(at(99)).await?,
+        Some((
+            Season {
+                number: 1,
+                began: at(0),
+                ends: Some(at(100))
+            },
+            1
+        ))
+    );
+
+    let second = Season {
+        number: 2,
+        began: at(100),
+        ends: Some(at(100 + WEEK.as_secs())),
+    };
+
     assert_eq!(season(at(100)).await?, Some((second, 0)));
     assert_eq!(report(5, at(100)).await?, Reported::Counted(2));
-    assert_eq!(report(7, at(100 + 2 * WEEK.as_secs())).await?, Reported::Counted(4));
+    assert_eq!(
+        report(7, at(100 + 2 * WEEK.as_secs())).await?,
+        Reported::Counted(4)
+    );
+
     for (season, expected) in [(1, Some(10)), (2, Some(5)), (3, None), (4, Some(7)), (5, None)] {
         let rows = boards.rows("game", season, 0, 10).await?;
         assert_eq!(rows.first().map(|row| row.points), expected, "season {season}");
     }
+
     // A board without a length goes on in a season without an end.
-    let last = Settings { season_length: None, season_ends: Some(at(200 + 2 * WEEK.as_secs())), ..weekly };
+    let last = Settings {
+        season_length: None,
+        season_ends: Some(at(200 + 2 * WEEK.as_secs())),
+        ..weekly
+    };
+
     assert!(!boards.save("game", &last, at(150 + 2 * WEEK.as_secs())).await?);
-    let season = boards.board("game", at(200 + 9 * WEEK.as_secs())).await?.unwrap().season;
+
+    let season = boards
+        .board("game", at(200 + 9 * WEEK.as_secs()))
+        .await?
+        .unwrap()
+        .season;
+
     assert_eq!((season.number, season.ends), (5, None));
     Ok(())
 }
 
 async fn listed(boards: &Boards) -> Result<()> {
     for name in ["c", "a", "b.2", "B-1"] {
-        let settings = Settings { title: format!("Board {name}").into(), ..Settings::default() };
+        let settings = Settings {
+            title: format!("Board {name}").into(),
+            ..Settings::default()
+        };
         assert!(boards.save(name, &settings, at(0)).await?);
         assert!(!boards.save(name, &settings, at(0)).await?);
-        boards.report(name, &batch(&[("ann", 1)]), Some("one"), at(0)).await?;
+        boards
+            .report(name, &batch(&[("ann", 1)]), Some("one"), at(0))
+            .await?;
     }
+
     let names = async |after: &str, most| {
         let list = boards.boards(after, most, at(0)).await?;
         Ok::<_, Error>(
-            list.into_iter().map(|board| (board.name.into_string(), board.participants)).collect::<Vec<_>>(),
+            list.into_iter()
+                .map(|board| (board.name.into_string(), board.participants))
+                .collect::<Vec<_>>(),
         )
     };
-    let named = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), 1)).collect::<Vec<_>>();
+
+    let named = |names: &[&str]| {
+        names
+            .iter()
+            .map(|name| ((*name).to_owned(), 1))
+            .collect::<Vec<_>>()
+    };
+
     assert_eq!(names("", 3).await?, named(&["B-1", "a", "b.2"]));
     assert_eq!(names("b.2", 3).await?, named(&["c"]));
     assert!(boards.remove("a").await? && !boards.remove("a").await?);
     assert_eq!(boards.board("a", at(0)).await?, None);
     assert_eq!(names("", 9).await?, named(&["B-1", "b.2", "c"]));
+
     // A new board of the same name knows nothing of the old one.
     assert!(boards.save("a", &Settings::default(), at(1)).await?);
     assert!(boards.rows("a", 1, 0, 10).await?.is_empty());
-    assert_eq!(boards.report("a", &batch(&[("ben", 1)]), Some("one"), at(1)).await?, Reported::Counted(1));
+
+    assert_eq!(
+        boards
+            .report("a", &batch(&[("ben", 1)]), Some("one"), at(1))
+            .await?,
+        Reported::Counted(1)
+    );
+
     Ok(())
 }
 
 async fn named(boards: &Boards) -> Result<()> {
     create(boards, Scoring::Highest).await?;
+
     let report = async |id, points, name| {
         let mut batch = Batch::default();
         batch.push(Entry { id, points, name })?;
         boards.report("game", &batch, None, at(1)).await.map(drop)
     };
+
     report("ann/1 ü", 10, Some("Änn \"A\" <b>")).await?;
     report("ben", 20, None).await?;
+
     // A later report without a name keeps it, and one with fewer points can change it.
     report("ann/1 ü", 30, None).await?;
     report("ben", 1, Some("Ben")).await?;
     let rows = boards.rows("game", 1, 0, 10).await?;
-    let names: Vec<_> = rows.iter().map(|row| (&*row.id, row.name.as_deref(), row.points)).collect();
-    assert_eq!(names, [("ann/1 ü", Some("Änn \"A\" <b>"), 30), ("ben", Some("Ben"), 20)]);
+    let names: Vec<_> = rows
+        .iter()
+        .map(|row| (&*row.id, row.name.as_deref(), row.points))
+        .collect();
+
+    assert_eq!(
+        names,
+        [("ann/1 ü", Some("Änn \"A\" <b>"), 30), ("ben", Some("Ben"), 20)]
+    );
     assert!(boards.remove_participant("game", "ann/1 ü", at(1)).await?);
     assert!(!boards.remove_participant("game", "ann/1 ü", at(1)).await?);
     report("ann/1 ü", 5, None).await?;
+
     let rows = boards.rows("game", 1, 0, 10).await?;
     assert_eq!(short(&rows), [(1, 1, "ben", 20), (2, 2, "ann/1 ü", 5)]);
     assert_eq!(rows[1].name, None);
@@ -206,14 +351,30 @@ async fn named(boards: &Boards) -> Result<()> {
 async fn limits(boards: &Boards) -> Result<()> {
     create(boards, Scoring::Sum).await?;
     let most = HIGHEST_TOTAL;
+
     for _ in 0..2 {
         boards
-            .report("game", &batch(&[("ann", most), ("ben", -most), ("cem", most - 1)]), None, at(1))
+            .report(
+                "game",
+                &batch(&[("ann", most), ("ben", -most), ("cem", most - 1)]),
+                None,
+                at(1),
+            )
             .await?;
     }
-    boards.report("game", &batch(&[("cem", -1), ("dan", 0)]), None, at(1)).await?;
+
+    boards
+        .report("game", &batch(&[("cem", -1), ("dan", 0)]), None, at(1))
+        .await?;
+
     let rows = boards.rows("game", 1, 0, 10).await?;
-    let expected = [(1, 1, "ann", most), (2, 2, "cem", most - 1), (3, 3, "dan", 0), (4, 4, "ben", -most)];
+    let expected = [
+        (1, 1, "ann", most),
+        (2, 2, "cem", most - 1),
+        (3, 3, "dan", 0),
+        (4, 4, "ben", -most),
+    ];
+
     assert_eq!(short(&rows), expected);
     Ok(())
 }
@@ -221,29 +382,67 @@ async fn limits(boards: &Boards) -> Result<()> {
 async fn refused(boards: &Boards) -> Result<()> {
     create(boards, Scoring::Sum).await?;
     let none = Settings::default();
-    let over = Settings { season_ends: Some(at(5)), ..none.clone() };
-    let short = Settings { season_length: Some(Duration::ZERO), ..none.clone() };
+    let over = Settings {
+        season_ends: Some(at(5)),
+        ..none.clone()
+    };
+    let short = Settings {
+        season_length: Some(Duration::ZERO),
+        ..none.clone()
+    };
+
     let long = "x".repeat(65);
-    for (name, settings) in [("", &none), (".", &none), ("a/b", &none), ("é", &none), (&*long, &none)]
-        .into_iter()
-        .chain([("game", &over), ("game", &short)])
+    for (name, settings) in [
+        ("", &none),
+        (".", &none),
+        ("a/b", &none),
+        ("é", &none),
+        (&*long, &none),
+    ]
+    .into_iter()
+    .chain([("game", &over), ("game", &short)])
     {
         let error = boards.save(name, settings, at(5)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{name}: {error}");
     }
+
     let mut batch = Batch::default();
     let long = "x".repeat(129);
-    for (id, points, name) in
-        [("", 1, None), ("..", 1, None), ("a\n", 1, None), (&*long, 1, None), ("a", HIGHEST_TOTAL + 1, None)]
-            .into_iter()
-            .chain([("a", i64::MIN, None), ("a", 1, Some("\t"))])
+
+    for (id, points, name) in [
+        ("", 1, None),
+        ("..", 1, None),
+        ("a\n", 1, None),
+        (&*long, 1, None),
+        ("a", HIGHEST_TOTAL + 1, None),
+    ]
+    .into_iter()
+    .chain([("a", i64::MIN, None), ("a", 1, Some("\t"))])
     {
         let error = batch.push(Entry { id, points, name }).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{id} {points}: {error}");
     }
+
     assert!(batch.is_empty());
-    (0..Batch::MOST).try_for_each(|_| batch.push(Entry { id: "ann", points: 1, name: None }))?;
-    assert!(batch.push(Entry { id: "ann", points: 1, name: None }).is_err());
+
+    (0..Batch::MOST).try_for_each(|_| {
+        batch.push(Entry {
+            id: "ann",
+            points: 1,
+            name: None,
+        })
+    })?;
+
+    assert!(
+        batch
+            .push(Entry {
+                id: "ann",
+                points: 1,
+                name: None
+            })
+            .is_err()
+    );
+
     boards.report("game", &batch, None, at(5)).await?;
     assert_eq!(boards.rows("game", 1, 0, 1).await?[0].points, Batch::MOST as i64);
     Ok(())
@@ -251,6 +450,7 @@ async fn refused(boards: &Boards) -> Result<()> {
 
 async fn concurrent(boards: &Boards) -> Result<()> {
     create(boards, Scoring::Sum).await?;
+
     let tasks: Vec<_> = (0..8)
         .map(|task| {
             let boards = Arc::clone(boards);
@@ -264,19 +464,26 @@ async fn concurrent(boards: &Boards) -> Result<()> {
                         boards.report("game", &points, Some(&request), at(1)),
                     );
                     let both = [one?, other?];
+
                     assert!(
                         both.contains(&Reported::Counted(1)) && both.contains(&Reported::Repeated),
                         "{both:?}"
                     );
                 }
+
                 Ok::<_, Error>(())
             })
         })
         .collect();
+
     for task in tasks {
         task.await.unwrap()?;
     }
-    assert_eq!(short(&boards.rows("game", 1, 0, 9).await?), [(1, 1, "ben", 400), (2, 2, "ann", 200)]);
+
+    assert_eq!(
+        short(&boards.rows("game", 1, 0, 9).await?),
+        [(1, 1, "ben", 400), (2, 2, "ann", 200)]
+    );
     Ok(())
 }
 
@@ -297,16 +504,27 @@ pub(crate) async fn opens_again(text: &str) -> Result<()> {
         let backend = Backend::open(text).await?;
         Ok::<_, Error>((leaderboard::open(&backend, &name).await?, backend))
     };
+
     let (boards, _) = open().await?;
     create(&boards, Scoring::Sum).await?;
+
     for number in 0..20 {
         let request = number.to_string();
-        boards.report("game", &batch(&[("ann", 1), ("ben", 2)]), Some(&request), at(1)).await?;
+        boards
+            .report("game", &batch(&[("ann", 1), ("ben", 2)]), Some(&request), at(1))
+            .await?;
     }
+
     drop(boards);
     let (boards, backend) = open().await?;
-    assert_eq!(short(&boards.rows("game", 1, 0, 9).await?), [(1, 1, "ben", 40), (2, 2, "ann", 20)]);
-    let again = boards.report("game", &batch(&[("ann", 1), ("ben", 2)]), Some("7"), at(2)).await?;
+    assert_eq!(
+        short(&boards.rows("game", 1, 0, 9).await?),
+        [(1, 1, "ben", 40), (2, 2, "ann", 20)]
+    );
+
+    let again = boards
+        .report("game", &batch(&[("ann", 1), ("ben", 2)]), Some("7"), at(2))
+        .await?;
     assert_eq!(again, Reported::Repeated);
     boards.remove("game").await?;
     drop(boards);

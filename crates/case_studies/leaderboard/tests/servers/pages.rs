@@ -20,16 +20,19 @@ fn leaderboard(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let board = Arc::new(Leaderboard::new(SHAPE)?);
     let page = leaderboard::page::Page::new(|participant| format!("Player {participant}"));
     let address = serve(|_| page.router(Arc::clone(&board)))?;
+
     let report = |participant, points| {
         settled(async {
             board.report(&[Score { points, participant }]).await?;
             Board::leaders(&*board).await
         })
     };
+
     let mut leaders = Vec::new();
     for participant in 1..=25 {
         leaders = report(participant, 1_000 * participant)?;
     }
+
     page.show(leaders, &[("Updates", "25".to_owned())])?;
 
     let mut shown = browser.open(&address, width)?;
@@ -47,13 +50,18 @@ fn leaderboard(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
 /// Uses the service as behind a proxy, which adds a path to all URLs.
 fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
-    let boards = settled(leaderboard::open(&settled(backends::Backend::open("memory:"))?, "boards"))?;
+    let boards = settled(leaderboard::open(
+        &settled(backends::Backend::open("memory:"))?,
+        "boards",
+    ))?;
     let clock = ManualClock::at(Time::from_nanos(1_800_000_000_000_000_000));
+
     let address = serve(|address| {
         let public = PublicUrl::parse(&format!("{address}/play")).unwrap();
         let service = leaderboard::http::Service::new(boards, Access::new(public, "boards-token"));
         below("/play", service.clock(clock.clone()).router())
     })?;
+
     let mut page = browser.open(&format!("{address}/play"), width)?;
     look(&mut page)?;
     page.write("#name", "summer")?;
@@ -64,12 +72,14 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelector('#link').textContent === 'live'")?;
     page.until("document.body.innerText.includes('No points yet')")?;
     look(&mut page)?;
+
     let report = |id: &str, count: u32| {
         format!(
             "fetch('boards/summer/points', {{method: 'POST', headers: {{'content-type': 'text/csv'}}, \
              body: Array.from({{length: {count}}}, (_, number) => `{id}${{number}},${{20000 + number}}`).join('\\n')}}).then(() => 1)"
         )
     };
+
     // Points that another client reports appear by themselves.
     page.value(&report("first-", 1))?;
     page.until("document.querySelector('#rows').innerText.includes('first-0')")?;

@@ -20,11 +20,11 @@ use crate::{
     recording::Recording,
 };
 
-/// Configures a [`Center`]. By default, it has a queue in memory, and [records](Recording) messages instead of sending
-/// them.
+/// Configures a [`Center`]. By default, it has a queue in memory, and [records](Recording) messages instead
+/// of sending them.
 ///
-/// Once one channel has a provider that sends, recipients are [unreachable](crate::Unsent::Unreachable) on channels that have
-/// none.
+/// Once one channel has a provider that sends, recipients are [unreachable](crate::Unsent::Unreachable) on
+/// channels that have none.
 #[derive(Debug)]
 pub struct Builder {
     people: Arc<People>,
@@ -52,7 +52,10 @@ impl Builder {
     /// Sets the queue. The default is one in memory.
     #[must_use]
     pub fn queue(self, queue: Arc<dyn Queue>) -> Self {
-        Self { queue: Some(queue), ..self }
+        Self {
+            queue: Some(queue),
+            ..self
+        }
     }
 
     /// Sets the clock, which has to count from 1970.
@@ -61,11 +64,11 @@ impl Builder {
         Self { clock, ..self }
     }
 
-    /// Adds a provider of `channel`. It is called only if all of `guards` admit the message; they are asked in their
-    /// order.
+    /// Adds a provider of `channel`. It is called only if all of `guards` admit the message; they are asked
+    /// in their order.
     ///
-    /// A channel may have several providers. The next one is called if the one before it cannot take the message, but
-    /// not if it may have taken it.
+    /// A channel may have several providers. The next one is called if the one before it cannot take the
+    /// message, but not if it may have taken it.
     #[must_use]
     pub fn provider(
         mut self,
@@ -100,28 +103,60 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a channel without a general worker or with a batch size of zero, and for more than 256 workers.
+    /// `Invalid` for a channel without a general worker or with a batch size of zero, and for more than 256
+    /// workers.
     pub fn start(self) -> Result<Center> {
-        let Self { people, queue, clock, providers, staff, backoff, patience } = self;
+        let Self {
+            people,
+            queue,
+            clock,
+            providers,
+            staff,
+            backoff,
+            patience,
+        } = self;
+
         let queue = queue.unwrap_or_else(|| Arc::new(Memory::with(Default::default(), Arc::clone(&clock))));
-        let sends = providers.iter().flatten().any(|guarded| !guarded.provider.is_recording());
+        let sends = providers
+            .iter()
+            .flatten()
+            .any(|guarded| !guarded.provider.is_recording());
+
         let providers = providers.map(|mut providers| {
             if providers.is_empty() {
-                let provider: Arc<dyn Provider> =
-                    if sends { Arc::new(NoProvider) } else { Arc::new(Recording::new()) };
-                providers.push(GuardedProvider { provider, guards: Vec::new() });
+                let provider: Arc<dyn Provider> = if sends {
+                    Arc::new(NoProvider)
+                } else {
+                    Arc::new(Recording::new())
+                };
+
+                providers.push(GuardedProvider {
+                    provider,
+                    guards: Vec::new(),
+                });
             }
+
             providers.into_boxed_slice()
         });
+
         let staff = Channel::ALL.map(|channel| {
             staff[channel as usize].unwrap_or_else(|| providers[channel as usize][0].provider.staff())
         });
+
         if staff.iter().any(|staff| staff.general == 0 || staff.lot == 0) {
-            return Err(invalid("start", "each channel needs a worker with a batch size above zero"));
+            return Err(invalid(
+                "start",
+                "each channel needs a worker with a batch size above zero",
+            ));
         }
-        let count = staff.iter().map(|staff| staff.general.saturating_add(staff.reserved)).sum();
+
+        let count = staff
+            .iter()
+            .map(|staff| staff.general.saturating_add(staff.reserved))
+            .sum();
         let gates = people.choices().take_gates(count);
         let gates = gates.ok_or_else(|| invalid("start", format!("the maximum is {GATES} workers")))?;
+
         let inner = Arc::new(Inner {
             people,
             queue,
@@ -132,8 +167,13 @@ impl Builder {
             is_watched: AtomicBool::new(false),
             recent: Mutex::default(),
         });
+
         let (workers, running) = worker::start(&inner, staff, gates);
-        Ok(Center(Arc::new(Running { inner, workers: Mutex::new(workers), _running: running })))
+        Ok(Center(Arc::new(Running {
+            inner,
+            workers: Mutex::new(workers),
+            _running: running,
+        })))
     }
 }
 
@@ -147,7 +187,11 @@ impl Provider for NoProvider {
     }
 
     fn staff(&self) -> Staff {
-        Staff { general: 1, reserved: 0, lot: 64 }
+        Staff {
+            general: 1,
+            reserved: 0,
+            lot: 64,
+        }
     }
 
     fn try_send(&self, _: &Letter) -> Option<Outcome> {

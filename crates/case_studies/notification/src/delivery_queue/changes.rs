@@ -69,8 +69,23 @@ impl DeliveryQueue {
         if let Some(journal) = &mut self.journal {
             let entry = &mut self.entries[slot as usize];
             entry.version += 1;
-            let Entry { id, version, at, expires, deliveries, .. } = *entry;
-            journal.push(Change::Updated { id, version, at, expires, deliveries });
+
+            let Entry {
+                id,
+                version,
+                at,
+                expires,
+                deliveries,
+                ..
+            } = *entry;
+
+            journal.push(Change::Updated {
+                id,
+                version,
+                at,
+                expires,
+                deliveries,
+            });
         }
     }
 }

@@ -28,8 +28,17 @@ impl DeliveryQueue {
         let letter = |(&(id, channel), death): (&(u64, Channel), &DeadEntry)| {
             let entry = &self.entries[*self.places.get(&id)? as usize];
             let attempts = entry.deliveries[channel as usize].attempts;
-            Some(DeadLetter { id, channel, to: entry.to, attempts, at: death.at, why: death.why.clone() })
+
+            Some(DeadLetter {
+                id,
+                channel,
+                to: entry.to,
+                attempts,
+                at: death.at,
+                why: death.why.clone(),
+            })
         };
+
         newest.filter_map(letter).collect()
     }
 
@@ -39,17 +48,25 @@ impl DeliveryQueue {
     }
 
     pub(crate) fn send_again(&mut self, now: Time, id: u64, channel: Channel) -> bool {
-        let Some(slot) = self.places.get(&id).copied() else { return false };
+        let Some(slot) = self.places.get(&id).copied() else {
+            return false;
+        };
+
         if self.dead.remove(&(id, channel)).is_none() {
             return false;
         }
+
         self.counts.dead -= 1;
         let entry = &mut self.entries[slot as usize];
         self.counts.open += u64::from(!entry.is_open());
         entry.stopped = false;
         entry.expires = entry.expires.max(now + self.settings.lifetime);
+
         let delivery = &mut entry.deliveries[channel as usize];
-        *delivery = Delivery { round: delivery.round.wrapping_add(1), ..Delivery::new(State::Held) };
+        *delivery = Delivery {
+            round: delivery.round.wrapping_add(1),
+            ..Delivery::new(State::Held)
+        };
         self.record(|| Change::Revived { id, channel });
         self.enqueue(now, slot, channel);
         self.note(slot);
@@ -59,18 +76,25 @@ impl DeliveryQueue {
     pub(super) fn add_dead_letter(&mut self, id: u64, channel: Channel, death: DeadEntry) {
         self.dead.insert((id, channel), death);
         self.counts.dead += 1;
+
         if self.dead.len() <= self.settings.dead_letters {
             return;
         }
-        let Some(((oldest, channel), _)) = self.dead.pop_first() else { return };
+
+        let Some(((oldest, channel), _)) = self.dead.pop_first() else {
+            return;
+        };
+
         self.counts.dead -= 1;
         self.counts.forgotten += 1;
         self.record(|| Change::Revived { id: oldest, channel });
+
         if let Some(slot) = self.places.get(&oldest).copied() {
             let entry = &mut self.entries[slot as usize];
             let delivery = &mut entry.deliveries[channel as usize];
             delivery.state = State::Forgotten;
             self.lost.push((oldest, channel, delivery.attempts));
+
             // The caller ends the notice that it is settling.
             if oldest != id && !entry.is_open() && entry.having(State::Dead).is_empty() {
                 self.forget(slot);

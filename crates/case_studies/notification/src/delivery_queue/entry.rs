@@ -26,7 +26,13 @@ pub(crate) struct Delivery {
 
 impl Delivery {
     pub(super) const fn new(state: State) -> Self {
-        Self { state, attempts: 0, round: 0, doubt: false, due: Time::ZERO }
+        Self {
+            state,
+            attempts: 0,
+            round: 0,
+            doubt: false,
+            due: Time::ZERO,
+        }
     }
 
     pub(super) fn count_attempt(&mut self) {
@@ -66,6 +72,7 @@ impl Entry {
         for channel in notice.route.order() {
             deliveries[channel as usize].state = State::Held;
         }
+
         Self {
             id,
             tag: 0,
@@ -89,7 +96,10 @@ impl Entry {
     }
 
     pub(super) fn having(&self, state: State) -> Channels {
-        Channel::ALL.into_iter().filter(|channel| self.deliveries[*channel as usize].state == state).collect()
+        Channel::ALL
+            .into_iter()
+            .filter(|channel| self.deliveries[*channel as usize].state == state)
+            .collect()
     }
 
     pub(super) fn status(&self) -> Status {

@@ -25,7 +25,11 @@ pub(super) struct Timers {
 
 impl Default for Timers {
     fn default() -> Self {
-        Self { due: BTreeSet::new(), armed: FOREVER, is_early: false }
+        Self {
+            due: BTreeSet::new(),
+            armed: FOREVER,
+            is_early: false,
+        }
     }
 }
 
@@ -46,7 +50,17 @@ impl Timers {
 
     /// The notices that start at `at`.
     pub(super) fn starting_at(&self, at: Time) -> impl Iterator<Item = u32> {
-        let all = self.due.range(Due { at, slot: 0, channel: None }..).take_while(move |due| due.at == at);
+        let all = self
+            .due
+            .range(
+                Due {
+                    at,
+                    slot: 0,
+                    channel: None,
+                }..,
+            )
+            .take_while(move |due| due.at == at);
+
         all.filter(|due| due.channel.is_none()).map(|due| due.slot)
     }
 

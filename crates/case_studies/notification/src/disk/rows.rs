@@ -19,8 +19,9 @@ use crate::{
     stored_profile,
 };
 
-/// The migrations; each runs once in a folder. Ids are never reused, since the names of messages are made from them.
-/// Since the second step, the values of `legs` and `content` begin with the [version](form::VERSION) of their format.
+/// The migrations; each runs once in a folder. Ids are never reused, since the names of messages are made
+/// from them. Since the second step, the values of `legs` and `content` begin with the
+/// [version](form::VERSION) of their format.
 pub(super) const STEPS: &[&str] = &["
     CREATE TABLE notification_queue (
         id INTEGER PRIMARY KEY AUTOINCREMENT, version INTEGER NOT NULL, tenant INTEGER NOT NULL,
@@ -51,20 +52,36 @@ pub(super) fn load(connection: &Connection) -> Result<StoredQueue> {
          FROM notification_queue ORDER BY at, id",
     )?;
     let entries = entries.query_map([], entry)?.collect::<Result<_>>()?;
+
     let mut dead = connection.prepare("SELECT id, channel, at, why FROM notification_dead")?;
     let dead = dead.query_map([], |row| {
         let channel = channel_at(row.get(1)?)?;
-        Ok((number(row.get(0)?), channel, time(row.get(2)?), row.get::<_, String>(3)?.into()))
+        Ok((
+            number(row.get(0)?),
+            channel,
+            time(row.get(2)?),
+            row.get::<_, String>(3)?.into(),
+        ))
     })?;
+
     let mut ended = connection.prepare("SELECT id, legs FROM notification_ended ORDER BY id")?;
     let ended = ended.query_map([], |row| Ok((number(row.get(0)?), deliveries(row, 1)?)))?;
-    let (dead, ended) = (dead.collect::<Result<_>>()?, ended.collect::<Result<_>>()?);
-    Ok(StoredQueue { last: number(last.unwrap_or_default()), entries, dead, ended })
+    let dead = dead.collect::<Result<_>>()?;
+    let ended = ended.collect::<Result<_>>()?;
+
+    Ok(StoredQueue {
+        last: number(last.unwrap_or_default()),
+        entries,
+        dead,
+        ended,
+    })
 }
 
 fn deliveries(row: &Row<'_>, column: usize) -> Result<[Delivery; 3]> {
     let bytes: Vec<u8> = row.get(column)?;
-    let deliveries = bytes.strip_prefix(&[form::VERSION]).and_then(form::deliveries_from);
+    let deliveries = bytes
+        .strip_prefix(&[form::VERSION])
+        .and_then(form::deliveries_from);
     deliveries.ok_or_else(|| damaged(column))
 }
 
@@ -76,7 +93,10 @@ fn entry(row: &Row<'_>) -> Result<Entry> {
         tenant: row.get(2)?,
         to: Person(row.get(3)?),
         category: row.get(4)?,
-        priority: Priority::ALL.get(usize::from(row.get::<_, u8>(5)?)).copied().ok_or_else(|| damaged(5))?,
+        priority: Priority::ALL
+            .get(usize::from(row.get::<_, u8>(5)?))
+            .copied()
+            .ok_or_else(|| damaged(5))?,
         stopped: false,
         route: Route::from_bits(row.get(6)?),
         at: time(row.get(7)?),
@@ -91,9 +111,14 @@ fn entry(row: &Row<'_>) -> Result<Entry> {
         },
         plan: None,
     };
-    if let Some((wall, zone)) = row.get::<_, Option<String>>(9)?.zip(row.get::<_, Option<String>>(10)?) {
+
+    if let Some((wall, zone)) = row
+        .get::<_, Option<String>>(9)?
+        .zip(row.get::<_, Option<String>>(10)?)
+    {
         form::find_again(&mut entry, &wall, &zone);
     }
+
     Ok(entry)
 }
 
@@ -108,26 +133,37 @@ pub(super) fn insert(
         let mut forget = connection.prepare_cached("DELETE FROM notification_keys WHERE at < ?1")?;
         forget.execute([nanos(now).saturating_sub(old)])?;
     }
+
     let mut insert = connection.prepare_cached(
         "INSERT INTO notification_queue
          (id, version, tenant, person, category, priority, route, at, expires, wall, zone, legs, content)
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
     )?;
+
     let mut receipts = Vec::with_capacity(new.len());
     for (entry, notice) in new {
         if let Some(key) = &notice.key {
             let mut find = connection.prepare_cached("SELECT id FROM notification_keys WHERE key = ?1")?;
             if let Some(id) = find.query_row([&**key], |row| row.get(0)).optional()? {
-                receipts.push(Receipt { id: number(id), known: true });
+                receipts.push(Receipt {
+                    id: number(id),
+                    known: true,
+                });
                 continue;
             }
+
             let mut claim = connection
                 .prepare_cached("INSERT INTO notification_keys (key, id, at) VALUES (?1, ?2, ?3)")?;
             claim.execute(params![&**key, entry.id as i64, nanos(now)])?;
         }
+
         write(&mut insert, entry, Some(notice))?;
-        receipts.push(Receipt { id: entry.id, known: false });
+        receipts.push(Receipt {
+            id: entry.id,
+            known: false,
+        });
     }
+
     Ok(receipts)
 }
 
@@ -142,12 +178,16 @@ pub(super) fn replace(connection: &Connection, entry: &Entry, notice: &Notice) -
              wall = ?10, zone = ?11, content = ?13
          WHERE id = ?1",
     )?;
+
     write(&mut replace, entry, Some(notice))
 }
 
 /// An entry that the queue has made itself has no notice and no local time.
 fn write(statement: &mut Statement<'_>, entry: &Entry, notice: Option<&Notice>) -> Result<()> {
-    let wall = notice.and_then(|notice| notice.at.as_ref()).and_then(Moment::wall);
+    let wall = notice
+        .and_then(|notice| notice.at.as_ref())
+        .and_then(Moment::wall);
+
     statement.execute(params![
         entry.id as i64,
         entry.version,
@@ -161,8 +201,12 @@ fn write(statement: &mut Statement<'_>, entry: &Entry, notice: Option<&Notice>) 
         wall.as_ref().map(|(wall, _)| wall),
         wall.as_ref().map(|(_, zone)| zone),
         versioned(&form::deliveries_to(&entry.deliveries)),
-        entry.content.as_ref().map(|content| versioned(&content.to_bytes())),
+        entry
+            .content
+            .as_ref()
+            .map(|content| versioned(&content.to_bytes())),
     ])?;
+
     Ok(())
 }
 
@@ -186,18 +230,32 @@ pub(super) fn record(connection: &Connection, changes: &[Change]) -> Result<()> 
                          zone = excluded.zone, legs = excluded.legs, content = excluded.content
                      WHERE version < excluded.version",
                 )?;
+
                 write(&mut store, entry, None)?;
             }
             // The next change ends the notice, as most do, and is stored instead.
             Change::Updated { id, .. } if matches!(changes.get(place + 1), Some(Change::Removed { id: last } | Change::Completed { id: last, .. }) if last == id) =>
                 {}
-            Change::Updated { id, version, at, expires, deliveries } => {
+            Change::Updated {
+                id,
+                version,
+                at,
+                expires,
+                deliveries,
+            } => {
                 let mut keep = connection.prepare_cached(
                     "UPDATE notification_queue SET version = ?2, at = ?3, expires = ?4, legs = ?5
                      WHERE id = ?1 AND version < ?2",
                 )?;
                 let deliveries = versioned(&form::deliveries_to(deliveries));
-                keep.execute(params![*id as i64, version, nanos(*at), nanos(*expires), deliveries])?;
+
+                keep.execute(params![
+                    *id as i64,
+                    version,
+                    nanos(*at),
+                    nanos(*expires),
+                    deliveries
+                ])?;
             }
             Change::Completed { id, deliveries, .. } => {
                 end(connection, *id)?;
@@ -223,11 +281,15 @@ pub(super) fn record(connection: &Connection, changes: &[Change]) -> Result<()> 
             }
         }
     }
+
     Ok(())
 }
 
 fn end(connection: &Connection, id: u64) -> Result<()> {
-    connection.prepare_cached("DELETE FROM notification_queue WHERE id = ?1")?.execute([id as i64]).map(drop)
+    connection
+        .prepare_cached("DELETE FROM notification_queue WHERE id = ?1")?
+        .execute([id as i64])
+        .map(drop)
 }
 
 /// Returns the secret, which is `new` if there is none yet; `None` if it is damaged.
@@ -237,7 +299,11 @@ pub(super) fn secret(connection: &Connection, new: [u8; 32]) -> Result<Option<[u
     if let Some(known) = known {
         return Ok(known.try_into().ok());
     }
-    connection.execute("INSERT INTO notification_secret (secret) VALUES (?1)", [new.as_slice()])?;
+
+    connection.execute(
+        "INSERT INTO notification_secret (secret) VALUES (?1)",
+        [new.as_slice()],
+    )?;
     Ok(Some(new))
 }
 
@@ -246,32 +312,65 @@ pub(super) fn people(connection: &Connection, from: Person, most: usize) -> Resu
         "SELECT person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth
          FROM notification_people WHERE person >= ?1 ORDER BY person LIMIT ?2",
     )?;
+
     let record = |row: &Row<'_>| {
         let mut texts = stored_profile::Texts::default();
         for (column, text) in (3..).zip(&mut texts) {
             *text = row.get::<usize, _>(column)?;
         }
+
         let profile = stored_profile::read(texts);
         let name = row.get::<_, String>(1)?.into();
-        Ok(Record { person: Person(row.get(0)?), name, profile, choices: number(row.get(2)?) })
+
+        Ok(Record {
+            person: Person(row.get(0)?),
+            name,
+            profile,
+            choices: number(row.get(2)?),
+        })
     };
-    people.query_map(params![from.0, i64::try_from(most).unwrap_or(i64::MAX)], record)?.collect()
+
+    people
+        .query_map(params![from.0, i64::try_from(most).unwrap_or(i64::MAX)], record)?
+        .collect()
 }
 
 pub(super) fn save(connection: &Connection, record: &Record) -> Result<()> {
-    let Record { person, name, profile, choices } = record;
+    let Record {
+        person,
+        name,
+        profile,
+        choices,
+    } = record;
+
     let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::write(profile);
     let mut save = connection.prepare_cached(
         "INSERT OR REPLACE INTO notification_people
          (person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth)
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
     )?;
-    let row = params![person.0, &**name, *choices as i64, zone, quiet, email, phone, endpoint, p256dh, auth];
+
+    let row = params![
+        person.0,
+        &**name,
+        *choices as i64,
+        zone,
+        quiet,
+        email,
+        phone,
+        endpoint,
+        p256dh,
+        auth
+    ];
+
     save.execute(row).map(drop)
 }
 
 fn channel_at(place: u8) -> Result<Channel> {
-    Channel::ALL.get(usize::from(place)).copied().ok_or_else(|| damaged(1))
+    Channel::ALL
+        .get(usize::from(place))
+        .copied()
+        .ok_or_else(|| damaged(1))
 }
 
 fn damaged(column: usize) -> Error {

@@ -14,8 +14,8 @@ const LAST: &str = "last";
 pub(super) enum Key {
     /// A notice as it was accepted.
     Notice(u64),
-    /// The progress of a notice, once something has happened. Without the notice itself, it is the last state of one
-    /// that has ended.
+    /// The progress of a notice, once something has happened. Without the notice itself, it is the last state
+    /// of one that has ended.
     State(u64),
     Dead(u64, Channel),
     /// The idempotency key of a notice.
@@ -30,8 +30,9 @@ pub(super) enum Key {
 impl Key {
     /// The names of all kinds, by [`kind`](Self::kind).
     #[cfg(any(feature = "kafka", feature = "redis"))]
-    pub(super) const KINDS: [&str; 7] =
-        ["notices", "states", "dead", "keys", "people", "secrets", "counters"];
+    pub(super) const KINDS: [&str; 7] = [
+        "notices", "states", "dead", "keys", "people", "secrets", "counters",
+    ];
 
     pub(super) const fn kind(&self) -> usize {
         match self {
@@ -75,7 +76,8 @@ impl fmt::Display for Key {
     }
 }
 
-/// The newest value of each key, or its removal. All of it is written, or nothing. Writing it again changes nothing.
+/// The newest value of each key, or its removal. All of it is written, or nothing. Writing it again changes
+/// nothing.
 #[derive(Default)]
 pub(super) struct WriteBatch {
     values: HashMap<Key, Option<Box<[u8]>>>,
@@ -110,4 +112,7 @@ impl WriteBatch {
 }
 
 // Omits the values, since they have the texts of messages.
-backends::impl_debug!(WriteBatch { values: values.len(), bytes });
+backends::impl_debug!(WriteBatch {
+    values: values.len(),
+    bytes
+});

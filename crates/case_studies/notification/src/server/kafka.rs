@@ -1,11 +1,12 @@
 //! A queue and its recipients on Apache Kafka.
 //!
-//! The queue called `main` is the topic `main.notification1`, which has one partition and is compacted. The digit is
-//! the version of this layout. The key of a record is the kind and the key of its value, as in `states/4711`. A record
-//! without a value removes the key. The module above describes the values.
+//! The queue called `main` is the topic `main.notification1`, which has one partition and is compacted. The
+//! digit is the version of this layout. The key of a record is the kind and the key of its value, as in
+//! `states/4711`. A record without a value removes the key. The module above describes the values.
 //!
-//! Each transaction also has a record `lease`: a byte for the version of its format, eight bytes for the milliseconds
-//! that the writer may be silent, and the name of the writer. Without a value, it says that no process owns the queue.
+//! Each transaction also has a record `lease`: a byte for the version of its format, eight bytes for the
+//! milliseconds that the writer may be silent, and the name of the writer. Without a value, it says that no
+//! process owns the queue.
 //!
 //! All writers use the transactional id `main.notification1`, so brokers refuse the writes of an earlier one.
 
@@ -107,7 +108,11 @@ impl KafkaStorage {
     }
 
     fn topic(&self, op: &'static str) -> Topic<'_> {
-        Topic { kafka: &self.kafka, op, name: &self.topic }
+        Topic {
+            kafka: &self.kafka,
+            op,
+            name: &self.topic,
+        }
     }
 
     /// Creates the topic if it is missing.
@@ -121,7 +126,12 @@ impl KafkaStorage {
             ("delete.retention.ms", &removals),
             ("max.message.bytes", "1048588"),
         ];
-        let shape = Shape { partitions: 1, replicas: -1, settings: &settings };
+
+        let shape = Shape {
+            partitions: 1,
+            replicas: -1,
+            settings: &settings,
+        };
         self.topic("open").open(&shape).await.map(drop)
     }
 
@@ -132,6 +142,7 @@ impl KafkaStorage {
             ("auto.offset.reset", "error"),
             ("fetch.wait.max.ms", "100"),
         ];
+
         Ok(Reader {
             fetched: self.topic("open").read_from(offset, &settings, || {})?,
             found: LoadedValues::default(),
@@ -150,8 +161,10 @@ impl KafkaStorage {
         let mut beats = None;
         // Spreads the claims of several processes that stand by.
         let turn = (RandomState::new().hash_one(0) % 256) as u32;
+
         loop {
             reader.read().await?;
+
             if reader.is_through {
                 match &reader.lease {
                     None => return Ok(false),
@@ -161,6 +174,7 @@ impl KafkaStorage {
                     Some(_) => {}
                 }
             }
+
             reader.wait().await;
         }
     }
@@ -168,8 +182,18 @@ impl KafkaStorage {
     /// Whether no other process has owned the queue since this one wrote the record `lease` at `offset`.
     async fn is_alone_since(&self, offset: i64) -> Result<bool> {
         let mut reader = self.read_from(Offset::Offset(offset))?;
-        let late = |_| Error::new(ErrorKind::Timeout, BACKEND, "write", "the log was not read in time");
-        let read = timeout(self.kafka.request_deadline(), reader.read_through()).await.map_err(late);
+        let late = |_| {
+            Error::new(
+                ErrorKind::Timeout,
+                BACKEND,
+                "write",
+                "the log was not read in time",
+            )
+        };
+
+        let read = timeout(self.kafka.request_deadline(), reader.read_through())
+            .await
+            .map_err(late);
         let is_alone = reader.holder() == Some(&self.holder) && reader.turns == 1;
         drop_later(reader);
         read?.map(|()| is_alone)
@@ -187,63 +211,90 @@ impl KafkaStorage {
             .set("max.in.flight.requests.per.connection", "1")
             .set("queue.buffering.max.messages", "1000000")
             .set("linger.ms", "1");
+
         let begin = move || {
             let producer: FutureProducer = config.create()?;
             producer.init_transactions(deadline)?;
             Ok(producer)
         };
+
         blocking(op, begin).await
     }
 
     /// Writes `batch` in one transaction; returns `false` if another process has taken over.
     async fn send(&self, batch: &WriteBatch, lease: Option<Duration>) -> Result<bool> {
         let mut writer = self.writer.lock().await;
-        let Some(writer) = &mut *writer else { return Ok(false) };
+        let Some(writer) = &mut *writer else {
+            return Ok(false);
+        };
+
         if writer.left == Recovery::Renewal {
             drop_later(mem::replace(&mut writer.producer, self.fence("write").await?));
-            // If another process owned the queue meanwhile, it is fenced off now, and neither of the two owns it.
+            // If another process owned the queue meanwhile, it is fenced off now, and neither of the two owns
+            // it.
             if !self.is_alone_since(writer.at).await? {
                 return Ok(false);
             }
         } else if writer.left == Recovery::Commit && !self.commit(writer).await? {
             return Ok(false);
         }
+
         writer.left = Recovery::Renewal;
         if let Err(error) = writer.producer.begin_transaction() {
             return writer.refused(error);
         }
+
         let lease = lease.map(|lease| {
-            [&[VERSION], &(lease.as_millis() as u64).to_le_bytes()[..], self.holder.as_bytes()].concat()
+            [
+                &[VERSION],
+                &(lease.as_millis() as u64).to_le_bytes()[..],
+                self.holder.as_bytes(),
+            ]
+            .concat()
         });
-        let values = batch.iter().map(|(key, value)| (format!("{}/{key}", Key::KINDS[key.kind()]), value));
+
+        let values = batch
+            .iter()
+            .map(|(key, value)| (format!("{}/{key}", Key::KINDS[key.kind()]), value));
+
         for (key, value) in values.chain([(LEASE.to_owned(), lease.as_deref())]) {
             let record = FutureRecord::to(&self.topic).partition(0).key(&key);
-            match writer.producer.send_result(FutureRecord { payload: value, ..record }) {
+            match writer.producer.send_result(FutureRecord {
+                payload: value,
+                ..record
+            }) {
                 Ok(sent) => writer.sent = Some(sent),
                 Err((error, _)) => return writer.refused(error),
             }
         }
+
         writer.left = Recovery::Commit;
         self.commit(writer).await
     }
 
     async fn commit(&self, writer: &mut Writer) -> Result<bool> {
-        let (producer, deadline) = (writer.producer.clone(), self.kafka.request_deadline());
+        let producer = writer.producer.clone();
+        let deadline = self.kafka.request_deadline();
+
         let commit = move || {
             // What is not stored in time, the commit tells.
             let _ = flush(&producer, deadline);
             Ok(producer.commit_transaction(deadline))
         };
+
         let committed = blocking("write", commit).await?;
         if let Err(error) = committed {
             return writer.refused(error);
         }
+
         writer.left = Recovery::Nothing;
+
         if let Some(sent) = writer.sent.take()
             && let Ok(Ok(lease)) = sent.await
         {
             writer.at = writer.at.max(lease.offset);
         }
+
         Ok(true)
     }
 }
@@ -252,13 +303,19 @@ impl Writer {
     /// Returns `false` if a newer producer has taken over, and an error if the write may be tried again.
     fn refused(&mut self, error: KafkaError) -> Result<bool> {
         let fatal = self.producer.client().fatal_error().map(|(code, _)| code);
-        let is_newer =
-            |code| matches!(code, Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch);
+        let is_newer = |code| {
+            matches!(
+                code,
+                Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch
+            )
+        };
+
         if fatal.or(error.rdkafka_error_code()).is_some_and(is_newer) {
             return Ok(false);
         }
-        // A retriable call can be made again. After any other error the driver can fail for good, even when it ends the
-        // transaction.
+
+        // A retriable call can be made again. After any other error the driver can fail for good, even when
+        // it ends the transaction.
         if !matches!(&error, KafkaError::Transaction(error) if error.is_retriable()) {
             self.left = Recovery::Renewal;
         }
@@ -276,13 +333,16 @@ impl Reader {
     async fn read(&mut self) -> Result<()> {
         let last = mem::replace(&mut self.at, WallClock.now());
         self.has_failed = true;
+
         if self.at.since(last) > REMOVALS / 2 {
             let text = "this process was frozen for so long that it may have missed records";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         }
+
         while self.read_some()? {
             yield_now().await;
         }
+
         self.has_failed = false;
         Ok(())
     }
@@ -298,6 +358,7 @@ impl Reader {
 
     fn read_some(&mut self) -> Result<bool> {
         const MOST: usize = 1_000;
+
         let taken = self.fetched.take(MOST);
         for record in taken.iter() {
             match record.error() {
@@ -311,6 +372,7 @@ impl Reader {
                 }
             }
         }
+
         Ok(taken.iter().len() > 0)
     }
 
@@ -319,11 +381,13 @@ impl Reader {
         let key = str::from_utf8(record.key()?).ok()?;
         // No value is empty, so an empty one is a removal.
         let value = Some(record.payload()).filter(|value| !value.is_empty());
+
         if key != LEASE {
             let (kind, text) = key.split_once('/')?;
             let kind = Key::KINDS.iter().position(|known| *known == kind)?;
             return self.found.add(kind, text.as_bytes(), value);
         }
+
         let lease = match value {
             Some(value) => {
                 let (lease, holder) = value.strip_prefix(&[VERSION])?.split_first_chunk()?;
@@ -332,6 +396,7 @@ impl Reader {
             }
             None => None,
         };
+
         let last = mem::replace(&mut self.lease, lease);
         self.turns += u64::from(last.map(|(holder, _)| holder).as_ref() != self.holder());
         self.beats += 1;
@@ -339,8 +404,8 @@ impl Reader {
         Some(())
     }
 
-    /// Waits a moment for more records. Only these moments count as silence, since a process that was frozen has
-    /// received nothing either.
+    /// Waits a moment for more records. Only these moments count as silence, since a process that was frozen
+    /// has received nothing either.
     async fn wait(&mut self) {
         const MOMENT: Duration = Duration::from_millis(10);
         sleep(MOMENT).await;
@@ -366,6 +431,7 @@ impl QueueStorage for KafkaStorage {
             if reader.as_ref().is_some_and(|reader| reader.has_failed) {
                 drop_later(reader.take());
             }
+
             let reader = match &mut *reader {
                 Some(reader) => reader,
                 none => {
@@ -373,16 +439,25 @@ impl QueueStorage for KafkaStorage {
                     none.insert(self.read_from(Offset::Beginning)?)
                 }
             };
+
             if self.is_taken(reader).await? {
                 return Ok(false);
             }
+
             let producer = self.fence("open").await?;
-            let writer = Writer { producer, left: Recovery::Nothing, sent: None, at: 0 };
+            let writer = Writer {
+                producer,
+                left: Recovery::Nothing,
+                sent: None,
+                at: 0,
+            };
+
             drop_later(self.writer.lock().await.replace(writer));
             // A reader that has reached this record has read everything before it.
             if !self.send(&WriteBatch::default(), Some(lease)).await? {
                 return Ok(false);
             }
+
             while reader.holder() != Some(&self.holder) {
                 reader.wait().await;
                 reader.read().await?;
@@ -398,6 +473,7 @@ impl QueueStorage for KafkaStorage {
                 Some(reader) => reader,
                 none => none.insert(self.read_from(Offset::Beginning)?),
             };
+
             reader.read_through().await?;
             Ok(reader.holder().cloned())
         })

@@ -24,13 +24,15 @@ pub(super) struct LoadedValues {
 }
 
 impl LoadedValues {
-    /// Adds or removes the value whose key has this [kind](Key::kind) and text; `None` if it is damaged, or from a later release.
+    /// Adds or removes the value whose key has this [kind](Key::kind) and text; `None` if it is damaged, or
+    /// from a later release.
     pub(super) fn add(&mut self, kind: usize, text: &[u8], value: Option<&[u8]>) -> Option<()> {
         let key = Key::parse(kind, str::from_utf8(text).ok()?)?;
         let value = match value {
             Some(value) => Some(value.strip_prefix(&[VERSION])?),
             None => None,
         };
+
         match (key, value) {
             (Key::Notice(id), Some(value)) => drop(self.notices.insert(id, record::notice_from(id, value)?)),
             (Key::Notice(id), None) => drop(self.notices.remove(&id)),
@@ -48,6 +50,7 @@ impl LoadedValues {
             (Key::Secret(name), None) => drop(self.secrets.remove(&name)),
             (Key::Last, value) => self.last = u64::from_le_bytes(value?.try_into().ok()?),
         }
+
         Some(())
     }
 
@@ -57,25 +60,47 @@ impl LoadedValues {
         let mut entries: Vec<_> = notices
             .map(|StoredNotice { mut entry, wall }| {
                 // The progress may be older than the notice, if that was replaced.
-                let newer =
-                    self.progress.remove(&entry.id).filter(|progress| progress.version > entry.version);
-                if let Some(Progress { version, at, expires, deliveries }) = newer {
-                    (entry.version, entry.at, entry.expires, entry.deliveries) =
-                        (version, at, expires, deliveries);
+                let newer = self
+                    .progress
+                    .remove(&entry.id)
+                    .filter(|progress| progress.version > entry.version);
+
+                if let Some(Progress {
+                    version,
+                    at,
+                    expires,
+                    deliveries,
+                }) = newer
+                {
+                    entry.version = version;
+                    entry.at = at;
+                    entry.expires = expires;
+                    entry.deliveries = deliveries;
                 }
+
                 if let Some((wall, zone)) = wall {
                     form::find_again(&mut entry, &wall, &zone);
                 }
                 entry
             })
             .collect();
+
         entries.sort_unstable_by_key(|entry| (entry.at, entry.id));
         let dead = std::mem::take(&mut self.dead).into_iter();
-        let dead = dead.map(|((id, channel), (at, why))| (id, channel, at, why)).collect();
+        let dead = dead
+            .map(|((id, channel), (at, why))| (id, channel, at, why))
+            .collect();
+
         // What is left belongs to notices that have ended. Earlier releases leave it as it is.
         let ended = std::mem::take(&mut self.progress).into_iter();
         let mut ended: Vec<_> = ended.map(|(id, progress)| (id, progress.deliveries)).collect();
         ended.sort_unstable_by_key(|(id, _)| *id);
-        StoredQueue { last: self.last, entries, dead, ended }
+
+        StoredQueue {
+            last: self.last,
+            entries,
+            dead,
+            ended,
+        }
     }
 }

@@ -35,7 +35,8 @@ pub(super) struct PostgresStorage {
     holder: String,
     /// The number of the queue, once it was claimed.
     queue: AtomicI32,
-    /// The number of the last write. A write that was given up may still arrive, and must not undo later ones.
+    /// The number of the last write. A write that was given up may still arrive, and must not undo later
+    /// ones.
     writes: AtomicI64,
 }
 
@@ -83,12 +84,14 @@ impl QueueStorage for PostgresStorage {
         Box::pin(async move {
             self.postgres.migrate("notification", STEPS).await?;
             let sql = "SELECT patterns.notice_claim1($1, $2, $3, $4)";
+
             let values: [Value<'_>; 4] = [
                 (&self.name, Type::TEXT),
                 (&self.holder, Type::TEXT),
                 (&millis(lease), Type::INT8),
                 (&self.next_number(), Type::INT8),
             ];
+
             let rows = self.postgres.query("open", sql, &values).await?;
             let row = rows.first().ok_or_else(|| Error::unlike(BACKEND, "open"))?;
             let queue: Option<i32> = column("open", row, 0)?;
@@ -100,31 +103,45 @@ impl QueueStorage for PostgresStorage {
     fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async {
             let sql = "SELECT holder FROM patterns.notice_queues1 WHERE name = $1";
-            let rows = self.postgres.query("open", sql, &[(&self.name, Type::TEXT)]).await;
-            rows.map_err(Error::of_read)?.first().map_or(Ok(None), |row| column("open", row, 0))
+            let rows = self
+                .postgres
+                .query("open", sql, &[(&self.name, Type::TEXT)])
+                .await;
+
+            rows.map_err(Error::of_read)?
+                .first()
+                .map_or(Ok(None), |row| column("open", row, 0))
         })
     }
 
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
         const PAGE: usize = 1_000;
+
         Box::pin(async {
-            let (mut found, mut last) = (LoadedValues::default(), (-1, Vec::<u8>::new()));
+            let mut found = LoadedValues::default();
+            let mut last = (-1, Vec::<u8>::new());
             let sql = format!(
                 "SELECT kind, key, coalesce(whole, key), value FROM patterns.notice_values1
                  WHERE queue = $1 AND (kind, key) > ($2, $3) ORDER BY kind, key LIMIT {PAGE}"
             );
+
             loop {
                 let values: [Value<'_>; 2] = [(&last.0, Type::INT4), (&last.1, Type::BYTEA)];
                 let rows = self.query("open", &sql, &values).await.map_err(Error::of_read)?;
                 for row in &rows {
                     let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
-                    let (text, value) = (column("open", row, 2)?, column("open", row, 3)?);
+                    let text = column("open", row, 2)?;
+
+                    let value = column("open", row, 3)?;
                     found.add(kind, text, Some(value)).ok_or_else(|| {
-                        let text =
-                            format!("the queue {} has a value that this release cannot read", self.name);
+                        let text = format!(
+                            "the queue {} has a value that this release cannot read",
+                            self.name
+                        );
                         Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
                     })?;
                 }
+
                 match rows.last().filter(|_| rows.len() == PAGE) {
                     Some(row) => last = (column("open", row, 0)?, column("open", row, 1)?),
                     None => return Ok(found),
@@ -135,10 +152,16 @@ impl QueueStorage for PostgresStorage {
 
     fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let (mut removed_kinds, mut removed) = (Vec::new(), Vec::new());
-            let (mut kinds, mut keys, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
+            let mut removed_kinds = Vec::new();
+            let mut removed = Vec::new();
+            let mut kinds = Vec::new();
+            let mut keys = Vec::new();
+
+            let mut bytes = Vec::new();
             for (key, value) in batch.iter() {
-                let (kind, text) = (key.kind() as i32, key.to_string().into_bytes());
+                let kind = key.kind() as i32;
+                let text = key.to_string().into_bytes();
+
                 if let Some(value) = value {
                     kinds.push(kind);
                     keys.push(text);
@@ -148,6 +171,7 @@ impl QueueStorage for PostgresStorage {
                     removed.push(text);
                 }
             }
+
             let values: [Value<'_>; 8] = [
                 (&self.holder, Type::TEXT),
                 (&millis(lease), Type::INT8),
@@ -158,16 +182,24 @@ impl QueueStorage for PostgresStorage {
                 (&keys, Type::BYTEA_ARRAY),
                 (&bytes, Type::BYTEA_ARRAY),
             ];
+
             let sql = "SELECT patterns.notice_write1($1, $2, $3, $4, $5, $6, $7, $8, $9)";
             let rows = self.query("write", sql, &values).await?;
-            column("write", rows.first().ok_or_else(|| Error::unlike(BACKEND, "write"))?, 0)
+
+            column(
+                "write",
+                rows.first().ok_or_else(|| Error::unlike(BACKEND, "write"))?,
+                0,
+            )
         })
     }
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
             let sql = "UPDATE patterns.notice_queues1 SET holder = NULL, heard = NULL WHERE queue = $1 AND holder = $2";
-            self.query("release", sql, &[(&self.holder, Type::TEXT)]).await.map(drop)
+            self.query("release", sql, &[(&self.holder, Type::TEXT)])
+                .await
+                .map(drop)
         })
     }
 
@@ -178,6 +210,7 @@ impl QueueStorage for PostgresStorage {
                     SELECT ctid FROM patterns.notice_values1 WHERE queue = $1 LIMIT 10000
                 )) RETURNING 1";
             while !self.query("remove", sql, &[]).await?.is_empty() {}
+
             let sql = "DELETE FROM patterns.notice_queues1 WHERE queue = $1";
             self.query("remove", sql, &[]).await.map(drop)
         })

@@ -1,5 +1,5 @@
-//! Values as bytes. Numbers are little-endian. A text is its length in four bytes, and its bytes; the length is all
-//! ones if there is no text.
+//! Values as bytes. Numbers are little-endian. A text is its length in four bytes, and its bytes; the length
+//! is all ones if there is no text.
 
 use std::{str, sync::Arc};
 
@@ -45,18 +45,36 @@ pub(super) fn progress_from(bytes: &[u8]) -> Option<Progress> {
     Decoder(bytes).progress()
 }
 
-/// Writes the progress, the tenant, the recipient, the category, the priority, the route, the local time, its zone, and
-/// the content if there is one. An entry that the queue has made itself has no notice and no local time.
+/// Writes the progress, the tenant, the recipient, the category, the priority, the route, the local time, its
+/// zone, and the content if there is one. An entry that the queue has made itself has no notice and no local
+/// time.
 pub(super) fn notice_to(entry: &Entry, notice: Option<&Notice>) -> Vec<u8> {
-    let &Entry { version, at, expires, deliveries, .. } = entry;
-    let mut bytes = progress_to(&Progress { version, at, expires, deliveries });
+    let &Entry {
+        version,
+        at,
+        expires,
+        deliveries,
+        ..
+    } = entry;
+
+    let mut bytes = progress_to(&Progress {
+        version,
+        at,
+        expires,
+        deliveries,
+    });
+
     bytes.extend(entry.tenant.to_le_bytes());
     bytes.extend(entry.to.0.to_le_bytes());
     bytes.extend([entry.category, entry.priority as u8]);
     bytes.extend(entry.route.to_bits().to_le_bytes());
-    let wall = notice.and_then(|notice| notice.at.as_ref()).and_then(Moment::wall);
+
+    let wall = notice
+        .and_then(|notice| notice.at.as_ref())
+        .and_then(Moment::wall);
     text_to(&mut bytes, wall.as_ref().map(|(wall, _)| &**wall));
     text_to(&mut bytes, wall.as_ref().map(|(_, zone)| *zone));
+
     if let Some(content) = &entry.content {
         bytes.extend(content.to_bytes());
     }
@@ -65,7 +83,13 @@ pub(super) fn notice_to(entry: &Entry, notice: Option<&Notice>) -> Vec<u8> {
 
 pub(super) fn notice_from(id: u64, bytes: &[u8]) -> Option<StoredNotice> {
     let mut bytes = Decoder(bytes);
-    let Progress { version, at, expires, deliveries } = bytes.progress()?;
+    let Progress {
+        version,
+        at,
+        expires,
+        deliveries,
+    } = bytes.progress()?;
+
     let entry = Entry {
         id,
         tag: 0,
@@ -82,19 +106,31 @@ pub(super) fn notice_from(id: u64, bytes: &[u8]) -> Option<StoredNotice> {
         content: None,
         plan: None,
     };
-    let wall = bytes.text()?.zip(bytes.text()?).map(|(wall, zone)| (wall.into(), zone.into()));
+
+    let wall = bytes
+        .text()?
+        .zip(bytes.text()?)
+        .map(|(wall, zone)| (wall.into(), zone.into()));
+
     let content = match bytes.0 {
         [] => None,
         content => Some(Arc::new(Content::from_bytes(content)?)),
     };
-    Some(StoredNotice { entry: Entry { content, ..entry }, wall })
+
+    Some(StoredNotice {
+        entry: Entry { content, ..entry },
+        wall,
+    })
 }
 
 /// Writes when a message was given up, and why.
 pub(super) fn death_to(at: Time, why: &str) -> Vec<u8> {
     /// The longest reason that is stored, since servers may send long ones.
     const MOST: usize = 2_000;
-    let end = (0..=why.len().min(MOST)).rev().find(|end| why.is_char_boundary(*end));
+
+    let end = (0..=why.len().min(MOST))
+        .rev()
+        .find(|end| why.is_char_boundary(*end));
     let why = &why.as_bytes()[..end.unwrap_or_default()];
     [&at.as_nanos().to_le_bytes(), why].concat()
 }
@@ -116,9 +152,16 @@ pub(super) fn known_from(bytes: &[u8]) -> Option<(u64, Time)> {
 
 /// Writes the choices, the name, and the [texts of the profile](stored_profile::Texts).
 pub(super) fn person_to(record: &Record) -> Vec<u8> {
-    let Record { name, profile, choices, .. } = record;
+    let Record {
+        name,
+        profile,
+        choices,
+        ..
+    } = record;
+
     let mut bytes = choices.to_le_bytes().to_vec();
     text_to(&mut bytes, Some(name));
+
     for text in stored_profile::write(profile) {
         text_to(&mut bytes, text.as_deref());
     }
@@ -129,12 +172,19 @@ pub(super) fn person_from(person: Person, bytes: &[u8]) -> Option<Record> {
     let mut bytes = Decoder(bytes);
     let choices = bytes.u64()?;
     let name = bytes.text()??.into();
+
     let mut texts = stored_profile::Texts::default();
     for text in &mut texts {
         *text = bytes.text()?.map(String::from);
     }
+
     let has_zone = texts[0].is_some();
-    has_zone.then(|| Record { person, name, profile: stored_profile::read(texts), choices })
+    has_zone.then(|| Record {
+        person,
+        name,
+        profile: stored_profile::read(texts),
+        choices,
+    })
 }
 
 fn text_to(bytes: &mut Vec<u8>, text: Option<&str>) {
@@ -170,7 +220,10 @@ impl<'a> Decoder<'a> {
     }
 
     fn progress(&mut self) -> Option<Progress> {
-        let (version, at, expires) = (self.u32()?, self.time()?, self.time()?);
+        let version = self.u32()?;
+        let at = self.time()?;
+        let expires = self.time()?;
+
         Some(Progress {
             version,
             at,
@@ -185,6 +238,7 @@ impl<'a> Decoder<'a> {
         if length == u32::MAX {
             return Some(None);
         }
+
         let (text, rest) = self.0.split_at_checked(usize::try_from(length).ok()?)?;
         self.0 = rest;
         str::from_utf8(text).ok().map(Some)

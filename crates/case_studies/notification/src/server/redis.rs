@@ -1,7 +1,7 @@
 //! A queue and its recipients on Redis and Valkey, single and cluster.
 //!
-//! The queue called `main` has these keys. All are in one slot, so that a script can change them in one step. The
-//! module above describes the values. The digit is the version of this layout.
+//! The queue called `main` has these keys. All are in one slot, so that a script can change them in one step.
+//! The module above describes the values. The digit is the version of this layout.
 //!
 //! | key | holds |
 //! |---|---|
@@ -40,7 +40,9 @@ impl RedisStorage {
         let parts = ["lease"].into_iter().chain(Key::KINDS);
         Self {
             redis,
-            keys: parts.map(|part| format!("{{{name}}}:notification1:{part}")).collect(),
+            keys: parts
+                .map(|part| format!("{{{name}}}:notification1:{part}"))
+                .collect(),
             holder: storage::holder(),
             claim: Script::new("open", include_str!("lua/claim.lua")),
             write: Script::new("write", include_str!("lua/write.lua")),
@@ -82,13 +84,20 @@ impl QueueStorage for RedisStorage {
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let lease = lease.as_millis().to_string();
-            self.ask(&self.claim, &self.keys[..1], &[self.holder.as_bytes(), lease.as_bytes()]).await
+            self.ask(
+                &self.claim,
+                &self.keys[..1],
+                &[self.holder.as_bytes(), lease.as_bytes()],
+            )
+            .await
         })
     }
 
     fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async {
-            self.query("open", cmd("HGET").arg(&self.keys[0]).arg("holder")).await.map_err(Error::of_read)
+            self.query("open", cmd("HGET").arg(&self.keys[0]).arg("holder"))
+                .await
+                .map_err(Error::of_read)
         })
     }
 
@@ -103,39 +112,50 @@ impl QueueStorage for RedisStorage {
                         let [Value::BulkString(field), Value::BulkString(value)] = field else {
                             return Err(Error::unlike(self.backend(), "open"));
                         };
+
                         found.add(kind, field, Some(value)).ok_or_else(|| {
                             let text = format!("{hash} has a value that this release cannot read");
                             Error::new(ErrorKind::Corrupt, self.backend(), "open", text)
                         })?;
                     }
+
                     cursor = next;
                     if cursor == "0" {
                         break;
                     }
                 }
             }
+
             Ok(found)
         })
     }
 
     fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>> {
         const KINDS: usize = Key::KINDS.len();
+
         Box::pin(async move {
-            let (mut removed, mut set) = (<[Vec<_>; KINDS]>::default(), <[Vec<_>; KINDS]>::default());
+            let mut removed = <[Vec<_>; KINDS]>::default();
+            let mut set = <[Vec<_>; KINDS]>::default();
             for (key, value) in batch.iter() {
                 match value {
                     Some(value) => set[key.kind()].push((key.to_string(), value)),
                     None => removed[key.kind()].push(key.to_string()),
                 }
             }
+
             let lease = lease.as_millis().to_string();
-            let counts = [removed.each_ref().map(Vec::len), set.each_ref().map(|pairs| 2 * pairs.len())];
+            let counts = [
+                removed.each_ref().map(Vec::len),
+                set.each_ref().map(|pairs| 2 * pairs.len()),
+            ];
             let [removals, settings] = counts.map(|counts| counts.map(|count| count.to_string()));
+
             let mut words = vec![self.holder.as_bytes(), lease.as_bytes()];
             for (count, texts) in removals.iter().zip(&removed) {
                 words.push(count.as_bytes());
                 words.extend(texts.iter().map(String::as_bytes));
             }
+
             for (count, pairs) in settings.iter().zip(&set) {
                 words.push(count.as_bytes());
                 words.extend(pairs.iter().flat_map(|(text, value)| [text.as_bytes(), value]));
@@ -146,7 +166,9 @@ impl QueueStorage for RedisStorage {
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            self.ask(&self.release, &self.keys[..1], &[self.holder.as_bytes()]).await.map(drop)
+            self.ask(&self.release, &self.keys[..1], &[self.holder.as_bytes()])
+                .await
+                .map(drop)
         })
     }
 

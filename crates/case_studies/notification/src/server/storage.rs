@@ -12,8 +12,8 @@ use service::ownership;
 use super::{batch::WriteBatch, loaded::LoadedValues};
 use crate::provider::BoxFuture;
 
-/// The values of one queue, which one process owns at a time. Each instance belongs to a process that owns the queue or
-/// wants to.
+/// The values of one queue, which one process owns at a time. Each instance belongs to a process that owns
+/// the queue or wants to.
 pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     fn backend(&self) -> &'static str;
 
@@ -31,8 +31,8 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     /// Loads all values, after a claim.
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>>;
 
-    /// Writes all of `batch`, and extends the lease. Returns `false`, with nothing written, if another process owns the
-    /// queue. After an error, the batch is written again, together with later changes.
+    /// Writes all of `batch`, and extends the lease. Returns `false`, with nothing written, if another
+    /// process owns the queue. After an error, the batch is written again, together with later changes.
     fn write<'a>(&'a self, batch: &'a WriteBatch, lease: Duration) -> BoxFuture<'a, Result<bool>>;
 
     /// Releases the queue, so that another process can take it at once.
@@ -42,8 +42,8 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     fn remove(&self) -> BoxFuture<'_, Result<()>>;
 }
 
-/// The name of this process in a lease: a word that no other process has, and the place where it runs. Earlier releases
-/// write the word alone.
+/// The name of this process in a lease: a word that no other process has, and the place where it runs.
+/// Earlier releases write the word alone.
 pub(super) fn holder() -> String {
     let random = || RandomState::new().hash_one(0);
     format!("{:016x}{:016x} {}", random(), random(), ownership::this_process())

@@ -72,6 +72,7 @@ impl LeasedWriter {
             held_until: AtomicU64::new(nanos(lease)),
             is_leaving: AtomicBool::new(false),
         });
+
         tokio::spawn(Arc::clone(&inner).run());
         Self(inner)
     }
@@ -80,8 +81,8 @@ impl LeasedWriter {
         &*self.0.storage
     }
 
-    /// Adds changes to the next batch. The future completes when the server has them. They are written even if it is
-    /// dropped.
+    /// Adds changes to the next batch. The future completes when the server has them. They are written even
+    /// if it is dropped.
     pub(super) fn write(&self, op: &'static str, fill: impl FnOnce(&mut WriteBatch)) -> Written<()> {
         let number = {
             let mut backlog = self.0.backlog.lock();
@@ -89,9 +90,11 @@ impl LeasedWriter {
                 backlog.batches.push_back(WriteBatch::default());
                 backlog.last += 1;
             }
+
             backlog.batches.back_mut().map(fill);
             backlog.last
         };
+
         self.0.notify.notify_one();
         self.until(op, number)
     }
@@ -103,7 +106,8 @@ impl LeasedWriter {
     }
 
     fn until(&self, op: &'static str, number: u64) -> Written<()> {
-        let (backend, mut status) = (self.0.storage.backend(), self.0.status.subscribe());
+        let backend = self.0.storage.backend();
+        let mut status = self.0.status.subscribe();
         Box::pin(async move {
             let is_over = |status: &WriterStatus| status.written >= number || status.end.is_some();
             match status.wait_for(|status| is_over(status)).await {
@@ -176,6 +180,7 @@ impl Inner {
                 let batch = backlog.batches.pop_front();
                 (batch, backlog.last - backlog.batches.len() as u64)
             };
+
             let due = renewed + self.lease / 3;
             let batch = match batch {
                 Some(batch) => batch,
@@ -190,11 +195,13 @@ impl Inner {
                     continue;
                 }
             };
+
             match self.write(batch, number).await {
                 Ok(began) => renewed = began,
                 Err(end) => break end,
             }
         };
+
         self.held_until.store(0, Ordering::Release);
         self.status.send_modify(|status| status.end = Some(end));
     }
@@ -206,24 +213,29 @@ impl Inner {
             let began = Instant::now();
             match self.storage.write(&batch, self.lease).await {
                 Ok(true) => {
-                    self.held_until.store(nanos(began + self.lease - self.start), Ordering::Release);
-                    self.status.send_modify(|status| (status.written, status.failure) = (number, None));
+                    self.held_until
+                        .store(nanos(began + self.lease - self.start), Ordering::Release);
+                    self.status
+                        .send_modify(|status| (status.written, status.failure) = (number, None));
                     return Ok(began);
                 }
                 Ok(false) => return Err(End::Lost),
                 Err(error) => {
                     // A single failure may be that of a connection.
                     if is_repeated {
-                        self.status.send_modify(|status| status.failure = Some(Arc::new(error)));
+                        self.status
+                            .send_modify(|status| status.failure = Some(Arc::new(error)));
                     }
                     is_repeated = true;
                 }
             }
+
             if self.is_leaving.load(Ordering::Acquire)
                 && nanos(began - self.start) > self.held_until.load(Ordering::Acquire)
             {
                 return Err(End::Released);
             }
+
             pause().await;
             // The changes that wait may make room on a server that is full.
             let mut backlog = self.backlog.lock();

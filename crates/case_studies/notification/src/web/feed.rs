@@ -21,7 +21,11 @@ pub(super) struct Feeds {
 
 impl Feeds {
     pub(super) fn events(&self, is_operator: bool) -> Response {
-        if is_operator { self.operators.events() } else { self.readers.events() }
+        if is_operator {
+            self.operators.events()
+        } else {
+            self.readers.events()
+        }
     }
 }
 
@@ -68,8 +72,19 @@ impl Repeated {
 
 fn title(content: &Content) -> Box<str> {
     const LONGEST: usize = 100;
-    let field = |name| content.field(name).and_then(|text| text.lines().find(|line| !line.trim().is_empty()));
-    field("subject").or_else(|| field("text")).unwrap_or(&content.template).chars().take(LONGEST).collect()
+
+    let field = |name| {
+        content
+            .field(name)
+            .and_then(|text| text.lines().find(|line| !line.trim().is_empty()))
+    };
+
+    field("subject")
+        .or_else(|| field("text"))
+        .unwrap_or(&content.template)
+        .chars()
+        .take(LONGEST)
+        .collect()
 }
 
 #[derive(Serialize)]
@@ -115,26 +130,37 @@ pub(super) async fn follow(site: Weak<Site>, feeds: Feeds) {
     const STEP: Duration = Duration::from_millis(250);
     /// The number of steps over which the rate is measured.
     const SPAN: usize = 8;
+
     let mut sent = [0; SPAN];
     for step in (0..SPAN).cycle() {
         let Some(site) = site.upgrade() else { return };
         let center = &site.center;
-        let Ok(counts) = center.queue().counts().await else { return };
+        let Ok(counts) = center.queue().counts().await else {
+            return;
+        };
+
         let now: u64 = counts.sent.iter().sum();
         let before = std::mem::replace(&mut sent[step], now);
+
         // The first steps have no earlier count to compare with.
-        let per_s =
-            if before == 0 { 0 } else { (now - before) * 1_000 / (STEP.as_millis() as u64 * SPAN as u64) };
+        let per_s = if before == 0 {
+            0
+        } else {
+            (now - before) * 1_000 / (STEP.as_millis() as u64 * SPAN as u64)
+        };
+
         if feeds.operators.viewers() + feeds.readers.viewers() > 0 {
             let letters = center.queue().dead_letters(8).await.unwrap_or_default();
             let recurring = center.queue().recurring(20).await.unwrap_or_default();
             let mut view = View::new(center, &counts, per_s, &letters, &recurring);
             let shown = feeds.operators.publish(&view);
             view.letters = None;
+
             if shown.and_then(|()| feeds.readers.publish(&view)).is_err() {
                 return;
             }
         }
+
         drop(site);
         sleep(STEP).await;
     }
@@ -162,6 +188,7 @@ impl View {
                 unsent: counts.dropped[place].iter().sum(),
             }
         });
+
         Self {
             accepted: counts.accepted,
             open: counts.open,
@@ -170,8 +197,16 @@ impl View {
             sent_per_s,
             channels: channels.collect(),
             recent: center.recent().iter().map(|event| line(center, event)).collect(),
-            recurring: recurring.iter().map(|notice| Repeated::of(center.people(), notice)).collect(),
-            letters: Some(letters.iter().map(|letter| dead(center.people(), letter)).collect()),
+            recurring: recurring
+                .iter()
+                .map(|notice| Repeated::of(center.people(), notice))
+                .collect(),
+            letters: Some(
+                letters
+                    .iter()
+                    .map(|letter| dead(center.people(), letter))
+                    .collect(),
+            ),
         }
     }
 }
@@ -185,7 +220,17 @@ fn line(center: &Center, event: &Event) -> RecentMessage {
         Verdict::Dead(_) => "given up",
         Verdict::Dropped(reason) => reason.as_str(),
     };
-    let &Event { id, channel, priority, to, attempt, at, .. } = event;
+
+    let &Event {
+        id,
+        channel,
+        priority,
+        to,
+        attempt,
+        at,
+        ..
+    } = event;
+
     RecentMessage {
         id,
         channel,
@@ -198,10 +243,27 @@ fn line(center: &Center, event: &Event) -> RecentMessage {
 }
 
 pub(super) fn dead(people: &People, letter: &DeadLetter) -> Dead {
-    let &DeadLetter { id, channel, to, attempts, at, ref why } = letter;
-    Dead { id, channel, to: name(people, to), attempts, at: at.as_nanos() / 1_000_000, why: why.clone() }
+    let &DeadLetter {
+        id,
+        channel,
+        to,
+        attempts,
+        at,
+        ref why,
+    } = letter;
+
+    Dead {
+        id,
+        channel,
+        to: name(people, to),
+        attempts,
+        at: at.as_nanos() / 1_000_000,
+        why: why.clone(),
+    }
 }
 
 fn name(people: &People, who: Person) -> Box<str> {
-    people.name(who).map_or_else(|| format!("person {}", who.0).into(), |name| (*name).into())
+    people
+        .name(who)
+        .map_or_else(|| format!("person {}", who.0).into(), |name| (*name).into())
 }

@@ -17,14 +17,21 @@ pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body
     let (mut order, plan) = order::read(&body)?;
     let key = headers.get("idempotency-key").and_then(|key| key.to_str().ok());
     order.key = order.key.or_else(|| key.map(Into::into));
+
     let notice = order.notice(plan, &app.site).await?;
     let receipts = app.site.center.send_all(&[notice]).await?;
-    let receipt = receipts.first().map(|receipt| json!({ "id": receipt.id, "known": receipt.known }));
+    let receipt = receipts
+        .first()
+        .map(|receipt| json!({ "id": receipt.id, "known": receipt.known }));
+
     Ok(answer(StatusCode::ACCEPTED, &receipt))
 }
 
 pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> Answer {
-    let Some(status) = app.site.center.queue().status(id).await? else { return Ok(unknown("notification")) };
+    let Some(status) = app.site.center.queue().status(id).await? else {
+        return Ok(unknown("notification"));
+    };
+
     let channels = Channel::ALL.into_iter().zip(status.states).zip(status.attempts);
     let asked = channels.filter(|((_, state), _)| *state != Progress::Unasked);
     let channels: serde_json::Map<_, _> = asked
@@ -35,9 +42,11 @@ pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> 
                 // It reached no recipient.
                 known["recorded"] = true.into();
             }
+
             (channel.to_string(), known)
         })
         .collect();
+
     Ok(answer(StatusCode::OK, &json!({ "id": id, "channels": channels })))
 }
 
@@ -55,8 +64,12 @@ const LEFT: &str = "the notification has been sent, or does not exist";
 pub(super) async fn cancel(State(app): State<AppState>, Path(id): Path<u64>) -> Answer {
     let stopped: Vec<&str> = names(app.site.center.queue().cancel(id).await?);
     if stopped.is_empty() {
-        return Ok(answer(StatusCode::CONFLICT, &json!({ "id": id, "stopped": stopped, "error": LEFT })));
+        return Ok(answer(
+            StatusCode::CONFLICT,
+            &json!({ "id": id, "stopped": stopped, "error": LEFT }),
+        ));
     }
+
     Ok(answer(StatusCode::OK, &json!({ "id": id, "stopped": stopped })))
 }
 
@@ -66,8 +79,13 @@ fn names(channels: Channels) -> Vec<&'static str> {
 
 pub(super) async fn dead_letters(State(app): State<AppState>) -> Answer {
     const MOST: usize = 1_000;
+
     let letters = app.site.center.queue().dead_letters(MOST).await?;
-    let letters: Vec<_> = letters.iter().map(|letter| feed::dead(app.site.center.people(), letter)).collect();
+    let letters: Vec<_> = letters
+        .iter()
+        .map(|letter| feed::dead(app.site.center.people(), letter))
+        .collect();
+
     Ok(answer(StatusCode::OK, &letters))
 }
 
@@ -83,8 +101,12 @@ pub(super) async fn send_again(
 
 pub(super) async fn recurring(State(app): State<AppState>) -> Answer {
     const MOST: usize = 1_000;
+
     let notices = app.site.center.queue().recurring(MOST).await?;
-    let notices: Vec<_> =
-        notices.iter().map(|notice| feed::Repeated::of(app.site.center.people(), notice)).collect();
+    let notices: Vec<_> = notices
+        .iter()
+        .map(|notice| feed::Repeated::of(app.site.center.people(), notice))
+        .collect();
+
     Ok(answer(StatusCode::OK, &notices))
 }

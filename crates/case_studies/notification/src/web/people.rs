@@ -21,17 +21,27 @@ use crate::{
 
 pub(super) async fn reach(State(app): State<AppState>, Path(name): Path<String>) -> Answer {
     let people = app.site.center.people();
-    let Some((who, profile)) = people.find(&name).and_then(|who| Some((who, people.profile(who)?))) else {
+    let Some((who, profile)) = people
+        .find(&name)
+        .and_then(|who| Some((who, people.profile(who)?)))
+    else {
         return Ok(unknown("person"));
     };
+
     let out = |channel| {
         let categories = (0..).zip(people.categories());
         let out = categories.filter(|(place, _)| people.choices().has_opted_out(who, *place, channel));
         out.map(|(_, category)| category.name.clone()).collect::<Vec<_>>()
     };
-    let out: Map<_, _> =
-        Channel::ALL.into_iter().map(|channel| (channel.to_string(), json!(out(channel)))).collect();
-    Ok(answer(StatusCode::OK, &json!({ "name": name, "reach": Reach::of(&profile), "opt_outs": out })))
+
+    let out: Map<_, _> = Channel::ALL
+        .into_iter()
+        .map(|channel| (channel.to_string(), json!(out(channel))))
+        .collect();
+    Ok(answer(
+        StatusCode::OK,
+        &json!({ "name": name, "reach": Reach::of(&profile), "opt_outs": out }),
+    ))
 }
 
 pub(super) async fn update(
@@ -48,17 +58,28 @@ pub(super) async fn update(
     } else {
         (read(&body)?, None)
     };
+
     let known = people.find(&name);
     let profile = reach.profile(known.and_then(|who| people.profile(who)).as_ref())?;
-    let mut chosen = opt_outs.map(|out| choices(people, &out)).transpose()?.unwrap_or_default();
+    let mut chosen = opt_outs
+        .map(|out| choices(people, &out))
+        .transpose()?
+        .unwrap_or_default();
+
     chosen.retain(|&(category, channel, out)| {
         out != known.is_some_and(|who| people.choices().has_opted_out(who, category, channel))
     });
+
     if !chosen.is_empty() && !is_operator {
-        return Ok(error(StatusCode::FORBIDDEN, "changing opt-outs needs a token with the role operate"));
+        return Ok(error(
+            StatusCode::FORBIDDEN,
+            "changing opt-outs needs a token with the role operate",
+        ));
     }
+
     let who = people.find_or_add(&name).await?;
     people.update(who, profile).await?;
+
     for (category, channel, out) in chosen {
         set_choice(people, who, category, channel, out).await?;
     }
@@ -70,15 +91,30 @@ pub(super) async fn change(State(app): State<AppState>, Path(name): Path<String>
     let people = app.site.center.people();
     let changes: Map<String, Value> = read(&body)?;
     let changed = |stored: &Profile| Reach::of(stored).with(&changes)?.profile(Some(stored));
+
     // A request that is refused adds no recipient.
-    changed(&people.find(&name).and_then(|who| people.profile(who)).unwrap_or_default())?;
-    let saved: Channels = [("email", Channel::Email), ("phone", Channel::Sms), ("push", Channel::Push)]
-        .into_iter()
-        .filter_map(|(member, channel)| changes.contains_key(member).then_some(channel))
-        .collect();
+    changed(
+        &people
+            .find(&name)
+            .and_then(|who| people.profile(who))
+            .unwrap_or_default(),
+    )?;
+
+    let saved: Channels = [
+        ("email", Channel::Email),
+        ("phone", Channel::Sms),
+        ("push", Channel::Push),
+    ]
+    .into_iter()
+    .filter_map(|(member, channel)| changes.contains_key(member).then_some(channel))
+    .collect();
+
     let who = people.find_or_add(&name).await?;
     let profile = people.change(who, saved, changed).await?;
-    Ok(answer(StatusCode::OK, &json!({ "name": name, "reach": Reach::of(&profile) })))
+    Ok(answer(
+        StatusCode::OK,
+        &json!({ "name": name, "reach": Reach::of(&profile) }),
+    ))
 }
 
 /// The answer of `GET /people/{name}`, which `PUT` accepts, too.
@@ -99,11 +135,13 @@ fn choices(people: &People, out: &OptOuts) -> Answer<Vec<(u8, Channel, bool)>> {
     for name in out.values().flatten() {
         people.category(name)?;
     }
+
     let categories = (0..).zip(people.categories());
     let has = |name, channel| out.get(&channel).is_some_and(|names| names.contains(name));
     let choices = categories.flat_map(|(place, category)| {
         Channel::ALL.map(|channel| (place, channel, has(&category.name, channel)))
     });
+
     Ok(choices.collect())
 }
 

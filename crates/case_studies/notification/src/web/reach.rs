@@ -64,6 +64,7 @@ pub(super) fn profile_of(name: &str) -> Profile {
             && !name.contains(char::is_whitespace)
             && !domain.contains('@')
     });
+
     Profile {
         email: is_email.then(|| name.into()),
         phone: name.strip_prefix('+').is_some_and(is_phone).then(|| name.into()),
@@ -78,13 +79,22 @@ impl Reach {
     /// The profile that was posted. Hidden keys stand for those of the `known` profile.
     pub(super) fn profile(self, known: Option<&Profile>) -> Result<Profile> {
         let zone = self.zone.map_or(Ok(Zone::UTC), |zone| Zone::named(&zone))?;
-        let quiet =
-            self.quiet.map_or(Ok(Quiet::default()), |quiet| Quiet::new(&quiet.from, &quiet.to, zone))?;
+        let quiet = self.quiet.map_or(Ok(Quiet::default()), |quiet| {
+            Quiet::new(&quiet.from, &quiet.to, zone)
+        })?;
         let push = self.push.map(|push| push.subscription(known)).transpose()?;
+
         // The known quiet hours may be in another time zone, which is not shown.
         let same = known.filter(|known| known.zone == zone && known.quiet.hours() == quiet.hours());
         let quiet = same.map_or(quiet, |known| known.quiet);
-        Ok(Profile { email: self.email, phone: self.phone, push, zone, quiet })
+
+        Ok(Profile {
+            email: self.email,
+            phone: self.phone,
+            push,
+            zone,
+            quiet,
+        })
     }
 
     /// The same with some other members.
@@ -100,26 +110,44 @@ impl Reach {
     pub(super) fn of(profile: &Profile) -> Self {
         let push = profile.push.as_ref().map(|push| PushSubscription {
             endpoint: push.endpoint.clone(),
-            keys: PushKeys { p256dh: HIDDEN.into(), auth: HIDDEN.into() },
+            keys: PushKeys {
+                p256dh: HIDDEN.into(),
+                auth: HIDDEN.into(),
+            },
         });
+
         let quiet = profile.quiet.hours();
         Self {
             email: profile.email.clone(),
             phone: profile.phone.clone(),
             push,
             zone: Some(profile.zone.name().into()),
-            quiet: quiet.map(|(from, to)| QuietHours { from: from.into(), to: to.into() }),
+            quiet: quiet.map(|(from, to)| QuietHours {
+                from: from.into(),
+                to: to.into(),
+            }),
         }
     }
 }
 
 impl PushSubscription {
     fn subscription(self, known: Option<&Profile>) -> Result<Subscription> {
-        let Self { endpoint, keys: PushKeys { p256dh, auth } } = self;
+        let Self {
+            endpoint,
+            keys: PushKeys { p256dh, auth },
+        } = self;
+
         if *p256dh != *HIDDEN && *auth != *HIDDEN {
-            return Ok(Subscription { endpoint, p256dh, auth });
+            return Ok(Subscription {
+                endpoint,
+                p256dh,
+                auth,
+            });
         }
-        let known = known.and_then(|known| known.push.clone()).filter(|push| push.endpoint == endpoint);
+
+        let known = known
+            .and_then(|known| known.push.clone())
+            .filter(|push| push.endpoint == endpoint);
         known.ok_or_else(|| {
             let text = "\"..\" stands for keys that are known here, and those of this subscription are not";
             invalid("read", text)

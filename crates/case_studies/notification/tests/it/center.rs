@@ -25,11 +25,18 @@ fn only(channel: notification::Channel) -> Notice {
 }
 
 /// Short pauses between attempts.
-const SOON: Backoff = Backoff { unit: Duration::from_millis(1), most: Duration::from_millis(50) };
+const SOON: Backoff = Backoff {
+    unit: Duration::from_millis(1),
+    most: Duration::from_millis(50),
+};
 
 fn with(provider: &Arc<Scripted>) -> Center {
     let center = Center::builder(people()).provider(Email, Arc::clone(provider) as Arc<dyn Provider>, vec![]);
-    center.backoff(SOON).patience(Duration::from_millis(100)).start().unwrap()
+    center
+        .backoff(SOON)
+        .patience(Duration::from_millis(100))
+        .start()
+        .unwrap()
 }
 
 async fn state(center: &Center, id: u64) -> State {
@@ -47,31 +54,43 @@ async fn end(center: &Center, id: u64) -> State {
             tokio::task::yield_now().await;
         }
     };
+
     tokio::time::timeout(LONG, over).await.unwrap()
 }
 
 /// A center on a clock that the test moves.
 fn on(clock: &ManualClock, provider: &Arc<Scripted>) -> Center {
     let queue = Arc::new(Memory::with(Settings::default(), Arc::new(clock.clone())));
-    let center = Center::builder(people()).queue(queue).clock(Arc::new(clock.clone()));
-    center.provider(Email, Arc::clone(provider) as Arc<dyn Provider>, vec![]).start().unwrap()
+    let center = Center::builder(people())
+        .queue(queue)
+        .clock(Arc::new(clock.clone()));
+    center
+        .provider(Email, Arc::clone(provider) as Arc<dyn Provider>, vec![])
+        .start()
+        .unwrap()
 }
 
 #[tokio::test]
 async fn an_opt_out_stops_scheduled_messages_of_any_priority() {
-    let (clock, provider) = (noon(), Scripted::new(|_| Some(Outcome::Sent)));
+    let clock = noon();
+    let provider = Scripted::new(|_| Some(Outcome::Sent));
     let center = on(&clock, &provider);
-    let notice = only(Email).priority(Priority::Critical).at(Moment::at(clock.now() + SECOND));
+    let notice = only(Email)
+        .priority(Priority::Critical)
+        .at(Moment::at(clock.now() + SECOND));
     let id = center.send(notice).await.unwrap();
+
     center.people().opt_out(ADA, 0, Email.into()).await.unwrap();
     clock.advance(SECOND);
     look(center.queue()).await;
     assert_eq!(end(&center, id).await, State::OptedOut);
+
     // Recipients cannot opt out of a binding category.
     assert!(center.people().opt_out(ADA, 1, Email.into()).await.is_err());
     let id = center.send(only(Email).category(1)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
     center.people().opt_in(ADA, 0, Email.into()).await.unwrap();
+
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
     assert_eq!(provider.count(), 2);
@@ -91,7 +110,11 @@ impl Provider for Watch {
     }
 
     fn staff(&self) -> Staff {
-        Staff { general: 2, reserved: 0, lot: 64 }
+        Staff {
+            general: 2,
+            reserved: 0,
+            lot: 64,
+        }
     }
 
     fn try_send(&self, letter: &Letter) -> Option<Outcome> {
@@ -109,13 +132,16 @@ impl Provider for Watch {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
     const LOTS: u64 = 400;
+
     let watch = Arc::new(Watch::default());
     let mut center = Center::builder(people());
     for channel in [Email, Sms, Push] {
         center = center.provider(channel, Arc::clone(&watch) as Arc<dyn Provider>, vec![]);
     }
+
     let center = center.start().unwrap();
     let sender = center.clone();
+
     let sending = tokio::spawn(async move {
         let notices: Vec<Notice> = (0..100).map(|place| Notice::new(Person(place % 8))).collect();
         for _ in 0..LOTS {
@@ -123,6 +149,7 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
             tokio::task::yield_now().await;
         }
     });
+
     let mut flips = 0;
     while !sending.is_finished() {
         let who = Person(flips % 8);
@@ -133,13 +160,20 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
         center.people().opt_in(who, 0, Channels::ALL).await.unwrap();
         flips += 1;
     }
+
     sending.await.unwrap();
     let mut counts = center.queue().counts().await.unwrap();
     while counts.open > 0 {
         tokio::task::yield_now().await;
         counts = center.queue().counts().await.unwrap();
     }
-    let dropped: u64 = counts.dropped.iter().map(|dropped| dropped[Unsent::OptedOut as usize]).sum();
+
+    let dropped: u64 = counts
+        .dropped
+        .iter()
+        .map(|dropped| dropped[Unsent::OptedOut as usize])
+        .sum();
+
     assert_eq!(watch.wrong.load(Ordering::Relaxed), 0, "after {flips} flips");
     assert_eq!(watch.sent.load(Ordering::Relaxed) + dropped, LOTS * 100 * 3);
     assert!(flips > 10 && dropped > 0, "{flips} flips, {dropped} dropped");
@@ -147,32 +181,49 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
 
 #[tokio::test]
 async fn quiet_hours_put_off_everything_but_what_is_critical() {
-    let (clock, provider) = (noon(), Scripted::new(|_| Some(Outcome::Sent)));
+    let clock = noon();
+    let provider = Scripted::new(|_| Some(Outcome::Sent));
     let center = on(&clock, &provider);
+
     // Noon in UTC is 21:00 in Tokyo.
     let quiet = Quiet::new("21:00", "07:00", Zone::named("Asia/Tokyo").unwrap()).unwrap();
     center.people().choices().set_quiet(ADA, quiet).unwrap();
     let normal = center.send(only(Email)).await.unwrap();
-    let critical = center.send(only(Email).priority(Priority::Critical)).await.unwrap();
+    let critical = center
+        .send(only(Email).priority(Priority::Critical))
+        .await
+        .unwrap();
+
     assert_eq!(end(&center, critical).await, State::Sent);
     while state(&center, normal).await != State::Waiting {
         tokio::task::yield_now().await;
     }
+
     clock.advance(10 * 3_600 * SECOND - SECOND);
     look(center.queue()).await;
     assert_eq!(state(&center, normal).await, State::Waiting);
     clock.advance(SECOND);
     look(center.queue()).await;
     assert_eq!(end(&center, normal).await, State::Sent);
-    assert_eq!(provider.letters.lock().unwrap()[1].attempt, 1, "nothing has failed");
+
+    assert_eq!(
+        provider.letters.lock().unwrap()[1].attempt,
+        1,
+        "nothing has failed"
+    );
 }
 
 #[tokio::test]
 async fn what_comes_too_late_is_not_sent() {
-    let (clock, provider) = (noon(), Scripted::new(|_| Some(Outcome::Sent)));
+    let clock = noon();
+    let provider = Scripted::new(|_| Some(Outcome::Sent));
     let center = on(&clock, &provider);
     let at = Moment::at(clock.now() + SECOND);
-    let id = center.send(only(Email).at(at).within(300 * SECOND)).await.unwrap();
+    let id = center
+        .send(only(Email).at(at).within(300 * SECOND))
+        .await
+        .unwrap();
+
     clock.advance(301 * SECOND);
     look(center.queue()).await;
     assert_eq!(end(&center, id).await, State::Expired);
@@ -187,46 +238,73 @@ async fn critical_does_not_wait_for_workers_inside_slow_calls() {
     let center = center.start().unwrap();
     center.send_all(&vec![only(Email); 100]).await.unwrap();
     until("all general workers are busy", || provider.count() == 4).await;
-    let id = center.send(only(Email).priority(Priority::Critical)).await.unwrap();
+
+    let id = center
+        .send(only(Email).priority(Priority::Critical))
+        .await
+        .unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
 }
 
 #[tokio::test]
 async fn with_errors_and_hangs_everything_ends_without_needless_attempts() {
     const COUNT: usize = 3_000;
+
     let faults: Faults = "later 30%, hang 5%, refused 1%".parse().unwrap();
     let faults = Recording::new().failing(faults.seeded(7));
-    let provider =
-        Scripted::with(Staff { general: 64, reserved: 1, lot: 1 }, move |letter| faults.try_send(letter));
+
+    let provider = Scripted::with(
+        Staff {
+            general: 64,
+            reserved: 1,
+            lot: 1,
+        },
+        move |letter| faults.try_send(letter),
+    );
+
     let center = with(&provider);
     center.send_all(&vec![only(Email); COUNT]).await.unwrap();
+
     let mut counts = center.queue().counts().await.unwrap();
     while counts.open > 0 {
-        tokio::time::timeout(LONG, tokio::task::yield_now()).await.unwrap();
+        tokio::time::timeout(LONG, tokio::task::yield_now())
+            .await
+            .unwrap();
         counts = center.queue().counts().await.unwrap();
     }
+
     assert_eq!(counts.sent[0] + counts.dead, COUNT as u64);
     assert!(counts.dead > 0 && counts.sent[0] > counts.dead * 20);
+
     // Each attempt is followed by another with a probability of 35 %.
     let expected = COUNT as f64 / (1.0 - 0.35);
     let attempts = provider.count() as f64;
-    assert!((0.9..1.1).contains(&(attempts / expected)), "{attempts} attempts, {expected} expected");
+    assert!(
+        (0.9..1.1).contains(&(attempts / expected)),
+        "{attempts} attempts, {expected} expected"
+    );
 }
 
 #[tokio::test]
 async fn a_provider_that_cannot_is_left_for_the_next_but_not_one_that_may_have() {
     let first = Scripted::new(|letter| if letter.id % 2 == 0 { Some(later()) } else { None });
     let second = Scripted::new(|_| Some(Outcome::Sent));
+
     let center = Center::builder(people())
         .provider(Email, Arc::clone(&first) as Arc<dyn Provider>, vec![])
         .provider(Email, Arc::clone(&second) as Arc<dyn Provider>, vec![])
-        .backoff(Backoff { unit: LONG, most: LONG })
+        .backoff(Backoff {
+            unit: LONG,
+            most: LONG,
+        })
         .patience(Duration::from_millis(50))
         .start()
         .unwrap();
+
     let receipts = center.send_all(&[only(Email), only(Email)]).await.unwrap();
     let (even, odd) = if receipts[0].id % 2 == 0 { (0, 1) } else { (1, 0) };
     assert_eq!(end(&center, receipts[even].id).await, State::Sent);
+
     while state(&center, receipts[odd].id).await != State::Waiting {
         tokio::task::yield_now().await;
     }
@@ -237,13 +315,21 @@ async fn a_provider_that_cannot_is_left_for_the_next_but_not_one_that_may_have()
 async fn where_one_channel_sends_people_are_unreachable_on_those_without_a_provider() {
     let provider = Scripted::new(|_| Some(Outcome::Sent));
     let center = with(&provider);
-    let id = center.send(Notice::new(ADA).route(Route::first(&[Push, Email], LONG))).await.unwrap();
+    let id = center
+        .send(Notice::new(ADA).route(Route::first(&[Push, Email], LONG)))
+        .await
+        .unwrap();
+
     assert_eq!(end(&center, id).await, State::Sent);
     let states = center.queue().status(id).await.unwrap().unwrap().states;
     assert_eq!(states, [State::Sent, State::Unasked, State::Unreachable]);
     assert!(!center.is_recording(Email) && !center.is_recording(Push));
+
     // If no channel has a provider that sends, messages are recorded on all of them.
-    let center = Center::builder(people()).provider(Sms, Arc::new(Recording::new()), vec![]).start().unwrap();
+    let center = Center::builder(people())
+        .provider(Sms, Arc::new(Recording::new()), vec![])
+        .start()
+        .unwrap();
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
     assert!(center.is_recording(Email) && center.is_recording(Sms));
@@ -253,14 +339,21 @@ async fn where_one_channel_sends_people_are_unreachable_on_those_without_a_provi
 async fn an_attempt_of_unknown_end_is_repeated_under_the_same_name_and_marked() {
     let provider = Scripted::new(|letter| match letter.attempt {
         1 => Some(later()),
-        2 => Some(Outcome::Unknown { why: "the connection broke after DATA".into() }),
+        2 => Some(Outcome::Unknown {
+            why: "the connection broke after DATA".into(),
+        }),
         _ => Some(Outcome::Sent),
     });
+
     let center = with(&provider);
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
+
     let letters = provider.letters.lock().unwrap().clone();
-    assert_eq!(letters.iter().map(|letter| letter.repeat).collect::<Vec<_>>(), [false, false, true]);
+    assert_eq!(
+        letters.iter().map(|letter| letter.repeat).collect::<Vec<_>>(),
+        [false, false, true]
+    );
     assert!(letters.iter().all(|letter| letter.name() == letters[0].name()));
     assert_eq!(center.queue().counts().await.unwrap().repeated[0], 1);
 }
@@ -268,25 +361,39 @@ async fn an_attempt_of_unknown_end_is_repeated_under_the_same_name_and_marked() 
 #[tokio::test]
 async fn a_dead_address_gets_nothing_until_there_is_another() {
     let provider = Scripted::new(|letter| match letter.attempt {
-        1 if letter.tenant == 0 => Some(Outcome::Gone { why: "550 5.1.1".into() }),
+        1 if letter.tenant == 0 => Some(Outcome::Gone {
+            why: "550 5.1.1".into(),
+        }),
         _ => Some(Outcome::Sent),
     });
+
     let center = with(&provider);
     let ada = center.people().find_or_add("ada").await.unwrap();
     assert_eq!(ada, ADA);
+
     for expected in [1, 1] {
-        let id = center.send(only(Email).priority(Priority::Critical)).await.unwrap();
+        let id = center
+            .send(only(Email).priority(Priority::Critical))
+            .await
+            .unwrap();
         assert_eq!(end(&center, id).await, State::Unreachable);
         assert_eq!(provider.count(), expected);
     }
-    let profile = Profile { email: Some("new@example.com".into()), ..Profile::default() };
+
+    let profile = Profile {
+        email: Some("new@example.com".into()),
+        ..Profile::default()
+    };
     center.people().update(ada, profile.clone()).await.unwrap();
+
     let id = center.send(only(Email).tenant(1)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
+
     // The same address works again, too, once it is saved.
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Unreachable);
     center.people().update(ada, profile).await.unwrap();
+
     let id = center.send(only(Email).tenant(1)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
 }
@@ -294,11 +401,12 @@ async fn a_dead_address_gets_nothing_until_there_is_another() {
 #[cfg(feature = "metrics")]
 #[tokio::test]
 async fn messages_are_counted_by_outcome() {
-    use service::metrics::set_default_local_recorder;
+    use backends::telemetry::metrics::set_default_local_recorder;
 
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     // All workers run on this thread.
     let _counting = set_default_local_recorder(&recorder);
+
     let provider = Scripted::new(|letter| {
         let why = "no".into();
         Some(match (letter.priority, letter.attempt) {
@@ -307,13 +415,17 @@ async fn messages_are_counted_by_outcome() {
             _ => Outcome::Sent,
         })
     });
+
     let center = with(&provider);
-    for (priority, state) in
-        [(Priority::High, State::Sent), (Priority::High, State::Sent), (Priority::Low, State::Dead)]
-    {
+    for (priority, state) in [
+        (Priority::High, State::Sent),
+        (Priority::High, State::Sent),
+        (Priority::Low, State::Dead),
+    ] {
         let id = center.send(only(Email).priority(priority)).await.unwrap();
         assert_eq!(end(&center, id).await, state);
     }
+
     let metrics = recorder.handle().render();
     for (outcome, count) in [("sent", 2), ("failed", 1), ("dead", 1)] {
         let labels = format!("op=\"send\",outcome=\"{outcome}\",channel=\"email\"");
@@ -343,29 +455,49 @@ impl std::io::Write for Log {
 async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
     let provider = Scripted::new(|letter| {
         let why = "550 <ada@example.com>: no \"Secret plans\", please".into();
-        Some(if letter.attempt == 1 { Outcome::Later { after: None, why } } else { Outcome::Refused { why } })
+        Some(if letter.attempt == 1 {
+            Outcome::Later { after: None, why }
+        } else {
+            Outcome::Refused { why }
+        })
     });
+
     let center = with(&provider);
     let ada = center.people().find_or_add("ada").await.unwrap();
-    let profile = Profile { email: Some("ada@example.com".into()), ..Profile::default() };
+    let profile = Profile {
+        email: Some("ada@example.com".into()),
+        ..Profile::default()
+    };
+
     center.people().update(ada, profile).await.unwrap();
     let log = Log::default();
     let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).finish();
+    let subscriber = tracing_subscriber::fmt()
+        .with_writer(move || writer.clone())
+        .with_ansi(false)
+        .finish();
+
     // With a single subscriber, threads without one would decide for all whether an event is created.
     let _second = tracing::Dispatch::new(tracing_subscriber::fmt().with_writer(std::io::sink).finish());
     let _logging = tracing_subscriber::util::SubscriberInitExt::set_default(subscriber);
     let content = notification::Content::message("", "Secret plans");
     let id = center.send(only(Email).content(content)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Dead);
+
     let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
     let lines: Vec<&str> = log.lines().collect();
     assert_eq!(lines.len(), 2, "{log}");
     assert!(!log.contains("Secret") && !log.contains("example.com"), "{log}");
-    for (line, (level, attempt)) in lines.into_iter().zip([(" WARN ", "attempt=1"), ("ERROR ", "attempt=2")])
+
+    for (line, (level, attempt)) in lines
+        .into_iter()
+        .zip([(" WARN ", "attempt=1"), ("ERROR ", "attempt=2")])
     {
         assert!(line.contains(level) && line.contains(attempt), "{line}");
-        assert!(line.contains(&format!("id={id}")) && line.contains("channel=email"), "{line}");
+        assert!(
+            line.contains(&format!("id={id}")) && line.contains("channel=email"),
+            "{line}"
+        );
         assert!(line.contains("reason=\"550 .. no .. please\""), "{line}");
     }
 }
@@ -373,22 +505,31 @@ async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
 #[tokio::test]
 async fn a_center_that_is_dropped_ends_its_workers_and_leaves_the_queue_to_the_next() {
     let provider = Scripted::new(|letter| (letter.priority != Priority::Low).then_some(Outcome::Sent));
-    let (people, queue) = (people(), Arc::new(Memory::new()));
+    let people = people();
+    let queue = Arc::new(Memory::new());
+
     let start = || {
         let center = Center::builder(Arc::clone(&people)).queue(Arc::clone(&queue) as Arc<dyn Queue>);
         let center = center.provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
-        center.patience(Duration::from_millis(50)).backoff(SOON).start().unwrap()
+        center
+            .patience(Duration::from_millis(50))
+            .backoff(SOON)
+            .start()
+            .unwrap()
     };
+
     // More rounds than there would be gates for if the workers kept them.
     for round in 1..=32 {
         let center = start();
         let id = center.send(only(Email)).await.unwrap();
         assert_eq!(end(&center, id).await, State::Sent);
+
         // A message that is being handed over is finished.
         center.send(only(Email).priority(Priority::Low)).await.unwrap();
         until("it is being sent", || provider.count() >= 2 * round).await;
         drop(center);
         until("the workers have ended", || Arc::strong_count(&provider) == 1).await;
+
         let counts = queue.counts().await.unwrap();
         assert_eq!((counts.sending[0], counts.sent[0]), (0, round as u64));
         assert!(queue.cancel(id + 1).await.unwrap().contains(Email));
@@ -402,6 +543,7 @@ async fn a_panicking_provider_does_not_affect_others() {
         Some(Outcome::Sent)
     });
     let center = with(&provider);
+
     // More messages than there are workers.
     for _ in 0..8 {
         let id = center.send(only(Email)).await.unwrap();
@@ -422,9 +564,20 @@ impl Guard for Panicking {
 
 #[tokio::test]
 async fn a_guard_that_panics_leaves_no_message_with_a_worker() {
-    let provider = Scripted::with(Staff { general: 1, reserved: 0, lot: 1 }, |_| Some(Outcome::Sent));
+    let provider = Scripted::with(
+        Staff {
+            general: 1,
+            reserved: 0,
+            lot: 1,
+        },
+        |_| Some(Outcome::Sent),
+    );
+
     let center = Center::builder(people()).backoff(SOON);
-    let center = center.provider(Email, provider, vec![Arc::new(Panicking::default())]).start().unwrap();
+    let center = center
+        .provider(Email, provider, vec![Arc::new(Panicking::default())])
+        .start()
+        .unwrap();
     let id = center.send(only(Email)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Sent);
 }
@@ -441,6 +594,7 @@ impl Guard for Closed {
         if !self.is_open.load(Ordering::SeqCst) {
             return Err(Duration::from_millis(5));
         }
+
         let failures = Arc::clone(&self.failures);
         Ok(Some(Box::new(move |works: bool| {
             failures.fetch_add((!works).into(), Ordering::SeqCst);
@@ -450,9 +604,19 @@ impl Guard for Closed {
 
 #[tokio::test]
 async fn guards_stand_before_a_provider_and_hear_how_it_does() {
-    let provider = Scripted::new(|letter| Some(if letter.attempt == 1 { later() } else { Outcome::Sent }));
+    let provider = Scripted::new(|letter| {
+        Some(if letter.attempt == 1 {
+            later()
+        } else {
+            Outcome::Sent
+        })
+    });
+
     let guard = Arc::new(Closed::default());
-    let limit = Arc::new(Direct::new(Limit::token_bucket("1000/s burst 1".parse().unwrap()).unwrap()));
+    let limit = Arc::new(Direct::new(
+        Limit::token_bucket("1000/s burst 1".parse().unwrap()).unwrap(),
+    ));
+
     let center = Center::builder(people())
         .provider(
             Email,
@@ -462,33 +626,62 @@ async fn guards_stand_before_a_provider_and_hear_how_it_does() {
         .backoff(SOON)
         .start()
         .unwrap();
+
     let receipts = center.send_all(&vec![only(Email); 20]).await.unwrap();
     assert_eq!(state(&center, receipts[19].id).await, State::Queued);
     assert_eq!(provider.count(), 0);
     guard.is_open.store(true, Ordering::SeqCst);
+
     for receipt in receipts {
         assert_eq!(end(&center, receipt.id).await, State::Sent);
     }
-    assert_eq!((provider.count(), guard.failures.load(Ordering::SeqCst)), (40, 20));
+
+    assert_eq!(
+        (provider.count(), guard.failures.load(Ordering::SeqCst)),
+        (40, 20)
+    );
 }
 
 #[tokio::test]
 async fn a_provider_that_is_down_is_left_alone_until_it_is_up() {
     const FAILURES: u64 = 5;
+
     let calls = AtomicU64::new(0);
-    let provider = Scripted::with(Staff { general: 1, reserved: 0, lot: 8 }, move |_| {
-        Some(if calls.fetch_add(1, Ordering::SeqCst) < FAILURES { later() } else { Outcome::Sent })
-    });
+    let provider = Scripted::with(
+        Staff {
+            general: 1,
+            reserved: 0,
+            lot: 8,
+        },
+        move |_| {
+            Some(if calls.fetch_add(1, Ordering::SeqCst) < FAILURES {
+                later()
+            } else {
+                Outcome::Sent
+            })
+        },
+    );
+
     let breaker = CircuitBreaker::new(FAILURES as u32, Duration::from_millis(100));
     let center = Center::builder(people())
-        .provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![Arc::new(breaker)])
+        .provider(
+            Email,
+            Arc::clone(&provider) as Arc<dyn Provider>,
+            vec![Arc::new(breaker)],
+        )
         .backoff(SOON)
         .start()
         .unwrap();
+
     for receipt in center.send_all(&vec![only(Email); 20]).await.unwrap() {
         assert_eq!(end(&center, receipt.id).await, State::Sent);
     }
-    assert_eq!(provider.count() as u64, 20 + FAILURES, "the provider got no request while it was down");
+
+    assert_eq!(
+        provider.count() as u64,
+        20 + FAILURES,
+        "the provider got no request while it was down"
+    );
 }
 
 #[test]
@@ -496,11 +689,15 @@ fn pauses_double_and_differ_and_heed_what_a_provider_asks() {
     let backoff = Backoff::default();
     for failures in 1..=20 {
         let most = Duration::from_secs(1 << failures).min(3_600 * SECOND);
-        let pauses: Vec<Duration> = (0..1_000).map(|seed| backoff.pause(failures, None, seed)).collect();
+        let pauses: Vec<Duration> = (0..1_000)
+            .map(|seed| backoff.pause(failures, None, seed))
+            .collect();
         let mean = pauses.iter().sum::<Duration>() / 1_000;
+
         assert!(pauses.iter().all(|pause| *pause <= most), "{failures}");
         assert!(mean > most * 2 / 5 && mean < most * 3 / 5, "{failures}: {mean:?}");
     }
+
     let asked = backoff.pause(1, Some(90 * SECOND), 1);
     assert!(asked >= 90 * SECOND && asked <= 91 * SECOND);
     assert!(backoff.pause(1, Some(Duration::MAX), 1) <= 3_601 * SECOND);
@@ -508,8 +705,19 @@ fn pauses_double_and_differ_and_heed_what_a_provider_asks() {
 
 #[tokio::test]
 async fn what_cannot_work_is_refused() {
-    let staff =
-        |general, lot| Center::builder(people()).staff(Sms, Staff { general, reserved: 0, lot }).start();
+    let staff = |general, lot| {
+        Center::builder(people())
+            .staff(
+                Sms,
+                Staff {
+                    general,
+                    reserved: 0,
+                    lot,
+                },
+            )
+            .start()
+    };
+
     assert!(staff(0, 1).is_err() && staff(1, 0).is_err() && staff(300, 1).is_err());
     let center = staff(1, 1).unwrap();
     assert!(center.send(only(Email).category(2)).await.is_err());

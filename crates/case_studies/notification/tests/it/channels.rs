@@ -33,7 +33,10 @@ use crate::world::{LONG, until};
 
 mod smtp;
 
-const SOON: Backoff = Backoff { unit: Duration::from_millis(1), most: Duration::from_millis(50) };
+const SOON: Backoff = Backoff {
+    unit: Duration::from_millis(1),
+    most: Duration::from_millis(50),
+};
 
 fn templates() -> Arc<Templates> {
     let shipped = Template {
@@ -53,20 +56,32 @@ async fn people(profile: Profile) -> (Arc<People>, Person) {
 }
 
 fn start(people: Arc<People>, channel: Channel, provider: Arc<dyn Provider>) -> Center {
-    Center::builder(people).provider(channel, provider, vec![]).backoff(SOON).start().unwrap()
+    Center::builder(people)
+        .provider(channel, provider, vec![])
+        .backoff(SOON)
+        .start()
+        .unwrap()
 }
 
 async fn end(center: &Center, channel: Channel, notice: Notice) -> State {
-    let id = center.send(notice.route(Route::all(channel.into()))).await.unwrap();
+    let id = center
+        .send(notice.route(Route::all(channel.into())))
+        .await
+        .unwrap();
+
     let over = async {
         loop {
             let state = center.queue().status(id).await.unwrap().unwrap().states[channel as usize];
             if !state.is_open() {
                 return state;
             }
-            tokio::time::timeout(Duration::from_millis(2), std::future::pending::<()>()).await.unwrap_err();
+
+            tokio::time::timeout(Duration::from_millis(2), std::future::pending::<()>())
+                .await
+                .unwrap_err();
         }
     };
+
     tokio::time::timeout(LONG, over).await.unwrap()
 }
 
@@ -75,24 +90,57 @@ async fn end(center: &Center, channel: Channel, notice: Notice) -> State {
 async fn all_mails_arrive_at_a_server_that_refuses_one_in_ten_for_now() {
     let count: usize = env::var("NOTIFICATION_MAILS").map_or(300, |count| count.parse().unwrap());
     let sink = Sink::start(10).await;
-    let (people, ada) = people(Profile { email: Some("ada@example.com".into()), ..Profile::default() }).await;
+
+    let (people, ada) = people(Profile {
+        email: Some("ada@example.com".into()),
+        ..Profile::default()
+    })
+    .await;
+
     let links = Links::new("https://shop.example", [1; 32]);
-    let mail =
-        Mail::new(&sink.url(), "Shop <shop@example.com>", Arc::clone(&people), templates(), links).unwrap();
+    let mail = Mail::new(
+        &sink.url(),
+        "Shop <shop@example.com>",
+        Arc::clone(&people),
+        templates(),
+        links,
+    )
+    .unwrap();
+
     let center = start(people, Email, Arc::new(mail));
-    let notice = Notice::new(ada).route(Route::all(Email.into())).content(Content::message("Hello", "Ada"));
+    let notice = Notice::new(ada)
+        .route(Route::all(Email.into()))
+        .content(Content::message("Hello", "Ada"));
+
     for lot in (0..count).collect::<Vec<_>>().chunks(1_000) {
         center.send_all(&vec![notice.clone(); lot.len()]).await.unwrap();
     }
+
     let mut counts = center.queue().counts().await.unwrap();
     while counts.open > 0 {
-        tokio::time::timeout(Duration::from_millis(5), std::future::pending::<()>()).await.unwrap_err();
+        tokio::time::timeout(Duration::from_millis(5), std::future::pending::<()>())
+            .await
+            .unwrap_err();
         counts = center.queue().counts().await.unwrap();
     }
-    assert_eq!((counts.sent[0], counts.dead, counts.repeated[0]), (count as u64, 0, 0));
+
+    assert_eq!(
+        (counts.sent[0], counts.dead, counts.repeated[0]),
+        (count as u64, 0, 0)
+    );
+
     let refused = sink.refused();
-    assert!(refused >= count / 12 && counts.failed[0] == refused as u64, "{refused} refused: {counts:?}");
-    let names: HashSet<String> = sink.mails().iter().map(|mail| header(mail, "Message-ID")).collect();
+    assert!(
+        refused >= count / 12 && counts.failed[0] == refused as u64,
+        "{refused} refused: {counts:?}"
+    );
+
+    let names: HashSet<String> = sink
+        .mails()
+        .iter()
+        .map(|mail| header(mail, "Message-ID"))
+        .collect();
+
     assert_eq!((sink.mails().len(), names.len()), (count, count), "each once");
     center.close(LONG).await;
     drop(center);
@@ -101,39 +149,78 @@ async fn all_mails_arrive_at_a_server_that_refuses_one_in_ten_for_now() {
 
 fn header(mail: &str, name: &str) -> String {
     let head = mail.split("\r\n\r\n").next().unwrap().replace("\r\n ", " ");
-    let line = head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    let line = head
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
     line.unwrap_or_default().to_owned()
 }
 
 #[tokio::test]
 async fn a_mail_has_the_headers_that_we_wrote_and_no_others() {
     let sink = Sink::start(0).await;
-    let (people, ada) = people(Profile { email: Some("ada@example.com".into()), ..Profile::default() }).await;
+    let (people, ada) = people(Profile {
+        email: Some("ada@example.com".into()),
+        ..Profile::default()
+    })
+    .await;
+
     let links = Links::new("https://shop.example", [1; 32]);
-    let mail =
-        Mail::new(&sink.url(), "Shop <shop@example.com>", Arc::clone(&people), templates(), links.clone())
-            .unwrap();
+    let mail = Mail::new(
+        &sink.url(),
+        "Shop <shop@example.com>",
+        Arc::clone(&people),
+        templates(),
+        links.clone(),
+    )
+    .unwrap();
+
     let center = start(Arc::clone(&people), Email, Arc::new(mail));
     let name = "Ada\r\nBcc: all@example.com\r\n\r\n<b>";
-    let content = Content { template: "shipped".into(), fields: vec![("name".into(), name.into())] };
+    let content = Content {
+        template: "shipped".into(),
+        fields: vec![("name".into(), name.into())],
+    };
     let notice = Notice::new(ada).content(content.clone());
+
     assert_eq!(end(&center, Email, notice.clone()).await, State::Sent);
     assert_eq!(end(&center, Email, notice.category(1)).await, State::Sent);
+
     let mails = sink.mails();
-    let (news, security) = (&mails[0], &mails[1]);
-    assert_eq!(header(news, "Subject"), "Ada Bcc: all@example.com <b>, it is on its way");
-    assert_eq!((header(news, "Bcc"), header(news, "To")), (String::new(), "ada@example.com".to_owned()));
-    assert!(news.contains("<h1>Dear Ada") && news.contains("&lt;b&gt;</h1>"), "{news}");
+    let news = &mails[0];
+    let security = &mails[1];
+    assert_eq!(
+        header(news, "Subject"),
+        "Ada Bcc: all@example.com <b>, it is on its way"
+    );
+    assert_eq!(
+        (header(news, "Bcc"), header(news, "To")),
+        (String::new(), "ada@example.com".to_owned())
+    );
+    assert!(
+        news.contains("<h1>Dear Ada") && news.contains("&lt;b&gt;</h1>"),
+        "{news}"
+    );
+
     let link = links.unsubscribe(ada, 0, Email);
     assert_eq!(header(news, "List-Unsubscribe"), format!("<{link}>"));
-    assert_eq!(header(news, "List-Unsubscribe-Post"), "List-Unsubscribe=One-Click");
+    assert_eq!(
+        header(news, "List-Unsubscribe-Post"),
+        "List-Unsubscribe=One-Click"
+    );
+
     // Recipients cannot opt out of a binding category.
     assert!(!security.contains("nsubscribe"), "{security}");
     // An address cannot add a header either.
-    let wrong =
-        Profile { email: Some("ada@example.com>\r\nBcc: all@example.com".into()), ..Profile::default() };
+    let wrong = Profile {
+        email: Some("ada@example.com>\r\nBcc: all@example.com".into()),
+        ..Profile::default()
+    };
+
     people.update(ada, wrong).await.unwrap();
-    assert_eq!(end(&center, Email, Notice::new(ada).content(content)).await, State::Unreachable);
+    assert_eq!(
+        end(&center, Email, Notice::new(ada).content(content)).await,
+        State::Unreachable
+    );
     assert_eq!(sink.mails().len(), 2);
     center.close(LONG).await;
 }
@@ -143,11 +230,22 @@ async fn what_a_mail_server_refuses_is_told_apart() {
     let sink = Sink::start(0).await;
     let (people, ada) = people(Profile::default()).await;
     let links = Links::new("https://shop.example", [1; 32]);
-    let mail = Mail::new(&sink.url(), "shop@example.com", Arc::clone(&people), templates(), links).unwrap();
+
+    let mail = Mail::new(
+        &sink.url(),
+        "shop@example.com",
+        Arc::clone(&people),
+        templates(),
+        links,
+    )
+    .unwrap();
+
     let center = start(Arc::clone(&people), Email, Arc::new(mail));
     let notice = Notice::new(ada).content(Content::message("Hello", "Ada"));
+
     // The first connection is refused, which is not the fault of the mail.
     sink.refuse("EHLO", "554 5.7.1 not from there");
+
     for (address, expected) in [
         (None, State::Unreachable),
         // The address no longer exists.
@@ -163,10 +261,14 @@ async fn what_a_mail_server_refuses_is_told_apart() {
         (Some("info@bücher.example"), State::Sent),
         (Some("ada@example.com"), State::Sent),
     ] {
-        let profile = Profile { email: address.map(Into::into), ..Profile::default() };
+        let profile = Profile {
+            email: address.map(Into::into),
+            ..Profile::default()
+        };
         people.update(ada, profile).await.unwrap();
         assert_eq!(end(&center, Email, notice.clone()).await, expected, "{address:?}");
     }
+
     assert_eq!(header(&sink.mails()[0], "To"), "info@xn--bcher-kva.example");
     // From here on, the address is always the same.
     for (command, reply, expected) in [
@@ -178,8 +280,13 @@ async fn what_a_mail_server_refuses_is_told_apart() {
         ("MAIL", "550 5.7.1 Client was not authenticated", State::Sent),
     ] {
         sink.refuse(command, reply);
-        assert_eq!(end(&center, Email, notice.clone()).await, expected, "{command}: {reply}");
+        assert_eq!(
+            end(&center, Email, notice.clone()).await,
+            expected,
+            "{command}: {reply}"
+        );
     }
+
     let letters = center.queue().dead_letters(1).await.unwrap();
     assert!(center.queue().send_again(letters[0].id, Email).await.unwrap());
     until("it arrives", || sink.mails().len() == 5).await;
@@ -193,12 +300,19 @@ type Asked = Arc<Mutex<Vec<(HeaderMap, Bytes)>>>;
 async fn gateway(answers: &'static [(u16, &'static str)]) -> (String, Asked) {
     let asked = Asked::default();
     let seen = Arc::clone(&asked);
+
     let app = Router::new().fallback(async move |headers: HeaderMap, body: Bytes| {
         let mut seen = seen.lock().unwrap();
         let (status, after) = answers[seen.len().min(answers.len() - 1)];
         seen.push((headers, body));
-        (StatusCode::from_u16(status).unwrap(), [("retry-after", after)], "as the test wants it")
+
+        (
+            StatusCode::from_u16(status).unwrap(),
+            [("retry-after", after)],
+            "as the test wants it",
+        )
     });
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async { axum::serve(listener, app).await.unwrap() });
@@ -218,51 +332,87 @@ async fn a_text_message_is_posted_until_the_gateway_takes_it_and_always_under_on
         (502, ""),
         (200, ""),
     ];
+
     let (url, asked) = gateway(answers).await;
-    let (people, ada) = people(Profile { phone: Some("+491234".into()), ..Profile::default() }).await;
+    let (people, ada) = people(Profile {
+        phone: Some("+491234".into()),
+        ..Profile::default()
+    })
+    .await;
+
     let texts = Texts::new(&url, Some("Bearer 314159"), Arc::clone(&people), templates()).unwrap();
     assert!(!format!("{texts:?}").contains("314159"));
+
     let center = start(people, Sms, Arc::new(texts));
     let notice = Notice::new(ada).content(Content::message("", "Code \"1\""));
     assert_eq!(end(&center, Sms, notice.clone()).await, State::Sent);
+
     let asked = asked.lock().unwrap().clone();
     assert_eq!(asked.len(), answers.len());
+
     for (place, (headers, body)) in asked.iter().enumerate() {
         let body: serde_json::Value = serde_json::from_slice(body).unwrap();
-        assert_eq!((&body["to"], &body["text"]), (&"+491234".into(), &"Code \"1\"".into()));
+        assert_eq!(
+            (&body["to"], &body["text"]),
+            (&"+491234".into(), &"Code \"1\"".into())
+        );
+
         // After 500 or 502, it is unknown whether the gateway has sent the message.
         assert_eq!(body["repeat"], place >= 7);
         assert_eq!(headers["idempotency-key"], asked[0].0["idempotency-key"]);
         assert!(headers["authorization"] == "Bearer 314159" && headers["content-type"] == "application/json");
     }
+
     center.close(LONG).await;
 }
 
 #[tokio::test]
 async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
     let (url, asked) = gateway(&[(422, "")]).await;
-    let (people, ada) = people(Profile { phone: Some("+491234".into()), ..Profile::default() }).await;
+    let (people, ada) = people(Profile {
+        phone: Some("+491234".into()),
+        ..Profile::default()
+    })
+    .await;
+
     let texts = Texts::new(&url, None, Arc::clone(&people), templates()).unwrap();
     let center = start(people, Sms, Arc::new(texts));
-    assert_eq!(end(&center, Sms, Notice::new(ada).content(Content::message("", "x"))).await, State::Dead);
+    assert_eq!(
+        end(&center, Sms, Notice::new(ada).content(Content::message("", "x"))).await,
+        State::Dead
+    );
+
     let letters = center.queue().dead_letters(1).await.unwrap();
-    assert_eq!((&*letters[0].why, asked.lock().unwrap().len()), ("HTTP 422: as the test wants it", 1));
+    assert_eq!(
+        (&*letters[0].why, asked.lock().unwrap().len()),
+        ("HTTP 422: as the test wants it", 1)
+    );
     center.close(LONG).await;
 }
 
 #[tokio::test]
 async fn a_gateway_that_wants_centuries_of_rest_keeps_no_worker() {
     let (url, _) = gateway(&[(503, "18446744073709551615")]).await;
-    let (people, ada) = people(Profile { phone: Some("+491234".into()), ..Profile::default() }).await;
+    let (people, ada) = people(Profile {
+        phone: Some("+491234".into()),
+        ..Profile::default()
+    })
+    .await;
+
     let texts = Texts::new(&url, None, Arc::clone(&people), templates()).unwrap();
     let center = start(people, Sms, Arc::new(texts));
-    let notice = Notice::new(ada).route(Route::all(Sms.into())).content(Content::message("", "x"));
+    let notice = Notice::new(ada)
+        .route(Route::all(Sms.into()))
+        .content(Content::message("", "x"));
+
     center.send(notice).await.unwrap();
+
     let waits = async {
         while center.queue().counts().await.unwrap().waiting[Sms as usize] == 0 {
             tokio::task::yield_now().await;
         }
     };
+
     tokio::time::timeout(LONG, waits).await.unwrap();
     center.close(LONG).await;
 }
@@ -277,7 +427,13 @@ impl KeyType for Length {
 
 fn derive<const N: usize>(salt: &[u8], secret: &[u8], info: &[&[u8]]) -> [u8; N] {
     let mut key = [0; N];
-    Salt::new(HKDF_SHA256, salt).extract(secret).expand(info, Length(N)).unwrap().fill(&mut key).unwrap();
+    Salt::new(HKDF_SHA256, salt)
+        .extract(secret)
+        .expand(info, Length(N))
+        .unwrap()
+        .fill(&mut key)
+        .unwrap();
+
     key
 }
 
@@ -295,7 +451,12 @@ impl Browser {
         let public = private.compute_public_key().unwrap().as_ref().to_vec();
         let mut auth = [0; 16];
         random.fill(&mut auth).unwrap();
-        Self { private, public, auth }
+
+        Self {
+            private,
+            public,
+            auth,
+        }
     }
 
     fn subscription(&self, endpoint: &str) -> Subscription {
@@ -307,10 +468,16 @@ impl Browser {
     }
 
     fn read(self, body: &[u8]) -> serde_json::Value {
-        let (salt, sender, sealed) = (&body[..16], &body[21..86], &body[86..]);
-        let key = agree_ephemeral(self.private, &UnparsedPublicKey::new(&ECDH_P256, sender), |secret| {
-            derive::<32>(&self.auth, secret, &[b"WebPush: info\0", &self.public, sender])
-        });
+        let salt = &body[..16];
+        let sender = &body[21..86];
+        let sealed = &body[86..];
+
+        let key = agree_ephemeral(
+            self.private,
+            &UnparsedPublicKey::new(&ECDH_P256, sender),
+            |secret| derive::<32>(&self.auth, secret, &[b"WebPush: info\0", &self.public, sender]),
+        );
+
         let key = key.unwrap();
         let nonce = Nonce::assume_unique_for_key(derive(salt, &key, &[b"Content-Encoding: nonce\0"]));
         let key: [u8; 16] = derive(salt, &key, &[b"Content-Encoding: aes128gcm\0"]);
@@ -326,36 +493,75 @@ async fn a_browser_can_read_its_push_message_and_the_push_service_can_identify_t
     let (url, asked) = gateway(&[(406, ""), (201, ""), (410, "")]).await;
     let browser = Browser::new();
     let subscription = browser.subscription(&format!("{url}/send/1"));
-    let (people, ada) = people(Profile { push: Some(subscription), ..Profile::default() }).await;
+
+    let (people, ada) = people(Profile {
+        push: Some(subscription),
+        ..Profile::default()
+    })
+    .await;
+
     let key = VapidKey::from_pkcs8(&VapidKey::generate().unwrap()).unwrap();
     let public = key.public();
-    let push =
-        WebPush::new(key, "mailto:admin@example.com", [url.as_str()], Arc::clone(&people), templates());
+
+    let push = WebPush::new(
+        key,
+        "mailto:admin@example.com",
+        [url.as_str()],
+        Arc::clone(&people),
+        templates(),
+    );
+
     let center = start(Arc::clone(&people), Push, Arc::new(push.unwrap()));
     let text = "ä".repeat(5_000);
-    let notice = Notice::new(ada).priority(Priority::High).content(Content::message("Hello", &text));
+    let notice = Notice::new(ada)
+        .priority(Priority::High)
+        .content(Content::message("Hello", &text));
     let notice = notice.within(Duration::from_secs(365 * 24 * 3_600));
     assert_eq!(end(&center, Push, notice.clone()).await, State::Sent);
+
     // The first answer is the one of Windows for too many requests. The second request succeeds.
     let (headers, body) = asked.lock().unwrap()[1].clone();
     assert!(body.len() <= 4_096, "{} bytes", body.len());
+
     let message = browser.read(&body);
-    assert_eq!((&message["title"], &message["repeat"]), (&"Hello".into(), &false.into()));
+    assert_eq!(
+        (&message["title"], &message["repeat"]),
+        (&"Hello".into(), &false.into())
+    );
     assert!(text.starts_with(message["text"].as_str().unwrap()));
+
     // The longest lifetime that push services accept.
     assert_eq!(headers["ttl"], "2419200");
     assert!(headers["urgency"] == "high" && headers["content-encoding"] == "aes128gcm");
+
     let value = headers["authorization"].to_str().unwrap();
-    let (token, known) = value.strip_prefix("vapid t=").unwrap().split_once(", k=").unwrap();
+    let (token, known) = value
+        .strip_prefix("vapid t=")
+        .unwrap()
+        .split_once(", k=")
+        .unwrap();
+
     assert_eq!(known, public);
     let (signed, signature) = token.rsplit_once('.').unwrap();
     let key = signature::UnparsedPublicKey::new(
         &ECDSA_P256_SHA256_FIXED,
         BASE64_URL_SAFE_NO_PAD.decode(known).unwrap(),
     );
-    key.verify(signed.as_bytes(), &BASE64_URL_SAFE_NO_PAD.decode(signature).unwrap()).unwrap();
-    let claims = BASE64_URL_SAFE_NO_PAD.decode(signed.split_once('.').unwrap().1).unwrap();
-    assert_eq!(serde_json::from_slice::<serde_json::Value>(&claims).unwrap()["aud"], url);
+
+    key.verify(
+        signed.as_bytes(),
+        &BASE64_URL_SAFE_NO_PAD.decode(signature).unwrap(),
+    )
+    .unwrap();
+
+    let claims = BASE64_URL_SAFE_NO_PAD
+        .decode(signed.split_once('.').unwrap().1)
+        .unwrap();
+    assert_eq!(
+        serde_json::from_slice::<serde_json::Value>(&claims).unwrap()["aud"],
+        url
+    );
+
     // The browser has unsubscribed, so its address is not used again.
     assert_eq!(end(&center, Push, notice.clone()).await, State::Unreachable);
     assert_eq!(end(&center, Push, notice).await, State::Unreachable);

@@ -1,5 +1,5 @@
-//! Tests of notifications through the public interface. Each subtle behaviour has a test of its own. Queues are tested
-//! in `servers/notification`.
+//! Tests of notifications through the public interface. Each subtle behaviour has a test of its own. Queues
+//! are tested in `servers/notification`.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 

@@ -31,15 +31,29 @@ async fn serve(provider: Arc<dyn Provider>) -> Service {
 }
 
 async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site) -> Router) -> Service {
-    let center = Center::builder(people()).provider(Email, provider, vec![]).start().unwrap();
+    let center = Center::builder(people())
+        .provider(Email, provider, vec![])
+        .start()
+        .unwrap();
     let links = Links::new("", [1; 32]);
     let templates = Arc::new(Templates::new([]).unwrap());
-    let site = Site { center: center.clone(), templates, links: links.clone() };
+
+    let site = Site {
+        center: center.clone(),
+        templates,
+        links: links.clone(),
+    };
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let router = router(site);
     tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
-    Service { address, center, links }
+
+    Service {
+        address,
+        center,
+        links,
+    }
 }
 
 impl Service {
@@ -52,7 +66,12 @@ impl Service {
 
     /// Returns the status and the headers of an answer.
     async fn head(&self, method: &str, path: &str) -> String {
-        self.whole(method, path, "", "").await.split("\r\n\r\n").next().unwrap().to_owned()
+        self.whole(method, path, "", "")
+            .await
+            .split("\r\n\r\n")
+            .next()
+            .unwrap()
+            .to_owned()
     }
 
     async fn whole(&self, method: &str, path: &str, headers: &str, body: &str) -> String {
@@ -62,11 +81,13 @@ impl Service {
             "{method} {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n{body}",
             self.address
         );
+
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
         while !(answer.ends_with(b"\n\n\r\n") && path == "/events")
             && stream.read_buf(&mut answer).await.unwrap() > 0
         {}
+
         String::from_utf8(answer).unwrap()
     }
 
@@ -85,6 +106,7 @@ async fn a_service_posts_replaces_and_takes_back() {
     let service = serve(sends()).await;
     let reach = json!({ "email": "ada@example.com", "zone": "Europe/Berlin", "quiet": { "from": "22:00", "to": "07:00" } });
     assert_eq!(service.json("PUT", "/people/ada", &reach).await.0, 200);
+
     let known = service.json("GET", "/people/ada", &Value::Null).await.1;
     assert_eq!(known["reach"]["quiet"]["to"], "07:00");
 
@@ -92,12 +114,15 @@ async fn a_service_posts_replaces_and_takes_back() {
         json!({ "to": "ada", "text": "Hi", "priority": "critical", "channels": ["email"], "key": "1" });
     let (status, receipt) = service.json("POST", "/notifications", &order).await;
     assert_eq!((status, &receipt["known"]), (202, &false.into()));
+
     let again = service.json("POST", "/notifications", &order).await.1;
     assert_eq!((&again["id"], &again["known"]), (&receipt["id"], &true.into()));
+
     let path = format!("/notifications/{}", receipt["id"]);
     let over = async {
         while service.json("GET", &path, &Value::Null).await.1["channels"]["email"]["state"] != "sent" {}
     };
+
     tokio::time::timeout(LONG, over).await.unwrap();
     assert_eq!(service.json("PUT", &path, &order).await.0, 409);
     assert_eq!(service.json("DELETE", &path, &Value::Null).await.0, 409);
@@ -107,6 +132,7 @@ async fn a_service_posts_replaces_and_takes_back() {
     let path = format!("/notifications/{id}");
     later["channels"] = json!(["sms", "push"]);
     assert_eq!(service.json("PUT", &path, &later).await.0, 200);
+
     let (status, stopped) = service.json("DELETE", &path, &Value::Null).await;
     assert_eq!((status, &stopped["stopped"]), (200, &json!(["sms", "push"])));
 }
@@ -116,9 +142,20 @@ async fn the_status_says_that_a_message_was_only_recorded() {
     let recording = serve(Arc::new(notification::Recording::new())).await;
     let sending = serve(sends()).await;
     for (service, recorded) in [(recording, json!(true)), (sending, Value::Null)] {
-        assert_eq!(service.json("PUT", "/people/ada", &json!({ "email": "ada@example.com" })).await.0, 200);
+        assert_eq!(
+            service
+                .json("PUT", "/people/ada", &json!({ "email": "ada@example.com" }))
+                .await
+                .0,
+            200
+        );
+
         let order = json!({ "to": "ada", "text": "Hi", "channels": ["email"] });
-        let path = format!("/notifications/{}", service.json("POST", "/notifications", &order).await.1["id"]);
+        let path = format!(
+            "/notifications/{}",
+            service.json("POST", "/notifications", &order).await.1["id"]
+        );
+
         assert_eq!(
             service.json("GET", &path, &Value::Null).await.1["channels"]["email"]["recorded"],
             recorded
@@ -133,19 +170,35 @@ async fn what_is_read_of_a_person_can_be_written_back() {
     let push = json!({ "endpoint": "https://a.example/1", "keys": { "p256dh": "key", "auth": "secret" } });
     let reach = json!({ "email": "ada@example.com", "push": push, "zone": "Europe/Berlin" });
     assert_eq!(service.json("PUT", "/people/ada", &reach).await.0, 200);
-    assert_eq!(service.ask("PUT", "/people/ada/opt-outs/news/sms", "", "").await.0, 204);
+
+    assert_eq!(
+        service
+            .ask("PUT", "/people/ada/opt-outs/news/sms", "", "")
+            .await
+            .0,
+        204
+    );
+
     let ada = people.find("ada").unwrap();
     let before = (people.profile(ada), people.choices().has_opted_out(ada, 0, Sms));
     let known = service.json("GET", "/people/ada", &Value::Null).await.1;
     assert!(!known.to_string().contains("secret"));
+
     for body in [&known["reach"], &known] {
         assert_eq!(service.json("PUT", "/people/ada", body).await.0, 200, "{body}");
-        assert_eq!((people.profile(ada), people.choices().has_opted_out(ada, 0, Sms)), before);
+        assert_eq!(
+            (people.profile(ada), people.choices().has_opted_out(ada, 0, Sms)),
+            before
+        );
     }
+
     let mut other = known["reach"].clone();
     other["push"]["endpoint"] = "https://a.example/2".into();
     let (status, answer) = service.json("PUT", "/people/ada", &other).await;
-    assert!(status == 400 && answer["error"].as_str().unwrap().contains("keys"), "{answer}");
+    assert!(
+        status == 400 && answer["error"].as_str().unwrap().contains("keys"),
+        "{answer}"
+    );
     assert_eq!(people.profile(ada), before.0);
 }
 
@@ -153,6 +206,7 @@ async fn what_is_read_of_a_person_can_be_written_back() {
 async fn a_recipient_may_be_named_by_an_address() {
     let service = serve(sends()).await;
     let people = service.center.people();
+
     for (name, email, phone) in [
         ("ada@example.com", true, false),
         ("+493012345678", false, true),
@@ -163,26 +217,43 @@ async fn a_recipient_may_be_named_by_an_address() {
     ] {
         let order = json!({ "to": name, "text": "Hi" });
         assert_eq!(service.json("POST", "/notifications", &order).await.0, 202);
+
         let profile = people.profile(people.find(name).unwrap()).unwrap();
-        assert_eq!((profile.email.is_some(), profile.phone.is_some()), (email, phone), "{name}");
+        assert_eq!(
+            (profile.email.is_some(), profile.phone.is_some()),
+            (email, phone),
+            "{name}"
+        );
     }
+
     // An address that was removed stays away.
-    let (to, none) = ("/people/ada@example.com", json!({ "email": null }));
+    let to = "/people/ada@example.com";
+    let none = json!({ "email": null });
     assert_eq!(service.json("PATCH", to, &none).await.0, 200);
+
     let order = json!({ "to": "ada@example.com", "text": "Hi" });
     assert_eq!(service.json("POST", "/notifications", &order).await.0, 202);
-    assert_eq!(service.json("GET", to, &Value::Null).await.1["reach"]["email"], Value::Null);
+    assert_eq!(
+        service.json("GET", to, &Value::Null).await.1["reach"]["email"],
+        Value::Null
+    );
 }
 
 #[tokio::test]
 async fn a_change_of_a_person_leaves_alone_what_it_does_not_name() {
-    let gone = |letter: &Letter| Some(Outcome::Gone { why: format!("550 {}", letter.to.0).into() });
+    let gone = |letter: &Letter| {
+        Some(Outcome::Gone {
+            why: format!("550 {}", letter.to.0).into(),
+        })
+    };
+
     let provider = Scripted::new(gone);
     let service = serve(provider.clone()).await;
     let people = service.center.people();
     let push = json!({ "endpoint": "https://a.example/1", "keys": { "p256dh": "key", "auth": "secret" } });
     let reach = json!({ "email": "ada@example.com", "push": push, "zone": "Europe/Berlin", "quiet": { "from": "22:00", "to": "07:00" } });
     assert_eq!(service.json("PATCH", "/people/ada", &reach).await.0, 200);
+
     let ada = people.find("ada").unwrap();
     let before = people.profile(ada).unwrap();
 
@@ -195,20 +266,44 @@ async fn a_change_of_a_person_leaves_alone_what_it_does_not_name() {
         let ends = async { while state().await != "unreachable" {} };
         tokio::time::timeout(LONG, ends).await.unwrap();
     };
+
     is_unreachable().await;
-    let (status, changed) = service.json("PATCH", "/people/ada", &json!({ "phone": "+491" })).await;
+    let (status, changed) = service
+        .json("PATCH", "/people/ada", &json!({ "phone": "+491" }))
+        .await;
     assert_eq!((status, &changed["reach"]["phone"]), (200, &json!("+491")));
-    assert_eq!(people.profile(ada).unwrap(), Profile { phone: Some("+491".into()), ..before.clone() });
+
+    assert_eq!(
+        people.profile(ada).unwrap(),
+        Profile {
+            phone: Some("+491".into()),
+            ..before.clone()
+        }
+    );
+
     is_unreachable().await;
     assert_eq!(provider.count(), 1, "the address is gone until it is saved again");
 
-    let (_, changed) = service.json("PATCH", "/people/ada", &json!({ "phone": null })).await;
-    assert_eq!((&changed["reach"]["phone"], people.profile(ada)), (&Value::Null, Some(before)));
-    for (name, change) in
-        [("ada", json!({ "fax": "1" })), ("bert", json!({ "zone": "Mars" })), ("bert", json!([]))]
-    {
-        assert_eq!(service.json("PATCH", &format!("/people/{name}"), &change).await.0, 400, "{change}");
+    let (_, changed) = service
+        .json("PATCH", "/people/ada", &json!({ "phone": null }))
+        .await;
+    assert_eq!(
+        (&changed["reach"]["phone"], people.profile(ada)),
+        (&Value::Null, Some(before))
+    );
+
+    for (name, change) in [
+        ("ada", json!({ "fax": "1" })),
+        ("bert", json!({ "zone": "Mars" })),
+        ("bert", json!([])),
+    ] {
+        assert_eq!(
+            service.json("PATCH", &format!("/people/{name}"), &change).await.0,
+            400,
+            "{change}"
+        );
     }
+
     assert_eq!(people.find("bert"), None);
 }
 
@@ -218,7 +313,13 @@ async fn a_page_that_is_gone_keeps_no_center() {
     let center =
         Center::builder(people()).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
     let templates = Arc::new(Templates::new([]).unwrap());
-    let site = Site { center: center.start().unwrap(), templates, links: Links::new("", [1; 32]) };
+
+    let site = Site {
+        center: center.start().unwrap(),
+        templates,
+        links: Links::new("", [1; 32]),
+    };
+
     drop(site.router());
     until("the workers have ended", || Arc::strong_count(&provider) == 1).await;
 }
@@ -233,12 +334,24 @@ async fn what_is_wrong_is_refused_with_a_reason() {
             json!({ "to": "ada", "text": "x", "priority": "urgent" }),
             "choices are critical, high, normal, low",
         ),
-        (json!({ "to": "ada", "text": "x", "category": "gossip" }), "categories are news, security"),
+        (
+            json!({ "to": "ada", "text": "x", "category": "gossip" }),
+            "categories are news, security",
+        ),
         (json!({ "to": "ada", "text": "x", "channels": [] }), "names none"),
-        (json!({ "to": "ada", "text": "x", "at": "tomorrow" }), "not a date and time"),
-        (json!({ "to": "ada", "text": "x", "zone": "Mars" }), "not a time zone"),
+        (
+            json!({ "to": "ada", "text": "x", "at": "tomorrow" }),
+            "not a date and time",
+        ),
+        (
+            json!({ "to": "ada", "text": "x", "zone": "Mars" }),
+            "not a time zone",
+        ),
         (json!({ "to": "ada", "template": "x" }), "no template"),
-        (json!({ "to": "ada", "text": "x", "colour": "red" }), "unknown field"),
+        (
+            json!({ "to": "ada", "text": "x", "colour": "red" }),
+            "unknown field",
+        ),
         (json!(7), "invalid type"),
     ] {
         let (status, answer) = service.json("POST", "/notifications", &order).await;
@@ -246,19 +359,34 @@ async fn what_is_wrong_is_refused_with_a_reason() {
         assert!(!error.contains("(invalid)"), "{error}");
         assert!(status == 400 && error.contains(why), "{order}: {status} {error}");
     }
+
     let (status, form) = service.ask("POST", "/notifications", "", "to=ada&text=Hi").await;
     assert!(status == 400 && form.contains("write it like"), "{form}");
+
     let long = json!({ "to": "ada", "text": "x".repeat(100_000) });
     assert_eq!(service.json("POST", "/notifications", &long).await.0, 413);
     assert_eq!(service.json("GET", "/notifications/7", &Value::Null).await.0, 404);
     assert_eq!(service.json("GET", "/people/nobody", &Value::Null).await.0, 404);
-    assert_eq!(service.json("POST", "/dead-letters/7/email", &Value::Null).await.0, 404);
+
+    assert_eq!(
+        service
+            .json("POST", "/dead-letters/7/email", &Value::Null)
+            .await
+            .0,
+        404
+    );
+
     // Also what the framework refuses has the form of all errors.
-    for (method, path, expected) in
-        [("GET", "/nothing", 404), ("DELETE", "/notifications", 405), ("GET", "/notifications/x", 400)]
-    {
+    for (method, path, expected) in [
+        ("GET", "/nothing", 404),
+        ("DELETE", "/notifications", 405),
+        ("GET", "/notifications/x", 400),
+    ] {
         let (status, answer) = service.json(method, path, &Value::Null).await;
-        assert!(status == expected && answer["status"] == status, "{method} {path}: {status} {answer}");
+        assert!(
+            status == expected && answer["status"] == status,
+            "{method} {path}: {status} {answer}"
+        );
         assert!(!answer["error"].as_str().unwrap().is_empty());
     }
 }
@@ -270,55 +398,93 @@ async fn a_link_asks_before_it_unsubscribes_and_the_button_of_a_mail_program_doe
     let ada = people.find_or_add("ada").await.unwrap();
     let link = service.links.unsubscribe(ada, 0, Email);
     let (status, page) = service.ask("GET", &link, "", "").await;
-    assert!(status == 200 && page.contains("No more mail about news?"), "{page}");
-    assert!(!people.choices().has_opted_out(ada, 0, Email), "a program that follows links changes nothing");
+
+    assert!(
+        status == 200 && page.contains("No more mail about news?"),
+        "{page}"
+    );
+    assert!(
+        !people.choices().has_opted_out(ada, 0, Email),
+        "a program that follows links changes nothing"
+    );
+
     let headers = "origin: https://mail.example\r\ncontent-type: application/x-www-form-urlencoded\r\n";
-    let (status, _) = service.ask("POST", &link, headers, "List-Unsubscribe=One-Click").await;
+    let (status, _) = service
+        .ask("POST", &link, headers, "List-Unsubscribe=One-Click")
+        .await;
     assert!(status == 200 && people.choices().has_opted_out(ada, 0, Email));
     assert_eq!(service.ask("POST", &format!("{link}A"), "", "").await.0, 404);
+
     let choice = "/people/ada/opt-outs/news/email";
     assert_eq!(service.ask("DELETE", choice, "", "").await.0, 204);
     assert!(!people.choices().has_opted_out(ada, 0, Email));
-    assert_eq!(service.ask("PUT", "/people/ada/opt-outs/security/email", "", "").await.0, 400);
+
+    assert_eq!(
+        service
+            .ask("PUT", "/people/ada/opt-outs/security/email", "", "")
+            .await
+            .0,
+        400
+    );
 }
 
 #[tokio::test]
 async fn the_page_follows_what_happens_and_sends_dead_letters_again() {
     let refuses = |letter: &Letter| {
-        let refused = Outcome::Refused { why: "<b>no</b>".into() };
+        let refused = Outcome::Refused {
+            why: "<b>no</b>".into(),
+        };
         Some(if letter.round == 0 { refused } else { Outcome::Sent })
     };
+
     let service = serve(Scripted::new(refuses)).await;
     let (status, page) = service.ask("GET", "/", "", "").await;
     assert!(status == 200 && page.contains("EventSource"));
+
     // Buttons have a `display` of their own, which must not override `hidden`.
     assert!(page.contains("[hidden] { display: none !important; }"));
     let order = json!({ "to": "ada", "text": "Hi", "channels": ["email"] });
     let id = service.json("POST", "/notifications", &order).await.1["id"].clone();
+
     let shown = async {
         loop {
             let (_, events) = service.ask("GET", "/events", "", "").await;
-            let data = events.lines().find_map(|line| line.strip_prefix("data: ")).unwrap();
+            let data = events
+                .lines()
+                .find_map(|line| line.strip_prefix("data: "))
+                .unwrap();
+
             let state: Value = serde_json::from_str(data).unwrap();
             if state["dead"] == 1 {
                 return state;
             }
         }
     };
+
     let state = tokio::time::timeout(LONG, shown).await.unwrap();
-    assert_eq!((&state["letters"][0]["id"], &state["letters"][0]["why"]), (&id, &"<b>no</b>".into()));
+    assert_eq!(
+        (&state["letters"][0]["id"], &state["letters"][0]["why"]),
+        (&id, &"<b>no</b>".into())
+    );
+
     let path = format!("/dead-letters/{id}/email");
     // A page of another site cannot press the button.
-    for foreign in ["origin: https://evil.example\r\n", "sec-fetch-site: cross-site\r\n"] {
+    for foreign in [
+        "origin: https://evil.example\r\n",
+        "sec-fetch-site: cross-site\r\n",
+    ] {
         assert_eq!(service.ask("POST", &path, foreign, "").await.0, 403);
     }
+
     let own = format!("origin: http://{}\r\n", service.address);
     assert_eq!(service.ask("POST", &path, &own, "").await.0, 202);
+
     let over = async {
         while service.center.queue().counts().await.unwrap().sent[0] == 0 {
             tokio::task::yield_now().await;
         }
     };
+
     tokio::time::timeout(LONG, over).await.unwrap();
 }
 
@@ -327,7 +493,10 @@ const TOKENS: &str =
     "page read-read-read-read read\nshop send-send-send-send send\nann operate-operate-oper operate";
 
 fn access(tokens: &str) -> Access {
-    let access = Access::new(PublicUrl::parse("https://example.com/news").unwrap(), "notifications");
+    let access = Access::new(
+        PublicUrl::parse("https://example.com/news").unwrap(),
+        "notifications",
+    );
     access.tokens(Tokens::parse(tokens).unwrap())
 }
 
@@ -336,8 +505,10 @@ async fn a_token_may_do_what_its_roles_say() {
     let service = serve_as(sends(), |site| site.guarded(&access(TOKENS))).await;
     let ada = service.center.people().find_or_add("ada").await.unwrap();
     let link = service.links.unsubscribe(ada, 0, Email);
-    let (news, order) = ("/people/ada/opt-outs/news/sms", r#"{"to": "ada", "text": "Hi"}"#);
+    let news = "/people/ada/opt-outs/news/sms";
+    let order = r#"{"to": "ada", "text": "Hi"}"#;
     let opted_out = r#"{"name": "ada", "reach": {}, "opt_outs": {"email": ["news"]}}"#;
+
     for (method, path, body, expected) in [
         ("GET", "/", "", [200, 403, 403, 401]),
         ("GET", "/people/ada", "", [200, 403, 403, 401]),
@@ -354,31 +525,59 @@ async fn a_token_may_do_what_its_roles_say() {
         ("GET", &link, "", [200; 4]),
         ("POST", &link, "", [200; 4]),
     ] {
-        let tokens = ["read-read-read-read", "send-send-send-send", "operate-operate-oper", ""];
+        let tokens = [
+            "read-read-read-read",
+            "send-send-send-send",
+            "operate-operate-oper",
+            "",
+        ];
+
         for (token, expected) in tokens.into_iter().zip(expected) {
-            let header =
-                if token.is_empty() { String::new() } else { format!("authorization: Bearer {token}\r\n") };
+            let header = if token.is_empty() {
+                String::new()
+            } else {
+                format!("authorization: Bearer {token}\r\n")
+            };
+
             let (status, answer) = service.ask(method, path, &header, body).await;
             assert_eq!(status, expected, "{method} {path} by {token:?}: {answer}");
+
             if status >= 400 {
                 let problem: Value = serde_json::from_str(&answer).unwrap();
-                assert!(problem["status"] == status && problem["error"].is_string(), "{answer}");
+                assert!(
+                    problem["status"] == status && problem["error"].is_string(),
+                    "{answer}"
+                );
                 assert_eq!(problem["error"], problem["detail"]);
             }
         }
     }
-    let (_, page) = service.ask("GET", "/", "authorization: Bearer read-read-read-read\r\n", "").await;
-    assert!(page.contains("<base href=\"/news/\">"), "links begin below the path of the public URL");
+
+    let (_, page) = service
+        .ask("GET", "/", "authorization: Bearer read-read-read-read\r\n", "")
+        .await;
+    assert!(
+        page.contains("<base href=\"/news/\">"),
+        "links begin below the path of the public URL"
+    );
 }
 
 #[tokio::test]
 async fn dead_letters_are_shown_to_operators_alone() {
     let tokens = "page read-read-read-read read\nann all-all-all-all-all";
     let service = serve_as(sends(), |site| site.guarded(&access(tokens))).await;
-    for (token, expected) in [("read-read-read-read", json!(null)), ("all-all-all-all-all", json!([]))] {
+
+    for (token, expected) in [
+        ("read-read-read-read", json!(null)),
+        ("all-all-all-all-all", json!([])),
+    ] {
         let header = format!("authorization: Bearer {token}\r\n");
         let (_, events) = service.ask("GET", "/events", &header, "").await;
-        let data = events.lines().find_map(|line| line.strip_prefix("data: ")).unwrap();
+        let data = events
+            .lines()
+            .find_map(|line| line.strip_prefix("data: "))
+            .unwrap();
+
         assert_eq!(serde_json::from_str::<Value>(data).unwrap()["letters"], expected);
     }
 }
@@ -386,14 +585,28 @@ async fn dead_letters_are_shown_to_operators_alone() {
 #[tokio::test]
 async fn a_test_message_tells_its_outcome_and_respects_opt_outs() {
     let refuses = |letter: &Letter| {
-        Some(if letter.to.0 == 0 { Outcome::Sent } else { Outcome::Refused { why: "554 no".into() } })
+        Some(if letter.to.0 == 0 {
+            Outcome::Sent
+        } else {
+            Outcome::Refused { why: "554 no".into() }
+        })
     };
+
     let provider = Scripted::new(refuses);
     let service = serve(provider.clone()).await;
+
     for (path, to, expected) in [
-        ("email", json!({ "address": "ada@example.com" }), json!(["sent", null])),
+        (
+            "email",
+            json!({ "address": "ada@example.com" }),
+            json!(["sent", null]),
+        ),
         ("email", json!({ "to": "ada@example.com" }), json!(["sent", null])),
-        ("email", json!({ "address": "bert@example.com" }), json!(["refused", "554 no"])),
+        (
+            "email",
+            json!({ "address": "bert@example.com" }),
+            json!(["refused", "554 no"]),
+        ),
         (
             "sms",
             json!({ "address": "+491" }),
@@ -401,20 +614,53 @@ async fn a_test_message_tells_its_outcome_and_respects_opt_outs() {
         ),
     ] {
         let (status, answer) = service.json("POST", &format!("/channels/{path}/test"), &to).await;
-        assert_eq!((status, json!([answer["outcome"], answer["reason"]])), (200, expected), "{to}");
+        assert_eq!(
+            (status, json!([answer["outcome"], answer["reason"]])),
+            (200, expected),
+            "{to}"
+        );
     }
+
     assert_eq!(provider.count(), 3);
-    assert_eq!(service.json("POST", "/channels/email/test", &json!({ "to": "nobody" })).await.0, 400);
-    let names: Vec<_> = provider.letters.lock().unwrap().iter().map(Letter::name).collect();
-    assert!(names[0] != names[1], "a mail program would hide the second as a repetition");
+
+    assert_eq!(
+        service
+            .json("POST", "/channels/email/test", &json!({ "to": "nobody" }))
+            .await
+            .0,
+        400
+    );
+
+    let names: Vec<_> = provider
+        .letters
+        .lock()
+        .unwrap()
+        .iter()
+        .map(Letter::name)
+        .collect();
+
+    assert!(
+        names[0] != names[1],
+        "a mail program would hide the second as a repetition"
+    );
 
     // All categories of this service have an opt-out.
     let people = Arc::new(People::new([Category::new("news")]).unwrap());
     let ada = people.find_or_add("ada").await.unwrap();
     people.opt_out(ada, 0, Email.into()).await.unwrap();
+
     let center = Center::builder(people).provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
-    let outcome = center.start().unwrap().send_test(Email, ada, 0, Content::message("", "Hi")).await.unwrap();
-    assert!(matches!(outcome, Outcome::Refused { .. }) && provider.count() == 3, "{outcome:?}");
+    let outcome = center
+        .start()
+        .unwrap()
+        .send_test(Email, ada, 0, Content::message("", "Hi"))
+        .await
+        .unwrap();
+
+    assert!(
+        matches!(outcome, Outcome::Refused { .. }) && provider.count() == 3,
+        "{outcome:?}"
+    );
 }
 
 #[tokio::test]
@@ -422,28 +668,51 @@ async fn a_recurring_notification_is_listed_until_it_is_cancelled() {
     let service = serve(sends()).await;
     let berlin = json!({ "zone": "Europe/Berlin" });
     assert_eq!(service.json("PUT", "/people/ada", &berlin).await.0, 200);
+
     let order = json!({ "to": "ada", "subject": "Water", "text": "the plants", "repeat": "daily at 09:00", "until": "2199-01-01T00:00" });
     let id = service.json("POST", "/notifications", &order).await.1["id"].clone();
     let listed = service.json("GET", "/recurring", &Value::Null).await.1;
-    let (next, zone) = (listed[0]["next"].as_u64().unwrap() / 1_000, &listed[0]["zone"]);
+    let next = listed[0]["next"].as_u64().unwrap() / 1_000;
+    let zone = &listed[0]["zone"];
+
     assert_eq!(
         (&listed[0]["id"], &listed[0]["subject"], zone),
         (&id, &json!("Water"), &json!("Europe/Berlin"))
     );
     assert_eq!(listed[0]["repeat"], "daily 09:00 until 2198-12-31T23:00:00Z");
-    assert!([7, 8].contains(&(next / 3_600 % 24)) && next % 3_600 == 0, "in summer and in winter: {next}");
-    let (status, stopped) = service.json("DELETE", &format!("/notifications/{id}"), &Value::Null).await;
+    assert!(
+        [7, 8].contains(&(next / 3_600 % 24)) && next % 3_600 == 0,
+        "in summer and in winter: {next}"
+    );
+
+    let (status, stopped) = service
+        .json("DELETE", &format!("/notifications/{id}"), &Value::Null)
+        .await;
     assert_eq!((status, stopped["stopped"].as_array().unwrap().len()), (200, 3));
     assert_eq!(service.json("GET", "/recurring", &Value::Null).await.1, json!([]));
+
     for (more, why) in [
         (json!({ "repeat": "sometimes" }), "daily 09:00"),
-        (json!({ "repeat": "every 6h", "until": "2001-01-01T00:00" }), "before the start"),
+        (
+            json!({ "repeat": "every 6h", "until": "2001-01-01T00:00" }),
+            "before the start",
+        ),
         (json!({ "until": "2999-01-01T00:00" }), "needs"),
-        (json!({ "digest_s": 60, "at": "2999-01-01T00:00" }), "goes with neither"),
+        (
+            json!({ "digest_s": 60, "at": "2999-01-01T00:00" }),
+            "goes with neither",
+        ),
     ] {
         let mut order = json!({ "to": "ada", "text": "Hi" });
-        order.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        order
+            .as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
+
         let (status, answer) = service.json("POST", "/notifications", &order).await;
-        assert!(status == 400 && answer["error"].as_str().unwrap().contains(why), "{order}: {answer}");
+        assert!(
+            status == 400 && answer["error"].as_str().unwrap().contains(why),
+            "{order}: {answer}"
+        );
     }
 }

@@ -37,7 +37,11 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    assert!(tokio::time::timeout(LONG, holds).await.is_ok(), "{what}: still not so");
+
+    assert!(
+        tokio::time::timeout(LONG, holds).await.is_ok(),
+        "{what}: still not so"
+    );
 }
 
 /// Lets a queue check its timers once.
@@ -48,13 +52,24 @@ pub(crate) async fn look(queue: &dyn Queue) {
 
 /// Takes all messages that are due now.
 pub(crate) async fn take(queue: &dyn Queue, channel: Channel) -> Vec<Letter> {
-    let queued: u64 = queue.counts().await.unwrap().queued[channel as usize].iter().sum();
-    if queued == 0 { Vec::new() } else { queue.take(channel, false, 1_000).await.unwrap() }
+    let queued: u64 = queue.counts().await.unwrap().queued[channel as usize]
+        .iter()
+        .sum();
+
+    if queued == 0 {
+        Vec::new()
+    } else {
+        queue.take(channel, false, 1_000).await.unwrap()
+    }
 }
 
 /// Settles a letter with `verdict`.
 pub(crate) async fn settle(queue: &dyn Queue, letter: &Letter, verdict: Verdict) {
-    let settled = Settled { handle: letter.handle, channel: letter.channel, verdict };
+    let settled = Settled {
+        handle: letter.handle,
+        channel: letter.channel,
+        verdict,
+    };
     queue.settle(vec![settled]).await.unwrap();
 }
 
@@ -72,7 +87,14 @@ pub(crate) struct Scripted {
 
 impl Scripted {
     pub(crate) fn new(answer: impl Fn(&Letter) -> Option<Outcome> + Send + Sync + 'static) -> Arc<Self> {
-        Self::with(Staff { general: 4, reserved: 1, lot: 1 }, answer)
+        Self::with(
+            Staff {
+                general: 4,
+                reserved: 1,
+                lot: 1,
+            },
+            answer,
+        )
     }
 
     pub(crate) fn with(
@@ -80,7 +102,12 @@ impl Scripted {
         answer: impl Fn(&Letter) -> Option<Outcome> + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (letters, under_way) = Default::default();
-        Arc::new(Self { answer: Box::new(answer), staff, letters, under_way })
+        Arc::new(Self {
+            answer: Box::new(answer),
+            staff,
+            letters,
+            under_way,
+        })
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -117,8 +144,10 @@ impl Provider for Scripted {
             let name = letter.name();
             let earlier = self.under_way.lock().unwrap().insert(name.clone(), 1);
             assert_eq!(earlier, None, "two attempts of {name} at once");
+
             let _under_way = UnderWay(self, name);
             self.letters.lock().unwrap().push(letter.clone());
+
             match (self.answer)(letter) {
                 Some(outcome) => {
                     tokio::task::yield_now().await;
@@ -131,5 +160,8 @@ impl Provider for Scripted {
 }
 
 pub(crate) fn later() -> Outcome {
-    Outcome::Later { after: None, why: "503".into() }
+    Outcome::Later {
+        after: None,
+        why: "503".into(),
+    }
 }

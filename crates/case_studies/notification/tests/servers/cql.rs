@@ -19,13 +19,17 @@ pub(crate) fn trials() -> Trials {
 
 async fn connect(url: &str) -> Cql {
     // A cold node needs time for the first schema change.
-    let config = Config::parse(url).unwrap().request_timeout(Duration::from_secs(30));
+    let config = Config::parse(url)
+        .unwrap()
+        .request_timeout(Duration::from_secs(30));
     Cql::connect(&config).await.unwrap()
 }
 
 /// Runs `case` with the URL of a keyspace of its own.
 async fn in_keyspace(url: &str, case: impl AsyncFnOnce(&str)) {
-    let (session, keyspace) = (connect(url).await.session().unwrap(), testkit::unique("people"));
+    let session = connect(url).await.session().unwrap();
+    let keyspace = testkit::unique("people");
+
     // One replica on each node.
     let replicas = url.split(',').count();
     let create = format!(
@@ -33,7 +37,10 @@ async fn in_keyspace(url: &str, case: impl AsyncFnOnce(&str)) {
     );
     session.query_unpaged(create, ()).await.unwrap();
     Box::pin(case(&format!("{url}/{keyspace}"))).await;
-    session.query_unpaged(format!("DROP KEYSPACE {keyspace}"), ()).await.unwrap();
+    session
+        .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
+        .await
+        .unwrap();
 }
 
 async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_changes_them(url: &str) {
@@ -43,21 +50,37 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
     let ada = first.find_or_add("ada").await.unwrap();
     let bert = first.find_or_add("bert").await.unwrap();
     let zone = Zone::named("America/St_Johns").unwrap();
+
     let profile = Profile {
         email: Some("ada@example.com".into()),
         phone: None,
-        push: Some(Subscription { endpoint: "https://a".into(), p256dh: "b".into(), auth: "c".into() }),
+        push: Some(Subscription {
+            endpoint: "https://a".into(),
+            p256dh: "b".into(),
+            auth: "c".into(),
+        }),
         zone,
         quiet: Quiet::new("22:00", "07:30", zone).unwrap(),
     };
+
     first.update(ada, profile.clone()).await.unwrap();
     first.opt_out(bert, 1, Sms.into()).await.unwrap();
 
     let second = People::open(categories(), open().await).await.unwrap();
-    assert_eq!((second.find("ada"), second.profile(ada)), (Some(ada), Some(profile)));
+    assert_eq!(
+        (second.find("ada"), second.profile(ada)),
+        (Some(ada), Some(profile))
+    );
+
     // The second register has written no record yet. Opening it is enough.
-    assert_eq!(first.opt_in(bert, 1, Sms.into()).await.unwrap_err().kind(), ErrorKind::Closed);
-    assert_eq!(first.find_or_add("cora").await.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        first.opt_in(bert, 1, Sms.into()).await.unwrap_err().kind(),
+        ErrorKind::Closed
+    );
+    assert_eq!(
+        first.find_or_add("cora").await.unwrap_err().kind(),
+        ErrorKind::Closed
+    );
     assert_eq!(second.find_or_add("dora").await.unwrap(), Person(2));
 
     let last = People::open(categories(), open().await).await.unwrap();
@@ -67,10 +90,20 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
     let others = CqlRegister::open(connect(url).await, "others").await.unwrap();
     for number in 9_998..=10_001 {
         let name = number.to_string().into();
-        let record = Record { person: Person(number), name, profile: Profile::default(), choices: u64::MAX };
+        let record = Record {
+            person: Person(number),
+            name,
+            profile: Profile::default(),
+            choices: u64::MAX,
+        };
         others.save(record).await.unwrap();
     }
+
     let found = others.load(Person(9_999), 2).await.unwrap();
-    let seen: Vec<_> = found.iter().map(|record| (record.person.0, &*record.name, record.choices)).collect();
+    let seen: Vec<_> = found
+        .iter()
+        .map(|record| (record.person.0, &*record.name, record.choices))
+        .collect();
+
     assert_eq!(seen, [(9_999, "9999", u64::MAX), (10_000, "10000", u64::MAX)]);
 }

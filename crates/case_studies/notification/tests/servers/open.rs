@@ -14,15 +14,25 @@ pub(crate) fn trials() -> Trials {
         (Server::Postgres, cfg!(feature = "postgres")),
         (Server::Kafka, cfg!(feature = "kafka")),
     ];
-    on_storages("notifications_are_where_the_text_says", &storages, async |text: &str| notifies(text).await)
-        .into()
+
+    on_storages(
+        "notifications_are_where_the_text_says",
+        &storages,
+        async |text: &str| notifies(text).await,
+    )
+    .into()
 }
 
 async fn notifies(text: &str) -> Result<(), Failed> {
-    let (backend, name) = (Backend::open(text).await?, unique("open"));
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
     let mail = Arc::new(Recording::new().keeping(10));
+
     let sent = tokio::spawn({
-        let (backend, name, mail) = (backend.clone(), name.clone(), Arc::clone(&mail));
+        let backend = backend.clone();
+        let name = name.clone();
+        let mail = Arc::clone(&mail);
+
         async move {
             let (queue, register) = notification::open(&backend, &name).await?;
             let people = Arc::new(People::open([Category::new("news")], register).await?);
@@ -31,35 +41,58 @@ async fn notifies(text: &str) -> Result<(), Failed> {
                 .queue(queue)
                 .provider(Channel::Email, mail.clone(), vec![])
                 .start()?;
-            center.send(Notice::new(ann).content(Content::message("Hello", "ann"))).await?;
+
+            center
+                .send(Notice::new(ann).content(Content::message("Hello", "ann")))
+                .await?;
+
             while mail.letters().is_empty() {
                 tokio::task::yield_now().await;
             }
+
             center.close(Duration::from_secs(30)).await;
             Ok::<_, backends::Error>(())
         }
     });
+
     sent.await??;
     let (_, register) = notification::open(&backend, &name).await?;
     let people = register.load(notification::Person(0), 10).await?;
-    assert_eq!(people.iter().map(|person| &*person.name).collect::<Vec<_>>(), ["ann"]);
+    assert_eq!(
+        people.iter().map(|person| &*person.name).collect::<Vec<_>>(),
+        ["ann"]
+    );
+
     match &backend.storages()[0] {
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
             drop(register);
-            notification::ServerQueue::redis(redis.clone(), &name)?.stand_by().await?.remove().await?;
+            notification::ServerQueue::redis(redis.clone(), &name)?
+                .stand_by()
+                .await?
+                .remove()
+                .await?;
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
             drop(register);
-            notification::ServerQueue::kafka(kafka.clone(), &name)?.stand_by().await?.remove().await?;
+            notification::ServerQueue::kafka(kafka.clone(), &name)?
+                .stand_by()
+                .await?
+                .remove()
+                .await?;
         }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
             drop(register);
-            notification::ServerQueue::postgres(postgres.clone(), &name)?.stand_by().await?.remove().await?;
+            notification::ServerQueue::postgres(postgres.clone(), &name)?
+                .stand_by()
+                .await?
+                .remove()
+                .await?;
         }
         _ => {}
     }
+
     Ok(())
 }

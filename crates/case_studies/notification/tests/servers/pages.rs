@@ -27,7 +27,9 @@ impl Provider for Refusing {
     }
 
     fn send<'a>(&'a self, letter: &'a Letter) -> BoxFuture<'a, Outcome> {
-        let refused = Outcome::Refused { why: "554 <b>no</b>".into() };
+        let refused = Outcome::Refused {
+            why: "554 <b>no</b>".into(),
+        };
         Box::pin(async { if letter.round == 0 { refused } else { Outcome::Sent } })
     }
 }
@@ -36,25 +38,36 @@ impl Provider for Refusing {
 fn start(provider: Option<Arc<dyn Provider>>) -> Result<String, Failed> {
     let people = Arc::new(People::new([Category::new("news")])?);
     let builder = Center::builder(people);
+
     let center = match provider {
         Some(provider) => builder.provider(Channel::Email, provider, vec![]),
         None => builder,
     };
+
     let site = Site {
         center: center.start()?,
         templates: Arc::new(Templates::new([])?),
         links: Links::new("", Links::new_secret()?),
     };
+
     let address = serve(|address| {
         let public = PublicUrl::parse(&format!("{address}/news")).unwrap();
         let tokens = Tokens::parse("ann all-all-all-all-all").unwrap();
         let site = site.guarded(&Access::new(public, "notifications").tokens(tokens));
+
         // As the server of a service does.
         Router::new().fallback(async move |mut request: Request| {
-            *request.uri_mut() = request.uri().to_string().replacen("/news", "", 1).parse().unwrap();
+            *request.uri_mut() = request
+                .uri()
+                .to_string()
+                .replacen("/news", "", 1)
+                .parse()
+                .unwrap();
+
             site.clone().call(request).await
         })
     })?;
+
     Ok(format!("{address}/news/"))
 }
 

@@ -38,7 +38,10 @@ impl Place {
             #[cfg(feature = "disk")]
             "disk:" => Self::Folder(testkit::Scratch::new().unwrap()),
             #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-            _ => Self::Server(Server { url: url.to_owned(), name: testkit::unique("notification") }),
+            _ => Self::Server(Server {
+                url: url.to_owned(),
+                name: testkit::unique("notification"),
+            }),
             #[cfg(not(any(feature = "redis", feature = "kafka", feature = "postgres")))]
             _ => unreachable!("no server is built in"),
         }
@@ -55,7 +58,11 @@ impl Place {
             }
             #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
             Self::Server(_) => {
-                let opening = self.opening().await.settings(settings).clock(Arc::new(clock.clone()));
+                let opening = self
+                    .opening()
+                    .await
+                    .settings(settings)
+                    .clock(Arc::new(clock.clone()));
                 Opened::Server(opening.stand_by().await.unwrap())
             }
         }
@@ -80,7 +87,14 @@ impl Place {
     pub(crate) async fn remove(&self) {
         #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
         if let Self::Server(_) = self {
-            self.opening().await.stand_by().await.unwrap().remove().await.unwrap();
+            self.opening()
+                .await
+                .stand_by()
+                .await
+                .unwrap()
+                .remove()
+                .await
+                .unwrap();
         }
     }
 
@@ -113,6 +127,7 @@ impl Place {
             #[cfg(not(feature = "redis"))]
             _ => unreachable!("no such backend is built in"),
         };
+
         opening.unwrap()
     }
 }
@@ -157,7 +172,8 @@ pub(crate) async fn in_place(url: &str, case: impl AsyncFnOnce(&Place)) {
     place.remove().await;
 }
 
-/// Makes a suite in which each of these functions gets a new place on every server, and in a folder if `$has_folder`.
+/// Makes a suite in which each of these functions gets a new place on every server, and in a folder if
+/// `$has_folder`.
 macro_rules! on_each_place {
     ($has_folder:expr; $($name:ident),+ $(,)?) => {{
         use $crate::places::{in_place, on_places};
@@ -181,10 +197,15 @@ pub(crate) fn on_places(each: Suite<Test>, together: Suite<Test>, has_folder: bo
     for backend in [Backend::Redis, Backend::Valkey, Backend::RedisCluster] {
         suite = suite.on(backend, Test::setup_if(cfg!(feature = "redis"), "redis"));
     }
+
     if has_folder {
         suite = suite.on(Backend::Disk, Test::setup_if(cfg!(feature = "disk"), "disk"));
     }
 
     let kafka = || Test::setup_if(cfg!(feature = "kafka"), "kafka");
-    suite.and(together.on(Backend::Kafka, kafka()).on(Backend::KafkaCluster, kafka()))
+    suite.and(
+        together
+            .on(Backend::Kafka, kafka())
+            .on(Backend::KafkaCluster, kafka()),
+    )
 }

@@ -87,7 +87,11 @@ fn dead() -> Verdict {
 }
 
 fn again(clock: &ManualClock, after: Duration) -> Verdict {
-    Verdict::Again { at: clock.now() + after, failed: true, doubt: false }
+    Verdict::Again {
+        at: clock.now() + after,
+        failed: true,
+        doubt: false,
+    }
 }
 
 cases! {
@@ -347,21 +351,32 @@ cases! {
 /// Another notification system stops for good when 8,000 reminders are due at once.
 async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
     const COUNT: u64 = 100_000;
+
     let clock = noon();
     let queue = Memory::with(Settings::default(), Arc::new(clock.clone()));
     let start = clock.now();
+
     for lot in 0..COUNT / 1_000 {
         let due = |place: u64| Moment::at(start + LONG + Duration::from_micros(lot * 1_000 + place) * 10);
         let notices: Vec<Notice> = (0..1_000).map(|place| only(Push).at(due(place))).collect();
         queue.put(&notices).await.unwrap();
     }
+
     clock.advance(LONG + SECOND);
     let mut taken = Vec::new();
     let taking = async {
         while taken.len() < COUNT as usize {
-            taken.extend(queue.take(Push, false, 256).await.unwrap().into_iter().map(|letter| letter.queued));
+            taken.extend(
+                queue
+                    .take(Push, false, 256)
+                    .await
+                    .unwrap()
+                    .into_iter()
+                    .map(|letter| letter.queued),
+            );
         }
     };
+
     tokio::select! {
         () = queue.tend() => {}
         taken = tokio::time::timeout(LONG, taking) => taken.unwrap(),

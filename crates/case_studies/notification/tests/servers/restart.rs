@@ -49,10 +49,20 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
     let clock = noon();
     let before = open(place, &clock).await;
     let hello = Content::message("Hello", "Ada");
-    let receipts = before.put(&vec![only(Email).content(hello.clone()); 5]).await.unwrap();
+    let receipts = before
+        .put(&vec![only(Email).content(hello.clone()); 5])
+        .await
+        .unwrap();
     let first = before.take(Email, false, 3).await.unwrap();
+
     settle(&*before, &first[0], Verdict::Sent).await;
-    let again = Verdict::Again { at: clock.now() + SECOND, failed: true, doubt: false };
+
+    let again = Verdict::Again {
+        at: clock.now() + SECOND,
+        failed: true,
+        doubt: false,
+    };
+
     settle(&*before, &first[1], again).await;
     let holder = format!("are with another process: process {}", std::process::id());
     assert!(place.refusal().await.contains(&holder));
@@ -63,15 +73,30 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
     let seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.repeat)).collect();
     let id = |place: usize| receipts[place].id;
     assert_eq!(seen.len(), 3);
+
     for expected in [(id(2), true), (id(3), false), (id(4), false)] {
         assert!(seen.contains(&expected), "{seen:?}");
     }
-    assert!(letters.iter().all(|letter| *letter.content.as_deref().unwrap() == hello));
-    assert_eq!(letters.iter().find(|letter| letter.repeat).unwrap().name(), first[2].name());
+
+    assert!(
+        letters
+            .iter()
+            .all(|letter| *letter.content.as_deref().unwrap() == hello)
+    );
+
+    assert_eq!(
+        letters.iter().find(|letter| letter.repeat).unwrap().name(),
+        first[2].name()
+    );
     clock.advance(SECOND);
     look(&*after).await;
+
     let letters = take(&*after, Email).await;
-    assert_eq!((letters[0].id, letters[0].attempt, letters[0].repeat), (id(1), 2, false));
+    assert_eq!(
+        (letters[0].id, letters[0].attempt, letters[0].repeat),
+        (id(1), 2, false)
+    );
+
     // The name of a message is never used again.
     assert!(after.put(&[only(Email)]).await.unwrap()[0].id > id(4));
 }
@@ -86,6 +111,7 @@ async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place
     assert_eq!(before.cancel(cancelled).await.unwrap(), Push.into());
     clock.advance(LONG);
     drop(before);
+
     let after = open(place, &clock).await;
     let ids: Vec<u64> = take(&*after, Push).await.iter().map(|letter| letter.id).collect();
     assert_eq!(ids, [receipts[1].id, receipts[2].id, receipts[0].id]);
@@ -101,28 +127,49 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     let ada = people.find_or_add("ada").await.unwrap();
     let bert = people.find_or_add("bert").await.unwrap();
     let zone = Zone::named("America/St_Johns").unwrap();
+
     let profile = Profile {
         email: Some("ada@example.com".into()),
         phone: None,
-        push: Some(Subscription { endpoint: "https://a".into(), p256dh: "b".into(), auth: "c".into() }),
+        push: Some(Subscription {
+            endpoint: "https://a".into(),
+            p256dh: "b".into(),
+            auth: "c".into(),
+        }),
         zone,
         quiet: Quiet::new("22:00", "07:30", zone).unwrap(),
     };
+
     people.update(ada, profile.clone()).await.unwrap();
     people.opt_out(bert, 1, Channels::from(Sms)).await.unwrap();
     let id = before.put(&[only(Email).key("k")]).await.unwrap()[0].id;
-    settle(&*before, &take(&*before, Email).await[0], Verdict::Dead("552 too large".into())).await;
+
+    settle(
+        &*before,
+        &take(&*before, Email).await[0],
+        Verdict::Dead("552 too large".into()),
+    )
+    .await;
+
     assert_eq!(before.secret([1; 32]).await, [1; 32]);
     drop((people, before));
 
     let after = open(place, &clock).await;
     let people = People::open(categories(), after.register()).await.unwrap();
-    assert_eq!((people.find("ada"), people.profile(ada)), (Some(ada), Some(profile)));
-    assert_eq!(people.choices().quiet(ada).hours(), Some(("22:00".to_owned(), "07:30".to_owned())));
+    assert_eq!(
+        (people.find("ada"), people.profile(ada)),
+        (Some(ada), Some(profile))
+    );
+    assert_eq!(
+        people.choices().quiet(ada).hours(),
+        Some(("22:00".to_owned(), "07:30".to_owned()))
+    );
     assert!(people.choices().has_opted_out(bert, 1, Sms) && !people.choices().has_opted_out(bert, 0, Sms));
     assert_eq!(people.find_or_add("cora").await.unwrap().0, 2);
+
     let again = after.put(&[only(Email).key("k")]).await.unwrap()[0];
     assert_eq!((again.id, again.known), (id, true));
+
     let letters = after.dead_letters(9).await.unwrap();
     assert_eq!((letters.len(), &*letters[0].why), (1, "552 too large"));
     assert!(after.send_again(id, Email).await.unwrap());
@@ -137,24 +184,37 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
 
 async fn a_key_has_any_length_and_any_characters(place: &Place) {
     let clock = noon();
-    let settings = Settings { keys_for: 10 * SECOND, ..Settings::default() };
+    let settings = Settings {
+        keys_for: 10 * SECOND,
+        ..Settings::default()
+    };
     let long = "k".repeat(5_000);
-    let keys = [format!("{long}1"), format!("{long}2"), String::new(), "a\0b".to_owned()];
+
+    let keys = [
+        format!("{long}1"),
+        format!("{long}2"),
+        String::new(),
+        "a\0b".to_owned(),
+    ];
+
     let notices = keys.map(|key| only(Email).key(key));
     let known = async |queue: &Opened, notices: &[Notice]| {
         let receipts = queue.put(notices).await.unwrap();
         receipts.iter().map(|receipt| receipt.known).collect::<Vec<_>>()
     };
+
     let before = place.open(settings, &clock).await;
     assert_eq!(known(&before, &notices[..1]).await, [false]);
     clock.advance(5 * SECOND);
     assert_eq!(known(&before, &notices).await, [true, false, false, false]);
     drop(before);
+
     let after = place.open(settings, &clock).await;
     assert_eq!(known(&after, &notices).await, [true; 4]);
     clock.advance(7 * SECOND);
     assert_eq!(known(&after, &[only(Email).key("another")]).await, [false]);
     drop(after);
+
     let last = place.open(settings, &clock).await;
     assert_eq!(known(&last, &notices[1..]).await, [true; 3]);
     assert_eq!(known(&last, &notices[..1]).await, [false], "it is too old");
@@ -164,34 +224,61 @@ async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
     let clock = noon();
     let before = open(place, &clock).await;
     let at = |seconds: u32| Moment::at(clock.now() + seconds * SECOND);
-    let id = before.put(&[only(Email).at(at(5)).content(Content::message("", "old"))]).await.unwrap()[0].id;
+
+    let id = before
+        .put(&[only(Email).at(at(5)).content(Content::message("", "old"))])
+        .await
+        .unwrap()[0]
+        .id;
+
     let new = only(Sms).at(at(9)).content(Content::message("", "new"));
     assert!(before.replace(id, &new).await.unwrap());
     clock.advance(10 * SECOND);
     drop(before);
+
     let after = open(place, &clock).await;
     assert!(take(&*after, Email).await.is_empty());
+
     let letters = take(&*after, Sms).await;
-    assert_eq!((letters[0].id, letters[0].content.as_ref().unwrap().field("text")), (id, Some("new")));
+    assert_eq!(
+        (letters[0].id, letters[0].content.as_ref().unwrap().field("text")),
+        (id, Some("new"))
+    );
 }
 
 async fn what_was_sent_just_before_is_still_known(place: &Place) {
     let clock = noon();
-    let settings = Settings { remembered: 2, ..Settings::default() };
+    let settings = Settings {
+        remembered: 2,
+        ..Settings::default()
+    };
+
     let before = place.open(settings, &clock).await;
-    let ids: Vec<u64> = before.put(&vec![only(Email); 4]).await.unwrap().iter().map(|new| new.id).collect();
+    let ids: Vec<u64> = before
+        .put(&vec![only(Email); 4])
+        .await
+        .unwrap()
+        .iter()
+        .map(|new| new.id)
+        .collect();
+
     for letter in before.take(Email, false, 3).await.unwrap() {
         settle(&*before, &letter, Verdict::Sent).await;
     }
+
     // This message may have been sent, too.
     assert_eq!(take(&*before, Email).await.len(), 1);
     drop(before);
+
     for _ in 0..2 {
         let after = place.open(settings, &clock).await;
         assert_eq!(after.status(ids[0]).await.unwrap(), None, "there is room for two");
-        for (id, state, attempts) in
-            [(ids[1], State::Sent, 1), (ids[2], State::Sent, 1), (ids[3], State::Queued, 0)]
-        {
+
+        for (id, state, attempts) in [
+            (ids[1], State::Sent, 1),
+            (ids[2], State::Sent, 1),
+            (ids[3], State::Queued, 0),
+        ] {
             let status = after.status(id).await.unwrap().unwrap();
             assert_eq!((status.states[0], status.attempts[0]), (state, attempts));
         }
@@ -200,6 +287,7 @@ async fn what_was_sent_just_before_is_still_known(place: &Place) {
 
 async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(place: &Place) {
     const HOUR: Duration = Duration::from_secs(3_600);
+
     let berlin = Zone::named("Europe/Berlin").unwrap();
     // At noon, UTC. On the next day, the clocks of Berlin skip from 2 to 3, and show 9 at 7, UTC.
     let saturday = Moment::parse("2027-03-27T12:00:00Z", Zone::UTC).unwrap().time();
@@ -207,11 +295,15 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
     let before = open(place, &clock).await;
     let daily = Moment::recurring("daily 09:00".parse().unwrap(), berlin, saturday).unwrap();
     let skipped = Moment::parse("2027-03-28T02:30", berlin).unwrap();
+
     let notices = [
         only(Sms).at(daily),
         only(Push).at(skipped),
-        only(Email).at(Moment::digest(24 * HOUR)).content(Content::message("one", "...")),
+        only(Email)
+            .at(Moment::digest(24 * HOUR))
+            .content(Content::message("one", "...")),
     ];
+
     before.put(&notices).await.unwrap();
     drop(before);
 
@@ -219,9 +311,13 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
     for (minutes, channel) in [(810, Push), (19 * 60, Sms), (24 * 60, Email), (43 * 60, Sms)] {
         clock.set(saturday + Duration::from_secs(minutes * 60 - 1));
         look(&*after).await;
-        assert!(take(&*after, channel).await.is_empty(), "{channel} comes too early");
+        assert!(
+            take(&*after, channel).await.is_empty(),
+            "{channel} comes too early"
+        );
         clock.advance(SECOND);
         look(&*after).await;
+
         let letters = take(&*after, channel).await;
         assert_eq!(letters.len(), 1, "{channel} after {minutes} minutes");
         settle(&*after, &letters[0], Verdict::Sent).await;
@@ -230,12 +326,19 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
 
 async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     const HOUR: Duration = Duration::from_secs(3_600);
+
     let clock = noon();
     let before = open(place, &clock).await;
     let recurrence: Recurrence = "every 2h".parse().unwrap();
     let every = Moment::recurring(recurrence, Zone::UTC, clock.now() + HOUR).unwrap();
     let repeated = only(Sms).at(every).content(Content::message("", "again"));
-    let digest = |text| only(Email).at(Moment::digest(HOUR)).content(Content::message(text, "..."));
+
+    let digest = |text| {
+        only(Email)
+            .at(Moment::digest(HOUR))
+            .content(Content::message(text, "..."))
+    };
+
     let ids: Vec<u64> = before
         .put(&[repeated, digest("one"), digest("two")])
         .await
@@ -243,19 +346,26 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
         .iter()
         .map(|new| new.id)
         .collect();
+
     drop(before);
 
     let after = open(place, &clock).await;
     let last = after.put(&[digest("three")]).await.unwrap()[0].id;
     clock.advance(HOUR);
     look(&*after).await;
+
     // The copy and the digest are made, and no worker has them yet.
     drop(after);
     let after = open(place, &clock).await;
     look(&*after).await;
-    let (copies, digests) = (take(&*after, Sms).await, take(&*after, Email).await);
+
+    let copies = take(&*after, Sms).await;
+    let digests = take(&*after, Email).await;
     assert_eq!((copies.len(), digests.len()), (1, 1));
-    assert_eq!(digests[0].content.as_ref().unwrap().field("subject"), Some("one (+2)"));
+    assert_eq!(
+        digests[0].content.as_ref().unwrap().field("subject"),
+        Some("one (+2)")
+    );
     settle(&*after, &copies[0], Verdict::Sent).await;
     drop(after);
 
@@ -263,17 +373,29 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     let after = open(place, &clock).await;
     look(&*after).await;
     let again = take(&*after, Email).await;
-    assert_eq!((again.len(), again[0].repeat, again[0].name()), (1, true, digests[0].name()));
+    assert_eq!(
+        (again.len(), again[0].repeat, again[0].name()),
+        (1, true, digests[0].name())
+    );
     assert_eq!(again[0].content, digests[0].content);
     settle(&*after, &again[0], Verdict::Sent).await;
+
     for id in [ids[1], ids[2], last] {
-        assert_eq!(after.status(id).await.unwrap().unwrap().states[Email as usize], State::Sent);
+        assert_eq!(
+            after.status(id).await.unwrap().unwrap().states[Email as usize],
+            State::Sent
+        );
     }
+
     assert!(take(&*after, Sms).await.is_empty());
     let recurring = after.recurring(9).await.unwrap();
-    assert_eq!((recurring.len(), recurring[0].id, recurring[0].recurrence), (1, ids[0], recurrence));
+    assert_eq!(
+        (recurring.len(), recurring[0].id, recurring[0].recurrence),
+        (1, ids[0], recurrence)
+    );
     clock.advance(2 * HOUR);
     look(&*after).await;
+
     let next = take(&*after, Sms).await;
     assert!(next.len() == 1 && next[0].id != copies[0].id && next[0].content == copies[0].content);
 }
@@ -308,17 +430,29 @@ const FIRST: &str = "
 async fn a_folder_of_the_first_release_opens_whole(url: &str) {
     let clock = noon();
     let place = Place::new(url);
-    let Place::Folder(scratch) = &place else { panic!("no folder") };
+    let Place::Folder(scratch) = &place else {
+        panic!("no folder")
+    };
+
     let folder = backends::Disk::open(scratch.path()).await.unwrap();
     folder.migrate("notification", &[FIRST]).await.unwrap();
     folder.close().await;
+
     for _ in 0..2 {
         let queue = open(&place, &clock).await;
         look(&*queue).await;
         let mut letters = take(&*queue, Email).await;
         letters.sort_unstable_by_key(|letter| letter.id);
-        let seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.content.as_deref())).collect();
-        let content = Content { template: "m".into(), fields: vec![("text".into(), "Hi".into())] };
+
+        let seen: Vec<_> = letters
+            .iter()
+            .map(|letter| (letter.id, letter.content.as_deref()))
+            .collect();
+        let content = Content {
+            template: "m".into(),
+            fields: vec![("text".into(), "Hi".into())],
+        };
+
         assert_eq!(seen, [(7, Some(&content)), (8, None)]);
         assert_eq!(letters[0].attempt, 2, "one has failed");
     }

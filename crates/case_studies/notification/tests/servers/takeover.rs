@@ -69,7 +69,11 @@ impl Provider for Freezing {
     }
 
     fn staff(&self) -> Staff {
-        Staff { general: 1, reserved: 0, lot: 5 }
+        Staff {
+            general: 1,
+            reserved: 0,
+            lot: 5,
+        }
     }
 
     fn try_send(&self, _: &Letter) -> Option<Outcome> {
@@ -88,9 +92,16 @@ impl Provider for Freezing {
 async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place: &Place) {
     let (is_frozen, frozen) = sync_channel(1);
     let (thaw, thawed) = sync_channel(1);
-    let provider = Arc::new(Freezing { sent: AtomicUsize::new(0), is_frozen, thaw: Mutex::new(thawed) });
+
+    let provider = Arc::new(Freezing {
+        sent: AtomicUsize::new(0),
+        is_frozen,
+        thaw: Mutex::new(thawed),
+    });
+
     let freezing = Arc::clone(&provider);
     let same_place = Place::Server(place.server().clone());
+
     let process = async move {
         // Its connections have to run on its own runtime, and freeze with it.
         let queue = same_place.opening().await.lease(LEASE).open().await.unwrap();
@@ -100,6 +111,7 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
         let center = center.provider(Email, freezing, vec![]).start().unwrap();
         center.send_all(&mails(5)).await.unwrap();
         tokio::time::timeout(LONG, queue.lost()).await.unwrap();
+
         let kinds = [
             people.opt_in(ada, 0, Email.into()).await.unwrap_err().kind(),
             center.send_all(&mails(1)).await.unwrap_err().kind(),
@@ -108,27 +120,47 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
         ];
         assert_eq!(kinds, [ErrorKind::Closed; 4]);
     };
+
     // The thread stands for a whole process.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let process = thread::spawn(move || runtime.block_on(process));
+
     frozen.recv_timeout(LONG).unwrap();
 
     let second = place.opening().await.lease(LEASE).stand_by().await.unwrap();
-    let people = People::open(categories(), Arc::new(second.clone())).await.unwrap();
+    let people = People::open(categories(), Arc::new(second.clone()))
+        .await
+        .unwrap();
     let ada = people.find("ada").unwrap();
     people.opt_out(ada, 0, Email.into()).await.unwrap();
+
     let letters = take(&second, Email).await;
-    assert!(letters.len() == 5 && letters.iter().all(|letter| letter.repeat), "{letters:?}");
+    assert!(
+        letters.len() == 5 && letters.iter().all(|letter| letter.repeat),
+        "{letters:?}"
+    );
+
     for letter in &letters {
         settle(&second, letter, Verdict::Sent).await;
     }
+
     thaw.send(()).unwrap();
     process.join().unwrap();
-    assert_eq!(provider.sent.load(Ordering::SeqCst), 1, "only what was just being handed over");
+
+    assert_eq!(
+        provider.sent.load(Ordering::SeqCst),
+        1,
+        "only what was just being handed over"
+    );
+
     drop((people, second));
 
     let third = place.opening().await.stand_by().await.unwrap();
     assert_eq!(third.counts().await.unwrap().open, 0);
+
     let people = People::open(categories(), Arc::new(third)).await.unwrap();
     assert!(people.choices().has_opted_out(ada, 0, Email));
 }
@@ -138,22 +170,40 @@ async fn a_process_that_drops_its_center_can_open_the_queue_anew(place: &Place) 
     for round in 0..2 {
         // Nothing here waits for the end of this lease.
         let opening = place.opening().await.lease(10 * LONG);
-        let queue = tokio::time::timeout(LONG, opening.stand_by()).await.unwrap().unwrap();
+        let queue = tokio::time::timeout(LONG, opening.stand_by())
+            .await
+            .unwrap()
+            .unwrap();
+
         assert_eq!(queue.counts().await.unwrap().open, 0, "round {round}");
         let people = Arc::new(People::open(categories(), Arc::new(queue.clone())).await.unwrap());
         let recording = Arc::new(Recording::new().keeping(1));
         let center = Center::builder(people).queue(Arc::new(queue));
-        let center =
-            center.provider(Email, Arc::clone(&recording) as Arc<dyn Provider>, vec![]).start().unwrap();
+        let center = center
+            .provider(Email, Arc::clone(&recording) as Arc<dyn Provider>, vec![])
+            .start()
+            .unwrap();
+
         center.send_all(&mails(1)).await.unwrap();
         until("it is sent", || recording.letters().len() == 1).await;
+
         // A process that waits is told which one owns the queue.
         let here = format!("process {}", std::process::id());
-        assert!(place.opening().await.holder().await.unwrap().unwrap().starts_with(&here));
+        assert!(
+            place
+                .opening()
+                .await
+                .holder()
+                .await
+                .unwrap()
+                .unwrap()
+                .starts_with(&here)
+        );
     }
 }
 
-/// Restarts the server of `queue` while a message is with a worker. `stop` kills the server, and returns what starts it again.
+/// Restarts the server of `queue` while a message is with a worker. `stop` kills the server, and returns what
+/// starts it again.
 async fn goes_on_after_a_restart<S, R>(queue: ServerQueue, stop: impl FnOnce() -> R) -> S
 where
     S: Send + 'static,
@@ -163,6 +213,7 @@ where
     let letter = queue.take(Email, false, 1).await.unwrap().remove(0);
     let restart = stop();
     until("the owner of the queue is unknown", || !queue.may_send()).await;
+
     let restarting = tokio::task::spawn_blocking(restart);
     let (server, ()) = tokio::join!(restarting, settle(&queue, &letter, Verdict::Sent));
     until("the lease is renewed", || queue.may_send()).await;
@@ -173,7 +224,10 @@ where
 async fn only_the_last_three_are_left(opening: Opening) {
     let queue = opening.stand_by().await.unwrap();
     let letters = take(&queue, Email).await;
-    assert!(letters.len() == 3 && letters.iter().all(|letter| !letter.repeat), "{letters:?}");
+    assert!(
+        letters.len() == 3 && letters.iter().all(|letter| !letter.repeat),
+        "{letters:?}"
+    );
 }
 
 #[cfg(feature = "postgres")]
@@ -187,18 +241,23 @@ mod own_postgres {
         let suite = tests![|test, program| block_on(test(program));
             while_the_server_is_down_nothing_leaves_and_then_all_goes_on,
         ];
-        suite.on(Backend::Postgres, Test::setup().at(PostgresServer::find())).into()
+        suite
+            .on(Backend::Postgres, Test::setup().at(PostgresServer::find()))
+            .into()
     }
 
     async fn open(address: impl fmt::Display) -> Opening {
         let config = Config::parse(&format!("postgres://{address}?timeout=3s")).unwrap();
-        ServerQueue::postgres(Postgres::connect(&config).await.unwrap(), "main").unwrap().lease(LEASE)
+        ServerQueue::postgres(Postgres::connect(&config).await.unwrap(), "main")
+            .unwrap()
+            .lease(LEASE)
     }
 
     async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
         let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust").unwrap();
         let address = server.addr();
         let queue = open(address).await.open().await.unwrap();
+
         let stop = || {
             server.kill().unwrap();
             || {
@@ -206,6 +265,7 @@ mod own_postgres {
                 server
             }
         };
+
         let _server = goes_on_after_a_restart(queue, stop).await;
         only_the_last_three_are_left(open(address).await).await;
     }
@@ -226,7 +286,13 @@ mod own_redis {
             while_the_server_is_down_nothing_leaves_and_then_all_goes_on,
             a_user_with_the_rights_of_a_queue_needs_no_others,
         ];
-        suite.on(Backend::Redis, Test::setup().at(RedisServer::find(Backend::Redis))).into()
+
+        suite
+            .on(
+                Backend::Redis,
+                Test::setup().at(RedisServer::find(Backend::Redis)),
+            )
+            .into()
     }
 
     /// A server for this test alone.
@@ -236,7 +302,9 @@ mod own_redis {
 
     async fn open(address: impl fmt::Display) -> Opening {
         let config = Config::parse(&format!("redis://{address}?timeout=3s")).unwrap();
-        ServerQueue::redis(Redis::connect(&config).await.unwrap(), "main").unwrap().lease(LEASE)
+        ServerQueue::redis(Redis::connect(&config).await.unwrap(), "main")
+            .unwrap()
+            .lease(LEASE)
     }
 
     async fn a_process_that_is_cut_off_loses_only_the_queue(program: &str) {
@@ -245,19 +313,40 @@ mod own_redis {
         let first = open(proxy.addr()).await.open().await.unwrap();
         let ids = first.put(&mails(3)).await.unwrap();
         let letter = first.take(Email, false, 1).await.unwrap().remove(0);
+
         proxy.accept_only();
         let error = first.put(&mails(1)).await.unwrap_err();
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Ambiguous), "{error}");
+
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Unavailable, Retry::Ambiguous),
+            "{error}"
+        );
+
         let error = first.put(&mails(1)).await.unwrap_err();
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Safe), "{error}");
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Unavailable, Retry::Safe),
+            "{error}"
+        );
 
         let second = open(server.addr()).await.stand_by().await.unwrap();
         assert!(!first.may_send());
         until("the second process may send", || second.may_send()).await;
         proxy.heal();
         tokio::time::timeout(LONG, first.lost()).await.unwrap();
-        let settled = notification::Settled { handle: letter.handle, channel: Email, verdict: Verdict::Sent };
-        assert_eq!(first.settle(vec![settled]).await.unwrap_err().kind(), ErrorKind::Closed);
+
+        let settled = notification::Settled {
+            handle: letter.handle,
+            channel: Email,
+            verdict: Verdict::Sent,
+        };
+
+        assert_eq!(
+            first.settle(vec![settled]).await.unwrap_err().kind(),
+            ErrorKind::Closed
+        );
+
         let letters = take(&second, Email).await;
         let mut seen: Vec<_> = letters.iter().map(|letter| (letter.id, letter.repeat)).collect();
         seen.sort_unstable();
@@ -269,11 +358,13 @@ mod own_redis {
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let first = open(proxy.addr()).await.open().await.unwrap();
         proxy.accept_only();
+
         // As if the lease had been written an hour later than it is now.
         let key = "{main}:notification1:lease";
         for field in ["at", "until"] {
             server.ask(&["HINCRBY", key, field, "3600000"]).unwrap();
         }
+
         let second = open(server.addr()).await.stand_by();
         let second = tokio::time::timeout(LONG, second).await.unwrap().unwrap();
         until("the second process may send", || second.may_send()).await;
@@ -285,20 +376,28 @@ mod own_redis {
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let queue = open(proxy.addr()).await.open().await.unwrap();
         proxy.drop_bytes(Direction::ToClient);
+
         let error = queue.put(&mails(1)).await.unwrap_err();
         assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
         proxy.heal();
-        let letters = tokio::time::timeout(LONG, queue.take(Email, false, 9)).await.unwrap().unwrap();
+
+        let letters = tokio::time::timeout(LONG, queue.take(Email, false, 9))
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!((letters.len(), letters[0].repeat), (1, false));
         assert_eq!(queue.counts().await.unwrap().accepted, 1);
     }
 
     async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
         let durable = ["--appendonly", "yes", "--appendfsync", "always"];
-        let server = durable.into_iter().fold(RedisServer::builder(program), RedisBuilder::arg);
+        let server = durable
+            .into_iter()
+            .fold(RedisServer::builder(program), RedisBuilder::arg);
         let mut server = server.start().unwrap();
         let address = server.addr();
         let queue = open(address).await.open().await.unwrap();
+
         let stop = || {
             server.kill().unwrap();
             || {
@@ -306,6 +405,7 @@ mod own_redis {
                 server
             }
         };
+
         let _server = goes_on_after_a_restart(queue, stop).await;
         only_the_last_three_are_left(open(address).await).await;
     }
@@ -315,26 +415,40 @@ mod own_redis {
 
     async fn a_user_with_the_rights_of_a_queue_needs_no_others(program: &str) {
         let server = start(program);
-        let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(RIGHTS.split_whitespace()).collect();
+        let words: Vec<_> = ["ACL", "SETUSER", "app"]
+            .into_iter()
+            .chain(RIGHTS.split_whitespace())
+            .collect();
+
         server.ask(&words).unwrap();
         let address = format!("app:secret@{}", server.addr());
+
         // A lease without an end is released all the same.
         let queue = open(&address).await.lease(Duration::MAX).open().await.unwrap();
         let people = People::open(categories(), Arc::new(queue.clone())).await.unwrap();
         people.find_or_add("ada").await.unwrap();
         queue.put(&mails(2)).await.unwrap();
-        for (letter, verdict) in
-            take(&queue, Email).await.iter().zip([Verdict::Sent, Verdict::Dead("no".into())])
+
+        for (letter, verdict) in take(&queue, Email)
+            .await
+            .iter()
+            .zip([Verdict::Sent, Verdict::Dead("no".into())])
         {
             settle(&queue, letter, verdict).await;
         }
+
         queue.secret([1; 32]).await.unwrap();
         queue.hand_over().await;
         let queue = open(&address).await.open().await.unwrap();
         assert_eq!(queue.dead_letters(9).await.unwrap().len(), 1);
         server.ask(&["ACL", "SETUSER", "app", "+unlink"]).unwrap();
         queue.remove().await.unwrap();
-        assert_eq!(server.ask(&["DBSIZE"]).unwrap().integer(), Some(0), "nothing is left");
+
+        assert_eq!(
+            server.ask(&["DBSIZE"]).unwrap().integer(),
+            Some(0),
+            "nothing is left"
+        );
     }
 }
 
@@ -349,14 +463,16 @@ mod own_kafka {
         let suite = tests![|test, program| block_on(test(program));
             while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on,
         ];
-        suite.on(Backend::Kafka, Test::setup().at(KafkaServer::find())).into()
+        suite
+            .on(Backend::Kafka, Test::setup().at(KafkaServer::find()))
+            .into()
     }
 
     /// One replica of everything.
     const ALONE: &str = "transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 
-    /// The broker is frozen for longer than the driver waits. The driver gives up its transaction, of which the broker
-    /// may know nothing.
+    /// The broker is frozen for longer than the driver waits. The driver gives up its transaction, of which
+    /// the broker may know nothing.
     async fn while_the_broker_is_frozen_nothing_leaves_and_then_all_goes_on(program: &str) {
         let mut broker = KafkaServer::start(program, ALONE, &[]).unwrap();
         let config = Config::parse(&format!("kafka://{}?timeout=3s", broker.addr())).unwrap();
@@ -364,15 +480,29 @@ mod own_kafka {
         let queue = opening.lease(Duration::from_secs(3)).stand_by().await.unwrap();
         queue.put(&mails(3)).await.unwrap();
         broker.server().freeze().unwrap();
+
         let error = queue.put(&mails(1)).await.unwrap_err();
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Ambiguous), "{error}");
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Unavailable, Retry::Ambiguous),
+            "{error}"
+        );
+
         until("the owner of the queue is unknown", || !queue.may_send()).await;
         broker.server().thaw().unwrap();
+
         // The first write that succeeds contains everything that was waiting.
-        let first = tokio::time::timeout(LONG, queue.take(Email, false, 1)).await.unwrap().unwrap();
+        let first = tokio::time::timeout(LONG, queue.take(Email, false, 1))
+            .await
+            .unwrap()
+            .unwrap();
         settle(&queue, &first[0], Verdict::Sent).await;
+
         let letters = take(&queue, Email).await;
-        assert!(letters.len() == 3 && letters.iter().all(|letter| !letter.repeat), "{letters:?}");
+        assert!(
+            letters.len() == 3 && letters.iter().all(|letter| !letter.repeat),
+            "{letters:?}"
+        );
         until("the lease is renewed", || queue.may_send()).await;
     }
 }

@@ -14,8 +14,9 @@ use crate::{Followed, News};
 
 /// The newest state of a page, for all browsers that show it.
 ///
-/// A slow browser gets the newest state next, never a queue of old ones. After a lost connection it reconnects by
-/// itself, and the first event brings it up to date. Each state is serialized once for all browsers.
+/// A slow browser gets the newest state next, never a queue of old ones. After a lost connection it
+/// reconnects by itself, and the first event brings it up to date. Each state is serialized once for all
+/// browsers.
 #[derive(Clone, Debug, Default)]
 pub struct Live(Followed<Bytes, Bytes>);
 
@@ -49,8 +50,8 @@ impl Live {
         Ok(())
     }
 
-    /// Sends `change`, as an event named `change`, to browsers that have the previous state, and `state`, which
-    /// includes the change, to all others.
+    /// Sends `change`, as an event named `change`, to browsers that have the previous state, and `state`,
+    /// which includes the change, to all others.
     ///
     /// # Errors
     ///
@@ -60,7 +61,8 @@ impl Live {
         Ok(())
     }
 
-    /// The response to a browser's `new EventSource(..)`. It ends when the last clone of this `Live` is dropped.
+    /// The response to a browser's `new EventSource(..)`. It ends when the last clone of this `Live` is
+    /// dropped.
     #[must_use]
     pub fn events(&self) -> Response {
         let events = stream::unfold(self.0.follow(), |mut follower| async {
@@ -70,14 +72,17 @@ impl Live {
                 },
                 Err(_) => COMMENT,
             };
+
             Some((Ok::<_, Infallible>(event), follower))
         });
+
         let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")];
         (headers, Body::from_stream(events)).into_response()
     }
 }
 
-/// An event in the format of `EventSource`. The JSON written here has no line breaks, so one `data` line holds it.
+/// An event in the format of `EventSource`. The JSON written here has no line breaks, so one `data` line
+/// holds it.
 fn event(head: &str, data: &impl Serialize) -> serde_json::Result<Bytes> {
     let mut event = format!("{head}data: ").into_bytes();
     serde_json::to_writer(&mut event, data)?;
@@ -96,18 +101,29 @@ mod tests {
         let live = Live::new();
         live.publish(&["a\nb"]).unwrap();
         let open = || live.events().into_body().into_data_stream();
-        let (mut one, mut other, mut stalled) = (open(), open(), open());
+        let mut one = open();
+        let mut other = open();
+        let mut stalled = open();
+
         for (event, expected) in [
             (None, "retry: 500\ndata: [\"a\\nb\"]\n\n"),
             (Some(2), "event: change\ndata: 2\n\n"),
             (Some(3), "event: change\ndata: 3\n\n"),
         ] {
-            event.iter().for_each(|number| live.advance(&[1, *number], number).unwrap());
-            let (one, other) = (one.next().await.unwrap().unwrap(), other.next().await.unwrap().unwrap());
+            event
+                .iter()
+                .for_each(|number| live.advance(&[1, *number], number).unwrap());
+
+            let one = one.next().await.unwrap().unwrap();
+            let other = other.next().await.unwrap().unwrap();
             assert_eq!(one, expected);
             assert_eq!((one.as_ptr(), one.len()), (other.as_ptr(), other.len()));
         }
-        assert_eq!(stalled.next().await.unwrap().unwrap(), "retry: 500\ndata: [1,3]\n\n");
+
+        assert_eq!(
+            stalled.next().await.unwrap().unwrap(),
+            "retry: 500\ndata: [1,3]\n\n"
+        );
         drop(live);
         assert!(one.next().await.is_none());
     }

@@ -39,15 +39,21 @@ pub(super) const MOST: usize = 1 << 20;
 impl LinkText {
     pub(super) fn new(DetailedLink { link, details }: &DetailedLink) -> Self {
         let text = format!("{}\n{}\n{}", link.code, details.title, link.url);
-        Self { code: link.code, text: text.to_lowercase().into() }
+        Self {
+            code: link.code,
+            text: text.to_lowercase().into(),
+        }
     }
 }
 
 impl Texts {
-    /// Whether the links of an owner have to be read now. The caller then reads them, and calls [`put`](Self::put).
+    /// Whether the links of an owner have to be read now. The caller then reads them, and calls
+    /// [`put`](Self::put).
     pub(super) fn begin(&self, owner: &str) -> bool {
-        let (now, mut owners) = (WallClock.now(), self.0.lock());
+        let now = WallClock.now();
+        let mut owners = self.0.lock();
         owners.retain(|_, texts| texts.is_reading || now.since(texts.read_at) < KEPT);
+
         let texts = owners.entry(owner.into()).or_default();
         // What could not be read, or was too much, is not tried again soon.
         let pause = if texts.links.is_some() { FRESH } else { KEPT };
@@ -59,13 +65,17 @@ impl Texts {
     /// Stores the links that were read, the newest first; `None` if they could not be read, or are too many.
     pub(super) fn put(&self, owner: &str, links: Option<Vec<LinkText>>) {
         let mut owners = self.0.lock();
-        let Some(texts) = owners.get_mut(owner) else { return };
+        let Some(texts) = owners.get_mut(owner) else {
+            return;
+        };
+
         texts.is_reading = false;
         texts.read_at = WallClock.now();
         texts.links = links.map(|mut links| {
             links.reverse();
             links
         });
+
         for changed in std::mem::take(&mut texts.changed) {
             texts.change(changed);
         }
@@ -78,22 +88,31 @@ impl Texts {
         }
     }
 
-    /// Adds the newest links of an owner, the newest first. `most` is how many of them were read. Returns `false` if the texts cannot be used.
+    /// Adds the newest links of an owner, the newest first. `most` is how many of them were read. Returns
+    /// `false` if the texts cannot be used.
     pub(super) fn add(&self, owner: &str, newest: &[std::sync::Arc<DetailedLink>], most: usize) -> bool {
         let mut owners = self.0.lock();
-        let Some(links) = owners.get_mut(owner).and_then(|texts| texts.links.as_mut()) else { return false };
+        let Some(links) = owners.get_mut(owner).and_then(|texts| texts.links.as_mut()) else {
+            return false;
+        };
+
         // Other processes may have removed the last ones.
         let tail = &links[links.len().saturating_sub(2 * most)..];
-        let known = newest.iter().position(|found| tail.iter().any(|link| link.code == found.link.code));
+        let known = newest
+            .iter()
+            .position(|found| tail.iter().any(|link| link.code == found.link.code));
+
         if known.is_none() && newest.len() == most {
             return false;
         }
+
         let new = &newest[..known.unwrap_or(newest.len())];
         links.extend(new.iter().rev().map(|found| LinkText::new(found)));
         true
     }
 
-    /// Up to `most` links of an owner whose text may match, the newest first, behind `after`; `None` if the texts cannot be used.
+    /// Up to `most` links of an owner whose text may match, the newest first, behind `after`; `None` if the
+    /// texts cannot be used.
     pub(super) fn find(
         &self,
         owner: &str,
@@ -103,22 +122,43 @@ impl Texts {
     ) -> Option<Vec<Code>> {
         let owners = self.0.lock();
         let links = owners.get(owner)?.links.as_ref()?;
+
         let end = match after {
             None => links.len(),
             Some(after) => links.iter().rposition(|link| link.code == *after)?,
         };
+
         let finders: Vec<_> = pattern.texts().map(Finder::new).collect();
-        let is_found =
-            |link: &&LinkText| finders.iter().any(|finder| finder.find(link.text.as_bytes()).is_some());
-        Some(links[..end].iter().rev().filter(is_found).take(most).map(|link| link.code).collect())
+        let is_found = |link: &&LinkText| {
+            finders
+                .iter()
+                .any(|finder| finder.find(link.text.as_bytes()).is_some())
+        };
+
+        Some(
+            links[..end]
+                .iter()
+                .rev()
+                .filter(is_found)
+                .take(most)
+                .map(|link| link.code)
+                .collect(),
+        )
     }
 }
 
 impl OwnerTexts {
     fn change(&mut self, changed: LinkText) {
-        if let Some(link) = self.links.iter_mut().flatten().rev().find(|link| link.code == changed.code) {
+        if let Some(link) = self
+            .links
+            .iter_mut()
+            .flatten()
+            .rev()
+            .find(|link| link.code == changed.code)
+        {
             link.text.clone_from(&changed.text);
         }
+
         if self.is_reading {
             self.changed.push(changed);
         }

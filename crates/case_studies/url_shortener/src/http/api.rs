@@ -103,33 +103,59 @@ async fn create(State(app): State<App>, request: HttpRequest) -> Answer {
     check_type(&request, "application/json")?;
     let key = idempotency_key(request.headers())?.map(str::to_owned);
     let body = body(request).await?;
+
     let new: NewLink = serde_json::from_slice(&body)
         .map_err(|error| Problem::bad_request(format!("this is not a valid link: {error}")))?;
-    if new.expires_in.is_some_and(|seconds| !(1..=LONGEST).contains(&seconds)) {
+    if new
+        .expires_in
+        .is_some_and(|seconds| !(1..=LONGEST).contains(&seconds))
+    {
         let detail = format!("expires_in takes from 1 to {LONGEST} seconds");
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
     }
+
     app.may_create(&permit, 1)?;
+
     let wish = Wish {
         owner: &permit.owner,
         url: &new.url,
         alias: new.alias.as_deref(),
         lifetime: new.expires_in.map(Duration::from_secs),
         unique: new.unique,
-        request: key.as_deref().map(|key| Request { key, digest: xxh3_64(&body) }),
+        request: key.as_deref().map(|key| Request {
+            key,
+            digest: xxh3_64(&body),
+        }),
     };
-    let details = Details { title: new.title.into(), passes_query: new.passes_query };
+
+    let details = Details {
+        title: new.title.into(),
+        passes_query: new.passes_query,
+    };
+
     let created = app.create(wish, &details).await?;
-    let status = if matches!(created, Created::New(_)) { StatusCode::CREATED } else { StatusCode::OK };
+    let status = if matches!(created, Created::New(_)) {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+
     // A repeated request gets the same answer as long as its link exists.
     let code = created.code();
-    let found = app.own(code.as_ref().map_or("", Code::as_str), &permit.owner).await;
+    let found = app
+        .own(code.as_ref().map_or("", Code::as_str), &permit.owner)
+        .await;
     let found = found.map_err(|problem| match problem.status() {
         StatusCode::NOT_FOUND => Problem::new(StatusCode::GONE, "the link of this request was removed"),
         _ => problem,
     })?;
+
     let location = format!("{}/api/links/{}", app.public_url().path(), found.link.code);
-    Ok(with_header(json(status, &LinkResponse::of(&app, &found)), header::LOCATION, &location))
+    Ok(with_header(
+        json(status, &LinkResponse::of(&app, &found)),
+        header::LOCATION,
+        &location,
+    ))
 }
 
 async fn list(State(app): State<App>, request: HttpRequest) -> Answer {
@@ -138,16 +164,29 @@ async fn list(State(app): State<App>, request: HttpRequest) -> Answer {
         links: Vec<LinkResponse<'a>>,
         next: Option<&'a str>,
     }
+
     let permit = app.permit(&request)?;
     let most = number(request.uri(), "limit", 50, 1..=500)? as usize;
+
     let after = match parameter(request.uri(), "after") {
         None => None,
         Some(text) => Some(Code::new(&text).ok_or_else(|| Problem::bad_request("after takes a code"))?),
     };
+
     let text = parameter(request.uri(), "q").unwrap_or_default();
-    let links = app.shortener.search(&permit.owner, &text, after.as_ref(), most).await?;
-    let next = links.last().filter(|_| links.len() == most).map(|found| found.link.code.as_str());
-    let page = Page { links: links.iter().map(|found| LinkResponse::of(&app, found)).collect(), next };
+    let links = app
+        .shortener
+        .search(&permit.owner, &text, after.as_ref(), most)
+        .await?;
+    let next = links
+        .last()
+        .filter(|_| links.len() == most)
+        .map(|found| found.link.code.as_str());
+
+    let page = Page {
+        links: links.iter().map(|found| LinkResponse::of(&app, found)).collect(),
+        next,
+    };
     Ok(json(StatusCode::OK, &page))
 }
 
@@ -162,11 +201,13 @@ async fn change(State(app): State<App>, Path(code): Path<String>, request: HttpR
     check_type(&request, "application/json")?;
     let changes: Changes = serde_json::from_slice(&body(request).await?)
         .map_err(|error| Problem::bad_request(format!("these changes are not valid: {error}")))?;
+
     let edit = Edit {
         url: changes.url.as_deref(),
         title: changes.title.as_deref(),
         passes_query: changes.passes_query,
     };
+
     let found = app.change(&code, &permit.owner, edit).await?;
     Ok(json(StatusCode::OK, &LinkResponse::of(&app, &found)))
 }
@@ -178,6 +219,7 @@ async fn remove(State(app): State<App>, Path(code): Path<String>, request: HttpR
         Some("true") => true,
         Some(_) => return Err(Problem::bad_request("free takes true or false")),
     };
+
     app.remove(&code, &permit.owner, is_freed).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -199,7 +241,10 @@ async fn qr_as_png(State(app): State<App>, Path(code): Path<String>, request: Ht
 
 /// Only the public URL of the service can be too long.
 fn not_drawn(error: impl std::fmt::Display) -> Problem {
-    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("there is no QR code for this URL: {error}"))
+    Problem::new(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        format!("there is no QR code for this URL: {error}"),
+    )
 }
 
 async fn import(State(app): State<App>, request: HttpRequest) -> Answer {
@@ -208,29 +253,42 @@ async fn import(State(app): State<App>, request: HttpRequest) -> Answer {
         created: u64,
         existing: u64,
     }
+
     let permit = app.permit(&request)?;
     check_type(&request, "text/csv")?;
     let file = body_up_to(request, LARGEST_FILE).await?;
+
     if app.access.is_open() {
         // Otherwise, a file would be a way around the quota.
         let lines = file.iter().filter(|byte| **byte == b'\n').count();
         app.may_create(&permit, u32::try_from(lines.max(1)).unwrap_or(u32::MAX))?;
     }
+
     let imported = app.import(&permit.owner, &file).await?;
-    Ok(json(StatusCode::OK, &Body { created: imported.created, existing: imported.existing }))
+    Ok(json(
+        StatusCode::OK,
+        &Body {
+            created: imported.created,
+            existing: imported.existing,
+        },
+    ))
 }
 
 async fn export(State(app): State<App>, request: HttpRequest) -> Answer {
     let permit = app.permit(&request)?;
     let (first, next) = app.export(&permit.owner, None).await?;
     let rest = try_unfold(next, move |after| {
-        let (app, owner) = (Arc::clone(&app), Arc::clone(&permit.owner));
+        let app = Arc::clone(&app);
+        let owner = Arc::clone(&permit.owner);
+
         async move {
             let Some(after) = after else { return Ok(None) };
             let page = app.export(&owner, Some(&after)).await;
-            page.map(Some).map_err(|problem| io::Error::other(problem.to_string()))
+            page.map(Some)
+                .map_err(|problem| io::Error::other(problem.to_string()))
         }
     });
+
     let table = stream::once(async { Ok(first) }).chain(rest);
     Ok(download("links.csv", AnswerBody::from_stream(table)))
 }
@@ -238,7 +296,11 @@ async fn export(State(app): State<App>, request: HttpRequest) -> Answer {
 /// A CSV file that browsers save under this name.
 fn download(name: &str, table: AnswerBody) -> Response {
     let response = answer(StatusCode::OK, "text/csv; charset=utf-8", table);
-    with_header(response, header::CONTENT_DISPOSITION, &format!("attachment; filename=\"{name}\""))
+    with_header(
+        response,
+        header::CONTENT_DISPOSITION,
+        &format!("attachment; filename=\"{name}\""),
+    )
 }
 
 /// Refuses other content types. A form on another site cannot send this one.
@@ -246,7 +308,11 @@ fn check_type(request: &HttpRequest, kind: &str) -> Result<(), Problem> {
     if has_type(request.headers(), kind) {
         return Ok(());
     }
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("the header Content-Type must be {kind}")))
+
+    Err(Problem::new(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        format!("the header Content-Type must be {kind}"),
+    ))
 }
 
 async fn clicks(State(app): State<App>, Path(code): Path<String>, request: HttpRequest) -> Answer {
@@ -255,11 +321,13 @@ async fn clicks(State(app): State<App>, Path(code): Path<String>, request: HttpR
         hour: String,
         clicks: u64,
     }
+
     #[derive(Serialize)]
     struct ReferrerClicks<'a> {
         referrer: &'a str,
         clicks: u64,
     }
+
     #[derive(Serialize)]
     struct Body<'a> {
         code: &'a str,
@@ -269,24 +337,37 @@ async fn clicks(State(app): State<App>, Path(code): Path<String>, request: HttpR
         by_hour: Vec<Hour>,
         by_referrer: Vec<ReferrerClicks<'a>>,
     }
+
     let permit = app.permit(&request)?;
     let hours = number(request.uri(), "hours", 7 * 24, 1..=MOST_HOURS)? as u32;
     let code = app.own(&code, &permit.owner).await?.link.code;
     let (clicks, bots) = without_bots(app.shortener.clicks(&code, hours).await?);
+
     let mut by_hour = BTreeMap::new();
     for row in &clicks {
         *by_hour.entry(row.hour).or_insert(0) += row.clicks;
     }
+
     let body = Body {
         code: code.as_str(),
         hours,
         clicks: clicks.iter().map(|row| row.clicks).sum(),
         bots,
-        by_hour: by_hour.into_iter().map(|(hour, clicks)| Hour { hour: start(hour), clicks }).collect(),
+        by_hour: by_hour
+            .into_iter()
+            .map(|(hour, clicks)| Hour {
+                hour: start(hour),
+                clicks,
+            })
+            .collect(),
         by_referrer: (by_referrer(&clicks).into_iter())
-            .map(|(referrer, clicks)| ReferrerClicks { referrer: referrer.shown(), clicks })
+            .map(|(referrer, clicks)| ReferrerClicks {
+                referrer: referrer.shown(),
+                clicks,
+            })
             .collect(),
     };
+
     Ok(json(StatusCode::OK, &body))
 }
 
@@ -294,10 +375,17 @@ async fn clicks_as_csv(State(app): State<App>, Path(code): Path<String>, request
     let permit = app.permit(&request)?;
     let hours = number(request.uri(), "hours", MOST_HOURS, 1..=MOST_HOURS)? as u32;
     let code = app.own(&code, &permit.owner).await?.link.code;
+
     let mut table = "hour,referrer,clicks\r\n".to_owned();
-    for Clicks { hour, referrer, clicks } in app.shortener.clicks(&code, hours).await? {
+    for Clicks {
+        hour,
+        referrer,
+        clicks,
+    } in app.shortener.clicks(&code, hours).await?
+    {
         table += &format!("{},{},{clicks}\r\n", start(hour), cell(referrer.shown()));
     }
+
     Ok(download(&format!("clicks-{code}.csv"), table.into()))
 }
 
@@ -310,8 +398,10 @@ async fn totals(State(app): State<App>, request: HttpRequest) -> Answer {
         waiting: u64,
         open_writers: u64,
     }
+
     app.permit(&request)?;
     let totals = app.shortener.click_totals().await?;
+
     let body = Body {
         offered: totals.offered,
         counted: totals.counted,
@@ -325,7 +415,11 @@ async fn totals(State(app): State<App>, request: HttpRequest) -> Answer {
 async fn describe(State(app): State<App>) -> Response {
     // The characters of a URL need no escapes in JSON.
     let server = format!("{{\n  \"servers\": [{{\"url\": \"{}\"}}],", app.public_url());
-    answer(StatusCode::OK, "application/json", DESCRIPTION.replacen('{', &server, 1).into())
+    answer(
+        StatusCode::OK,
+        "application/json",
+        DESCRIPTION.replacen('{', &server, 1).into(),
+    )
 }
 
 async fn health(State(app): State<App>) -> Answer {
@@ -335,7 +429,10 @@ async fn health(State(app): State<App>) -> Answer {
 
 /// Separates the requests of bots, and returns their number.
 pub(super) fn without_bots(mut clicks: Vec<Clicks>) -> (Vec<Clicks>, u64) {
-    let bots = clicks.extract_if(.., |row| row.referrer == Referrer::bot()).map(|row| row.clicks).sum();
+    let bots = clicks
+        .extract_if(.., |row| row.referrer == Referrer::bot())
+        .map(|row| row.clicks)
+        .sum();
     (clicks, bots)
 }
 
@@ -345,6 +442,7 @@ pub(super) fn by_referrer(clicks: &[Clicks]) -> Vec<(&Referrer, u64)> {
     for row in clicks {
         *sums.entry(&row.referrer).or_insert(0) += row.clicks;
     }
+
     let mut sums: Vec<_> = sums.into_iter().collect();
     sums.sort_by_key(|(_, clicks)| std::cmp::Reverse(*clicks));
     sums
@@ -357,7 +455,12 @@ fn start(hour: u32) -> String {
 
 /// A field of a CSV file, escaped so that spreadsheets do not take it for a formula.
 fn cell(text: &str) -> String {
-    let guard = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { "'" } else { "" };
+    let guard = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
+        "'"
+    } else {
+        ""
+    };
+
     if text.contains([',', '"', '\n', '\r']) {
         format!("\"{guard}{}\"", text.replace('"', "\"\""))
     } else {
@@ -372,7 +475,13 @@ mod tests {
     #[test]
     fn every_route_is_described_and_nothing_else() {
         let description: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
-        let mut described: Vec<_> = description["paths"].as_object().unwrap().keys().cloned().collect();
+        let mut described: Vec<_> = description["paths"]
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect();
+
         let mut routes: Vec<_> = routes().into_iter().map(|(path, _)| path.to_owned()).collect();
         described.sort();
         routes.sort();

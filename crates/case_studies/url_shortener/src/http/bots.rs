@@ -1,7 +1,7 @@
 //! Tells programs from people by the header `User-Agent`.
 
-/// Parts of what crawlers, previews, monitors and libraries send, in lower case. The browsers inside the apps of messengers and social networks have
-/// other names, and count as people.
+/// Parts of what crawlers, previews, monitors and libraries send, in lower case. The browsers inside the apps
+/// of messengers and social networks have other names, and count as people.
 const BOTS: [&str; 37] = [
     "crawl",
     "spider",
@@ -46,7 +46,9 @@ const BOTS: [&str; 37] = [
 pub(super) fn is_bot(user_agent: &str) -> bool {
     let agent = user_agent.to_ascii_lowercase();
     // Cubot makes phones.
-    let is_named = agent.match_indices("bot").any(|(at, _)| !agent[..at].ends_with("cu"));
+    let is_named = agent
+        .match_indices("bot")
+        .any(|(at, _)| !agent[..at].ends_with("cu"));
     is_named || BOTS.iter().any(|part| agent.contains(part))
 }
 
@@ -73,6 +75,7 @@ mod tests {
         ] {
             assert!(is_bot(agent), "{agent}");
         }
+
         for agent in [
             "",
             "Mozilla/5.0 (X11; Linux x86_64; rv:133.0) Gecko/20100101 Firefox/133.0",

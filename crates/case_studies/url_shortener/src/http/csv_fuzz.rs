@@ -21,8 +21,10 @@ pub(super) fn file(bytes: &[u8]) {
 /// A title is read as it was written, whatever it contains.
 pub(super) fn title(bytes: &[u8]) {
     let Ok(title) = str::from_utf8(bytes) else { return };
-    let text =
-        format!("url,title\nhttps://a.example,\"<{}>\"\nhttps://b.example,\n", title.replace('"', "\"\""));
+    let text = format!(
+        "url,title\nhttps://a.example,\"<{}>\"\nhttps://b.example,\n",
+        title.replace('"', "\"\"")
+    );
 
     let rows = read(text.as_bytes()).expect("the title is quoted");
     let titles: Vec<&str> = rows.iter().map(|row| &*row.title).collect();

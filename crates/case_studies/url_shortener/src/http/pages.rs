@@ -153,8 +153,15 @@ async fn create(State(app): State<App>, request: Request) -> Answer {
             _ => {}
         }
     }
+
     let listed = LIFETIMES.iter().any(|(seconds, _)| *seconds == typed.lifetime);
-    let lifetime = typed.lifetime.parse().ok().filter(|_| listed).map(Duration::from_secs);
+    let lifetime = typed
+        .lifetime
+        .parse()
+        .ok()
+        .filter(|_| listed)
+        .map(Duration::from_secs);
+
     let wish = Wish {
         owner: &permit.owner,
         url: &typed.url,
@@ -163,11 +170,17 @@ async fn create(State(app): State<App>, request: Request) -> Answer {
         unique: typed.unique,
         request: None,
     };
-    let details = Details { title: typed.title.as_str().into(), passes_query: typed.passes_query };
+
+    let details = Details {
+        title: typed.title.as_str().into(),
+        passes_query: typed.passes_query,
+    };
+
     let created = match app.may_create(&permit, 1) {
         Ok(()) => app.create(wish, &details).await.map_err(Problem::from),
         Err(problem) => Err(problem),
     };
+
     match created.map(|created| created.code()) {
         Ok(Some(code)) => Ok(app.redirect_to(&format!("{code}+"))),
         Ok(None) => Ok(app.redirect_to("")),
@@ -190,7 +203,13 @@ async fn change(State(app): State<App>, request: Request) -> Answer {
             _ => {}
         }
     }
-    let edit = Edit { url: Some(&url), title: Some(&title), passes_query: Some(passes_query) };
+
+    let edit = Edit {
+        url: Some(&url),
+        title: Some(&title),
+        passes_query: Some(passes_query),
+    };
+
     match app.change(&code, &permit.owner, edit).await {
         Ok(found) => Ok(app.redirect_to(&format!("{}+", found.link.code))),
         Err(problem) if problem.status() == StatusCode::UNPROCESSABLE_ENTITY => {
@@ -203,7 +222,9 @@ async fn change(State(app): State<App>, request: Request) -> Answer {
 
 async fn remove(State(app): State<App>, request: Request) -> Answer {
     let permit = app.permit(&request)?;
-    let (mut code, mut is_freed) = (String::new(), false);
+    let mut code = String::new();
+
+    let mut is_freed = false;
     for (name, value) in url::form_urlencoded::parse(&body(request).await?) {
         match &*name {
             "code" => code = value.into_owned(),
@@ -211,6 +232,7 @@ async fn remove(State(app): State<App>, request: Request) -> Answer {
             _ => {}
         }
     }
+
     app.remove(&code, &permit.owner, is_freed).await?;
     Ok(app.redirect_to(""))
 }
@@ -232,14 +254,17 @@ impl Service {
                 Text(owner)
             );
         }
+
         page += "</header>\n";
         page += &form(typed, problem);
         let _ = writeln!(page, "<div id=\"links\">{listed}</div>");
+
         page += "<details style=\"margin-top:1rem\"><summary class=\"soft\" style=\"cursor:pointer\">Import, export</summary>\n\
                  <p><a href=\"api/export\">All links as a table (CSV)</a></p>\n\
                  <form hidden><label for=\"file\">A CSV file of YOURLS, shlink, kutt, Bitly, or with a column of URLs</label>\n\
                  <input id=\"file\" type=\"file\" accept=\".csv,text/csv\"></form>\n<p id=\"imported\" role=\"status\"></p></details>\n\
                  <script src=\"page.js\" defer></script>";
+
         let response = self.html("Short URLs", &page);
         match problem {
             Some(problem) => problem.finish(response),
@@ -251,31 +276,49 @@ impl Service {
         if links.is_empty() && text.is_empty() && !is_continued {
             return "<p class=\"soft\">Links that you make are listed here.</p>".to_owned();
         }
+
         let mut table = format!(
             "<section class=\"card\">\n<h2>{}</h2>\n<form action=\"./\" role=\"search\" style=\"display:flex;gap:.5rem;margin-bottom:.75rem\">\
              <input name=\"q\" type=\"search\" value=\"{}\" aria-label=\"Part of a name, title or URL\" placeholder=\"Part of a name, title or URL\">\
              <button class=\"quiet\" style=\"flex:none\">Find</button></form>\n<table>\n",
-            if text.is_empty() && !is_continued { "Newest links" } else { "Links" },
+            if text.is_empty() && !is_continued {
+                "Newest links"
+            } else {
+                "Links"
+            },
             Text(text)
         );
+
         for found in links {
-            let (link, title) = (&found.link, &found.details.title);
+            let link = &found.link;
+            let title = &found.details.title;
             let code = link.code;
+
             let _ = writeln!(
                 table,
                 "<tr><td style=\"overflow-wrap:anywhere\"><a href=\"{code}+\">{}</a>{}{}<br><small style=\"{TWO_LINES}\">{}</small></td>\
                  <td class=\"number\" style=\"white-space:nowrap;width:1%\"><a href=\"stats/{code}\">Clicks</a><br><small>{}</small></td></tr>",
                 Text(self.spoken(&code)),
-                if link.is_live(self.shortener.now()) { "" } else { " <span class=\"bad\">expired</span>" },
-                if title.is_empty() { String::new() } else { format!("<br>{}", Text(title)) },
+                if link.is_live(self.shortener.now()) {
+                    ""
+                } else {
+                    " <span class=\"bad\">expired</span>"
+                },
+                if title.is_empty() {
+                    String::new()
+                } else {
+                    format!("<br>{}", Text(title))
+                },
                 Text(shortened(&link.url)),
                 &utc(seconds(link.created))[..10],
             );
         }
+
         table += "</table>\n";
         if links.is_empty() {
             table += "<p class=\"soft\">No more links.</p>\n";
         }
+
         if let Some(last) = links.last().filter(|_| links.len() == LISTED) {
             let query = url::form_urlencoded::Serializer::new(String::new())
                 .append_pair("q", text)
@@ -283,24 +326,43 @@ impl Service {
                 .finish();
             let _ = writeln!(table, "<p><a href=\"./?{}\">More</a></p>", Text(query));
         }
+
         table + "</section>\n"
     }
 }
 
 fn form(typed: &SubmittedForm, problem: Option<&Problem>) -> String {
     let note = problem.map_or_else(String::new, |problem| {
-        format!("<p class=\"bad\" role=\"alert\" id=\"problem\">{}</p>\n", Text(problem))
+        format!(
+            "<p class=\"bad\" role=\"alert\" id=\"problem\">{}</p>\n",
+            Text(problem)
+        )
     });
+
     let options: String = (LIFETIMES.iter())
         .map(|(seconds, name)| {
-            let selected = if *seconds == typed.lifetime { " selected" } else { "" };
+            let selected = if *seconds == typed.lifetime {
+                " selected"
+            } else {
+                ""
+            };
             format!("<option value=\"{seconds}\"{selected}>{name}</option>")
         })
         .collect();
-    let described =
-        if problem.is_some() { " aria-describedby=\"problem\" aria-invalid=\"true\"" } else { "" };
+
+    let described = if problem.is_some() {
+        " aria-describedby=\"problem\" aria-invalid=\"true\""
+    } else {
+        ""
+    };
+
     let is_plain = typed.alias.is_empty() && typed.lifetime.is_empty() && typed.title.is_empty();
-    let is_open = if is_plain && !typed.unique && !typed.passes_query { "" } else { " open" };
+    let is_open = if is_plain && !typed.unique && !typed.passes_query {
+        ""
+    } else {
+        " open"
+    };
+
     let checked = if typed.unique { " checked" } else { "" };
     format!(
         "<form class=\"card\" method=\"post\" action=\"./\">\n{note}\
@@ -322,17 +384,20 @@ fn form(typed: &SubmittedForm, problem: Option<&Problem>) -> String {
     )
 }
 
-/// The page that shows where a link leads, without a redirect. For its owner, it has forms to change the link. `refused` is a URL that it cannot
-/// have, and the reason.
+/// The page that shows where a link leads, without a redirect. For its owner, it has forms to change the
+/// link. `refused` is a URL that it cannot have, and the reason.
 pub(super) fn preview(
     service: &Service,
     found: &DetailedLink,
     is_owner: bool,
     refused: Option<(&Problem, &str)>,
 ) -> Response {
-    let (link, details) = (&found.link, &found.details);
-    let (code, host) = (link.code, host(&link.url));
+    let link = &found.link;
+    let details = &found.details;
+    let code = link.code;
+    let host = host(&link.url);
     let short = service.short_url(&code);
+
     let mut page = format!(
         "<header><h1>{spoken}</h1></header>\n<section class=\"card\">\n{title}\
          <p class=\"soft\">leads to <strong style=\"color:var(--ink)\">{host}</strong></p>\n\
@@ -351,13 +416,16 @@ pub(super) fn preview(
         short = Text(&short),
         created = day(seconds(link.created)),
     );
+
     if let Some(expires) = link.expires {
         let _ = write!(page, "; leads there until {} UTC", day(seconds(expires)));
     }
+
     page += "</p>\n</section>\n";
     if is_owner {
         page += &tools(found, refused);
     }
+
     page += "<script src=\"page.js\" defer></script>";
     service.html(&format!("{} leads to {host}", service.spoken(&code)), &page)
 }
@@ -365,16 +433,19 @@ pub(super) fn preview(
 /// What the owner of a link can do with it.
 fn tools(DetailedLink { link, details }: &DetailedLink, refused: Option<(&Problem, &str)>) -> String {
     const SUMMARY: &str = "<summary class=\"soft\" style=\"cursor:pointer\">";
+
     let code = link.code;
     let note = refused.map_or_else(String::new, |(problem, _)| {
         format!("<p class=\"bad\" role=\"alert\">{}</p>\n", Text(problem))
     });
+
     // Codes cannot be chosen, so no one needs theirs again.
     let free = if Numbering::Sequential.number(&code).is_some() {
         ""
     } else {
         "<p><label><input type=\"checkbox\" name=\"free\"> Its name may be given to another link</label></p>\n"
     };
+
     format!(
         "<p style=\"margin-top:1rem\"><a class=\"button quiet\" href=\"stats/{code}\">Clicks</a>\n\
          <a class=\"button quiet\" href=\"./\">Make another</a></p>\n\
@@ -402,8 +473,17 @@ async fn statistics(State(app): State<App>, Path(code): Path<String>, request: R
     let found = app.own(&code, &permit.owner).await?;
     let link = &found.link;
     let last = parameter(request.uri(), "last");
-    let span = SPANS.into_iter().find(|span| last.as_deref() == Some(span.name)).unwrap_or(SPANS[1]);
-    let clicks = app.shortener.clicks(&link.code, span.bars * span.hours).await.map_err(Problem::from)?;
+    let span = SPANS
+        .into_iter()
+        .find(|span| last.as_deref() == Some(span.name))
+        .unwrap_or(SPANS[1]);
+
+    let clicks = app
+        .shortener
+        .clicks(&link.code, span.bars * span.hours)
+        .await
+        .map_err(Problem::from)?;
+
     let (clicks, bots) = without_bots(clicks);
     let page = app.statistics(link, span, (&clicks, bots), app.shortener.hour());
     Ok(app.html(&format!("Clicks on {}", app.spoken(&link.code)), &page))
@@ -411,22 +491,31 @@ async fn statistics(State(app): State<App>, Path(code): Path<String>, request: R
 
 impl Service {
     fn statistics(&self, link: &Link, span: Span, (clicks, bots): (&[Clicks], u64), hour: u32) -> String {
-        let (code, sums, referrers) = (link.code, span.sums(clicks, hour), by_referrer(clicks));
+        let code = link.code;
+        let sums = span.sums(clicks, hour);
+        let referrers = by_referrer(clicks);
         let total: u64 = sums.iter().sum();
+
         let mut page = format!(
             "<header><h1>{}</h1><a href=\"{code}+\">Preview</a><a href=\"./\">All links</a></header>\n<p class=\"soft\">{}</p>\n<p style=\"margin-bottom:1rem\">",
             Text(self.spoken(&code)),
             Text(shortened(&link.url)),
         );
+
         for other in SPANS {
-            let (class, current) =
-                if other == span { ("button", " aria-current=\"true\"") } else { ("button quiet", "") };
+            let (class, current) = if other == span {
+                ("button", " aria-current=\"true\"")
+            } else {
+                ("button quiet", "")
+            };
+
             let _ = writeln!(
                 page,
                 "<a class=\"{class}\"{current} href=\"stats/{code}?last={0}\">{0}</a>",
                 other.name
             );
         }
+
         let best = sums.iter().max().copied().unwrap_or(0);
         let what = match span.hours {
             1 => "Most in an hour",
@@ -434,6 +523,7 @@ impl Service {
             168 => "Most in a week",
             _ => "Most in six hours",
         };
+
         let _ = write!(
             page,
             "</p>\n<dl class=\"figures\"><div><dt>Clicks</dt><dd>{}</dd></div><div><dt>{what}</dt><dd>{}</dd></div>\
@@ -445,11 +535,14 @@ impl Service {
             grouped(bots),
             span.plot(&sums, hour)
         );
+
         page += "<section class=\"card\"><h2>Where they came from</h2>\n";
+
         if referrers.is_empty() {
             page += "<p class=\"soft\">No clicks in this period.</p>\n";
         } else {
             page += "<table>\n";
+
             for (referrer, clicks) in referrers.iter().take(LISTED) {
                 let share = 100.0 * *clicks as f64 / total.max(1) as f64;
                 let _ = writeln!(
@@ -459,8 +552,10 @@ impl Service {
                     grouped(*clicks)
                 );
             }
+
             page += "</table>\n";
         }
+
         page + &format!(
             "<p><a href=\"api/links/{code}/clicks.csv\">All of it as a table (CSV)</a></p></section>"
         )

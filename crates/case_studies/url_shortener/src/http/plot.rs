@@ -1,5 +1,5 @@
-//! A plot of clicks over time as SVG. It is as wide as the page: horizontal positions are percentages, so text has the
-//! same size on a phone.
+//! A plot of clicks over time as SVG. It is as wide as the page: horizontal positions are percentages, so
+//! text has the same size on a phone.
 
 use std::fmt::Write;
 
@@ -14,10 +14,26 @@ pub(super) struct Span {
 }
 
 pub(super) const SPANS: [Span; 4] = [
-    Span { name: "day", bars: 24, hours: 1 },
-    Span { name: "week", bars: 28, hours: 6 },
-    Span { name: "month", bars: 30, hours: 24 },
-    Span { name: "year", bars: 52, hours: 168 },
+    Span {
+        name: "day",
+        bars: 24,
+        hours: 1,
+    },
+    Span {
+        name: "week",
+        bars: 28,
+        hours: 6,
+    },
+    Span {
+        name: "month",
+        bars: 30,
+        hours: 24,
+    },
+    Span {
+        name: "year",
+        bars: 52,
+        hours: 168,
+    },
 ];
 
 impl Span {
@@ -30,6 +46,7 @@ impl Span {
                 sums[place as usize] += row.clicks;
             }
         }
+
         sums
     }
 
@@ -37,15 +54,19 @@ impl Span {
     pub(super) fn plot(self, sums: &[u64], hour: u32) -> String {
         /// In pixels.
         const HEIGHT: f64 = 170.0;
+
         const ABOVE: f64 = 16.0;
+
         let step = step(sums.iter().copied().max().unwrap_or(0));
         let top = sums.iter().copied().max().unwrap_or(0).max(1).div_ceil(step) * step;
         let y = |clicks: u64| ABOVE + HEIGHT * (1.0 - clicks as f64 / top as f64);
+
         let mut svg = format!(
             "<svg role=\"img\" aria-label=\"Clicks in the last {}\" width=\"100%\" height=\"{}\">\n",
             self.name,
             ABOVE + HEIGHT + 24.0
         );
+
         // Writing to a string cannot fail.
         for line in (0..=top / step).map(|line| line * step) {
             let _ = writeln!(
@@ -55,12 +76,17 @@ impl Span {
                 y(line) - 4.0
             );
         }
+
         // The labels of the grid lines are to the left of the bars.
-        let (left, width) = (7.0, 93.0 / f64::from(self.bars));
+        let left = 7.0;
+        let width = 93.0 / f64::from(self.bars);
+
         for (place, &clicks) in (0..).zip(sums) {
             let first = (hour + 1).saturating_sub((self.bars - place) * self.hours);
             let x = left + width * f64::from(place);
-            let (from, to) = (moment(first), moment(first + self.hours));
+            let from = moment(first);
+            let to = moment(first + self.hours);
+
             let _ = writeln!(
                 svg,
                 "<g><title>{from} to {to} UTC: {clicks}</title><rect x=\"{x:.2}%\" width=\"{width:.2}%\" y=\"{ABOVE}\" height=\"{HEIGHT}\" fill=\"transparent\"/><rect x=\"{:.2}%\" width=\"{:.2}%\" y=\"{:.1}\" height=\"{:.1}\" rx=\"2\" style=\"fill:var(--accent)\"/></g>",
@@ -69,6 +95,7 @@ impl Span {
                 y(clicks),
                 ABOVE + HEIGHT - y(clicks),
             );
+
             if place % (self.bars / 4) == 0 && place + self.bars / 8 < self.bars {
                 // Four labels must fit on a phone: show the time, the month and day, or the year and month.
                 let label = match self.hours {
@@ -76,10 +103,15 @@ impl Span {
                     168 => &from[..7],
                     _ => &from[5..10],
                 };
-                let _ =
-                    writeln!(svg, "<text x=\"{x:.2}%\" y=\"{:.1}\">{label}</text>", ABOVE + HEIGHT + 18.0);
+
+                let _ = writeln!(
+                    svg,
+                    "<text x=\"{x:.2}%\" y=\"{:.1}\">{label}</text>",
+                    ABOVE + HEIGHT + 18.0
+                );
             }
         }
+
         svg + "</svg>"
     }
 }
@@ -109,11 +141,26 @@ mod tests {
 
     #[test]
     fn each_click_is_in_the_bar_of_its_time() {
-        let row = |hour, clicks| Clicks { hour, referrer: Referrer::direct(), clicks };
-        let clicks =
-            [row(1_000, 5), row(995, 1), row(994, 2), row(1_000 - 28 * 6, 9), row(1_000 - 28 * 6 + 1, 7)];
+        let row = |hour, clicks| Clicks {
+            hour,
+            referrer: Referrer::direct(),
+            clicks,
+        };
+
+        let clicks = [
+            row(1_000, 5),
+            row(995, 1),
+            row(994, 2),
+            row(1_000 - 28 * 6, 9),
+            row(1_000 - 28 * 6 + 1, 7),
+        ];
+
         let sums = SPANS[1].sums(&clicks, 1_000);
-        assert_eq!((sums[27], sums[26], sums[0], sums.iter().sum::<u64>()), (6, 2, 7, 15));
+        assert_eq!(
+            (sums[27], sums[26], sums[0], sums.iter().sum::<u64>()),
+            (6, 2, 7, 15)
+        );
+
         assert!(
             SPANS[1]
                 .plot(&sums, 1_000)
@@ -123,7 +170,10 @@ mod tests {
 
     #[test]
     fn lines_are_at_round_numbers() {
-        assert_eq!([0, 1, 4, 5, 8, 9, 20, 21, 400, 401].map(step), [1, 1, 1, 2, 2, 5, 5, 10, 100, 200]);
+        assert_eq!(
+            [0, 1, 4, 5, 8, 9, 20, 21, 400, 401].map(step),
+            [1, 1, 1, 2, 2, 5, 5, 10, 100, 200]
+        );
         assert_eq!(step(u64::MAX / 100), 50_000_000_000_000_000);
     }
 }

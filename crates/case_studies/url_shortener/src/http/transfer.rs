@@ -25,8 +25,17 @@ pub struct Imported {
 const AT_ONCE: usize = 256;
 
 /// The columns of an exported file.
-const COLUMNS: [&str; 9] =
-    ["code", "short_url", "url", "title", "created_at", "expires_at", "passes_query", "clicks", "bots"];
+const COLUMNS: [&str; 9] = [
+    "code",
+    "short_url",
+    "url",
+    "title",
+    "created_at",
+    "expires_at",
+    "passes_query",
+    "clicks",
+    "bots",
+];
 
 /// A link to create, and the line that it comes from.
 struct NewLink<'a> {
@@ -37,8 +46,9 @@ struct NewLink<'a> {
 }
 
 impl Service {
-    /// Creates the links in a CSV file for `owner`: one that YOURLS, shlink, kutt, Bitly or this service has exported, or any other with a
-    /// column of URLs. The links keep their names, titles, dates and numbers of clicks.
+    /// Creates the links in a CSV file for `owner`: one that YOURLS, shlink, kutt, Bitly or this service has
+    /// exported, or any other with a column of URLs. The links keep their names, titles, dates and numbers of
+    /// clicks.
     ///
     /// The whole file is checked first. A repeated import creates only what is missing.
     ///
@@ -46,30 +56,46 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// 422 with the first line that cannot be imported; no link is created then. 503 if the store fails; some links may exist then.
+    /// 422 with the first line that cannot be imported; no link is created then. 503 if the store fails; some
+    /// links may exist then.
     pub async fn import(&self, owner: &str, file: &[u8]) -> Result<Imported, Problem> {
         let rows = csv::read(file).map_err(wrong)?;
         self.check(&rows)?;
+
         let mut links = Vec::with_capacity(rows.len());
         for row in &rows {
-            let names = row.names.iter().copied().map(Some).chain(row.names.is_empty().then_some(None));
+            let names = row
+                .names
+                .iter()
+                .copied()
+                .map(Some)
+                .chain(row.names.is_empty().then_some(None));
+
             links.extend(names.enumerate().map(|(place, name)| {
                 let clicks = if place == 0 { row.clicks } else { 0 };
                 NewLink { row, name, clicks }
             }));
         }
-        let (count, mut are_new) = (links.len(), Vec::with_capacity(links.len()));
+
+        let count = links.len();
+        let mut are_new = Vec::with_capacity(links.len());
         for links in links.chunks(AT_ONCE) {
             are_new.extend(try_join_all(links.iter().map(|link| self.is_new(owner, link))).await?);
         }
+
         let mut imported = Imported::default();
-        let new: Vec<_> =
-            links.into_iter().zip(are_new).filter_map(|(link, is_new)| is_new.then_some(link)).collect();
+        let new: Vec<_> = links
+            .into_iter()
+            .zip(are_new)
+            .filter_map(|(link, is_new)| is_new.then_some(link))
+            .collect();
+
         imported.existing = (count - new.len()) as u64;
         let mut clicks = Vec::new();
         for links in new.chunks(AT_ONCE) {
-            for (link, created) in
-                links.iter().zip(try_join_all(links.iter().map(|link| self.add(owner, link))).await?)
+            for (link, created) in links
+                .iter()
+                .zip(try_join_all(links.iter().map(|link| self.add(owner, link))).await?)
             {
                 match created {
                     Created::New(code) => {
@@ -80,6 +106,7 @@ impl Service {
                 }
             }
         }
+
         self.shortener.add_imported(&clicks).await?;
         Ok(imported)
     }
@@ -93,10 +120,12 @@ impl Service {
             if self.is_own(&target) {
                 return Err(line(CreateError::RefusedHost(target.host().to_owned())));
             }
+
             for name in &row.names {
                 self.shortener
                     .check_alias(name)
                     .map_err(|error| wrong((row.line, format!("{name}: {error}"))))?;
+
                 if let Some(other) = known.insert(*name, row)
                     && other.url != row.url
                 {
@@ -105,33 +134,48 @@ impl Service {
                 }
             }
         }
+
         Ok(())
     }
 
     /// Whether the link is still to be created.
     async fn is_new(&self, owner: &str, link: &NewLink<'_>) -> Result<bool, Problem> {
         let Some(name) = link.name else { return Ok(true) };
-        let Some(found) = self.shortener.find(&name).await? else { return Ok(true) };
+        let Some(found) = self.shortener.find(&name).await? else {
+            return Ok(true);
+        };
+
         let target = Target::new(&link.row.url).map_err(|error| wrong((link.row.line, error.to_string())))?;
         if !found.is_removed && *found.owner == *owner && *found.url == *target.as_str() {
             return Ok(false);
         }
-        Err(wrong((link.row.line, format!("the name {name} is taken, or was taken before"))))
+
+        Err(wrong((
+            link.row.line,
+            format!("the name {name} is taken, or was taken before"),
+        )))
     }
 
     async fn add(&self, owner: &str, link: &NewLink<'_>) -> Result<Created, Problem> {
         let NewLink { row, name, .. } = link;
-        let details = Details { title: row.title.as_str().into(), passes_query: row.passes_query };
-        let created =
-            self.shortener.restore(owner, &row.url, *name, (row.created, row.expires), &details).await;
+        let details = Details {
+            title: row.title.as_str().into(),
+            passes_query: row.passes_query,
+        };
+        let created = self
+            .shortener
+            .restore(owner, &row.url, *name, (row.created, row.expires), &details)
+            .await;
+
         created.map_err(|error| match error {
             CreateError::Store(error) => error.into(),
             error => wrong((row.line, error.to_string())),
         })
     }
 
-    /// Writes links of `owner` as CSV, the newest first: with `after`, those behind that code, and otherwise the names of the columns, too.
-    /// Returns the text, and the code to continue behind; `None` if that was all.
+    /// Writes links of `owner` as CSV, the newest first: with `after`, those behind that code, and otherwise
+    /// the names of the columns, too. Returns the text, and the code to continue behind; `None` if that was
+    /// all.
     ///
     /// Cancel safe.
     ///
@@ -144,17 +188,26 @@ impl Service {
         after: Option<&Code>,
     ) -> Result<(Vec<u8>, Option<Code>), Problem> {
         let links = self.shortener.search(owner, "", after, AT_ONCE).await?;
-        let clicks =
-            try_join_all(links.iter().map(|one| self.shortener.clicks(&one.link.code, u32::MAX))).await?;
-        let mut table =
-            ::csv::WriterBuilder::new().terminator(::csv::Terminator::CRLF).from_writer(Vec::new());
+        let clicks = try_join_all(
+            links
+                .iter()
+                .map(|one| self.shortener.clicks(&one.link.code, u32::MAX)),
+        )
+        .await?;
+
+        let mut table = ::csv::WriterBuilder::new()
+            .terminator(::csv::Terminator::CRLF)
+            .from_writer(Vec::new());
         let failed = |_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the table cannot be written");
+
         if after.is_none() {
             table.write_record(COLUMNS).map_err(failed)?;
         }
+
         for (one, clicks) in links.iter().zip(&clicks) {
             table.write_record(self.cells(one, clicks)).map_err(failed)?;
         }
+
         let next = links.last().map(|one| one.link.code);
         let table = table
             .into_inner()
@@ -165,15 +218,22 @@ impl Service {
     fn cells(&self, DetailedLink { link, details }: &DetailedLink, clicks: &[Clicks]) -> [String; 9] {
         let bots = Referrer::bot();
         let sum = |is_bot: bool| {
-            clicks.iter().filter(|row| (row.referrer == bots) == is_bot).map(|row| row.clicks).sum::<u64>()
+            clicks
+                .iter()
+                .filter(|row| (row.referrer == bots) == is_bot)
+                .map(|row| row.clicks)
+                .sum::<u64>()
         };
+
         [
             csv::guarded(link.code.as_str()),
             self.short_url(&link.code),
             link.url.to_string(),
             csv::guarded(&details.title),
             utc(seconds(link.created)),
-            link.expires.map(|expires| utc(seconds(expires))).unwrap_or_default(),
+            link.expires
+                .map(|expires| utc(seconds(expires)))
+                .unwrap_or_default(),
             details.passes_query.to_string(),
             sum(false).to_string(),
             sum(true).to_string(),

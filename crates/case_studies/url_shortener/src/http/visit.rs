@@ -22,21 +22,25 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
     if request.uri().path().starts_with("/api/") {
         return Problem::not_found("there is no such path; see /openapi.json").into_response();
     }
+
     let name = request.uri().path().trim_matches('/');
     let (name, is_preview) = name.strip_suffix('+').map_or((name, false), |name| (name, true));
     let Some(code) = Code::new(name) else {
         // A name that cannot be a code is not a guess: browsers ask for icons.
         return app.problem(&Problem::not_found("there is no such page"));
     };
+
     if !is_reading(request.method()) {
         let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "a short URL can only be followed");
         return with_header(app.problem(&problem), header::ALLOW, "GET, HEAD");
     }
+
     let client = app.access.client(&request);
     let found = match app.access.may_guess(client) {
         Ok(()) => app.live(&code, client).await,
         Err(problem) => Err(problem),
     };
+
     match found {
         Ok(found) if is_preview => {
             let permit = app.permit(&request);
@@ -47,9 +51,12 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
             if is_click(&request) {
                 match text(request.headers(), header::USER_AGENT) {
                     Some(agent) if is_bot(agent) => app.shortener.fetched_by_bot(&code),
-                    _ => app.shortener.clicked(&code, text(request.headers(), header::REFERER)),
+                    _ => app
+                        .shortener
+                        .clicked(&code, text(request.headers(), header::REFERER)),
                 }
             }
+
             app.send_on(&link, request.uri().query())
         }
         Err(problem) => app.problem(&problem),
@@ -61,10 +68,15 @@ impl Service {
     async fn live(&self, code: &Code, client: Option<IpAddr>) -> Result<Arc<DetailedLink>, Problem> {
         match self.shortener.find_detailed(code).await? {
             Some(found) if found.link.is_live(self.shortener.now()) => Ok(found),
-            Some(_) => Err(Problem::new(StatusCode::GONE, "this short URL has expired, or was removed")),
+            Some(_) => Err(Problem::new(
+                StatusCode::GONE,
+                "this short URL has expired, or was removed",
+            )),
             None => {
                 self.access.guessed(client);
-                Err(Problem::not_found("there is no such short URL; upper and lower case differ"))
+                Err(Problem::not_found(
+                    "there is no such short URL; upper and lower case differ",
+                ))
             }
         }
     }
@@ -72,11 +84,15 @@ impl Service {
     fn send_on(&self, DetailedLink { link, details }: &DetailedLink, query: Option<&str>) -> Response {
         let query = query.filter(|_| details.passes_query);
         let url = query.and_then(|query| with_query(&link.url, query));
+
         // Targets are a single line of ASCII, so this fails only for damaged data.
         let Ok(location) = HeaderValue::from_str(url.as_deref().unwrap_or(&link.url)) else {
-            return self
-                .problem(&Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the stored URL is damaged"));
+            return self.problem(&Problem::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the stored URL is damaged",
+            ));
         };
+
         let mut response = Response::new(Body::empty());
         *response.status_mut() = self.redirect.status();
         let headers = response.headers_mut();
@@ -88,12 +104,22 @@ impl Service {
 
 /// Adds the query of a request to a URL, before its fragment.
 fn with_query(url: &str, query: &str) -> Option<String> {
-    let passed: Vec<&str> = query.split('&').filter(|pair| !pair.is_empty() && *pair != NO_TRACK).collect();
+    let passed: Vec<&str> = query
+        .split('&')
+        .filter(|pair| !pair.is_empty() && *pair != NO_TRACK)
+        .collect();
+
     if passed.is_empty() {
         return None;
     }
+
     let mut url = Url::parse(url).ok()?;
-    let own = url.query().filter(|own| !own.is_empty()).map(|own| format!("{own}&")).unwrap_or_default();
+    let own = url
+        .query()
+        .filter(|own| !own.is_empty())
+        .map(|own| format!("{own}&"))
+        .unwrap_or_default();
+
     url.set_query(Some(&(own + &passed.join("&"))));
     Some(url.into())
 }
@@ -105,9 +131,13 @@ const NO_TRACK: &str = "notrack";
 fn is_click(request: &Request) -> bool {
     let headers = request.headers();
     let is_one = |name| headers.get(name).is_some_and(|value| value == "1");
-    let is_prefetch =
-        headers.get("sec-purpose").is_some_and(|value| value.as_bytes().starts_with(b"prefetch"));
-    let asks_not_to =
-        request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == NO_TRACK));
+    let is_prefetch = headers
+        .get("sec-purpose")
+        .is_some_and(|value| value.as_bytes().starts_with(b"prefetch"));
+    let asks_not_to = request
+        .uri()
+        .query()
+        .is_some_and(|query| query.split('&').any(|pair| pair == NO_TRACK));
+
     request.method() == Method::GET && !is_one("dnt") && !is_one("sec-gpc") && !is_prefetch && !asks_not_to
 }

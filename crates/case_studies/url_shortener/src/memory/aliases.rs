@@ -24,7 +24,11 @@ struct AliasMaps {
 impl Aliases {
     #[inline]
     pub(super) fn find(&self, alias: &Code) -> Option<u32> {
-        if self.claims.load(SeqCst) == 0 { None } else { self.known.read().numbers.get(alias).copied() }
+        if self.claims.load(SeqCst) == 0 {
+            None
+        } else {
+            self.known.read().numbers.get(alias).copied()
+        }
     }
 
     /// Whether `code` is an alias. To check the code of a number, take the number first.
@@ -43,11 +47,11 @@ impl Aliases {
         known.numbers.get(alias) == Some(&number) && known.numbers.remove(alias).is_some()
     }
 
-    /// Assigns the alias to the link with this number, unless it is in use, or `is_used` reports that it is the code of
-    /// a number that was taken.
+    /// Assigns the alias to the link with this number, unless it is in use, or `is_used` reports that it is
+    /// the code of a number that was taken.
     ///
-    /// A thread that takes a number checks the aliases afterwards, and a thread that claims an alias checks the numbers
-    /// afterwards. At least one of them sees the other, so a code and an alias are never equal.
+    /// A thread that takes a number checks the aliases afterwards, and a thread that claims an alias checks
+    /// the numbers afterwards. At least one of them sees the other, so a code and an alias are never equal.
     pub(super) fn claim(
         &self,
         alias: &Code,
@@ -56,13 +60,16 @@ impl Aliases {
     ) -> Result<(), Option<u32>> {
         self.claims.fetch_add(1, SeqCst);
         let mut known = self.known.write();
+
         if is_used() {
             return Err(None);
         }
+
         match known.numbers.entry(*alias) {
             Entry::Occupied(entry) => return Err(Some(*entry.get())),
             Entry::Vacant(entry) => entry.insert(number),
         };
+
         known.names.insert(number, *alias);
         Ok(())
     }

@@ -27,14 +27,25 @@ impl Changes {
         if !self.has_some.load(SeqCst) {
             return Details::default();
         }
-        self.known.read().get(&number).map(|changed| changed.details.clone()).unwrap_or_default()
+
+        self.known
+            .read()
+            .get(&number)
+            .map(|changed| changed.details.clone())
+            .unwrap_or_default()
     }
 
     pub(super) fn with_title<T>(&self, number: u32, read: impl FnOnce(&str) -> T) -> T {
         if !self.has_some.load(SeqCst) {
             return read("");
         }
-        read(self.known.read().get(&number).map_or("", |changed| &changed.details.title))
+
+        read(
+            self.known
+                .read()
+                .get(&number)
+                .map_or("", |changed| &changed.details.title),
+        )
     }
 
     pub(super) fn target(&self, number: u32) -> Option<u32> {
@@ -51,14 +62,18 @@ impl Changes {
     ) -> bool {
         self.has_some.store(true, SeqCst);
         let mut known = self.known.write();
+
         if !is_live() {
             return false;
         }
+
         let changed = known.entry(number).or_default();
         changed.target = target.or(changed.target);
+
         if let Some(title) = change.title {
             changed.details.title = title.into();
         }
+
         changed.details.passes_query = change.passes_query.unwrap_or(changed.details.passes_query);
         true
     }

@@ -5,7 +5,8 @@ use std::sync::atomic::{
 
 use crate::lane::lane;
 
-/// Gives out unique numbers. Each thread takes them in blocks, so that it fills memory that no other thread writes to.
+/// Gives out unique numbers. Each thread takes them in blocks, so that it fills memory that no other thread
+/// writes to.
 #[derive(Debug, Default)]
 pub(super) struct NumberAllocator {
     /// The start of the next block.
@@ -29,7 +30,12 @@ impl NumberAllocator {
         let Block(block) = &self.blocks[lane(LANES)];
         let mut at = block.load(Relaxed);
         loop {
-            let number = if at.is_multiple_of(BLOCK) { self.next.fetch_add(BLOCK, SeqCst) } else { at };
+            let number = if at.is_multiple_of(BLOCK) {
+                self.next.fetch_add(BLOCK, SeqCst)
+            } else {
+                at
+            };
+
             // A thread that loses this race wastes a block: gaps are fine.
             match block.compare_exchange(at, number + 1, SeqCst, Relaxed) {
                 Ok(_) => return number,

@@ -14,8 +14,8 @@ use parking_lot::RwLock;
 
 use super::{LinkDetails, segments::Segments};
 
-/// Maps the names of owners to numbers, so that links need not repeat the names. Number 0 stands for links without an
-/// owner.
+/// Maps the names of owners to numbers, so that links need not repeat the names. Number 0 stands for links
+/// without an owner.
 #[derive(Debug)]
 pub(super) struct Owners {
     known: Segments<Owner, 12>,
@@ -67,26 +67,37 @@ impl Owners {
         if let Some(&number) = numbers.find(hash, |&number| self.name(number) == name) {
             return Some(number);
         }
-        let next = self.next.fetch_update(Relaxed, Relaxed, |next| (next < Self::MOST).then_some(next + 1));
+
+        let next = self
+            .next
+            .fetch_update(Relaxed, Relaxed, |next| (next < Self::MOST).then_some(next + 1));
         let number = next.ok()?;
         let _ = self.known.make(number).name.set(name.into());
+
         numbers.insert_unique(hash, number, |&number| self.hasher.hash_one(self.name(number)));
         Some(number)
     }
 
     pub(super) fn name(&self, number: u32) -> &str {
-        self.known.get(number).and_then(|owner| owner.name.get()).map_or("", |name| name)
+        self.known
+            .get(number)
+            .and_then(|owner| owner.name.get())
+            .map_or("", |name| name)
     }
 
     /// One above the number of the owner's newest link; 0 without links.
     pub(super) fn newest(&self, owner: u32) -> u32 {
-        self.known.get(owner).map_or(0, |owner| owner.newest.load(Acquire))
+        self.known
+            .get(owner)
+            .map_or(0, |owner| owner.newest.load(Acquire))
     }
 
     /// Makes a link the newest of its owner.
     #[inline]
     pub(super) fn add<const BITS: u32>(&self, owner: u32, number: u32, notes: &Segments<LinkDetails, BITS>) {
-        let (newest, note) = (&self.known.make(owner).newest, notes.make(number));
+        let newest = &self.known.make(owner).newest;
+        let note = notes.make(number);
+
         let mut before = newest.load(Relaxed);
         loop {
             note.before.store(before, Release);

@@ -1,6 +1,7 @@
 use std::sync::OnceLock;
 
-/// A vector that grows while other threads read it. It consists of segments of `2^BITS` values, which never move.
+/// A vector that grows while other threads read it. It consists of segments of `2^BITS` values, which never
+/// move.
 #[derive(Debug)]
 pub(super) struct Segments<T, const BITS: u32>(Box<[OnceLock<Box<[T]>>]>);
 
@@ -13,11 +14,14 @@ impl<T: Default, const BITS: u32> Segments<T, BITS> {
 
     #[inline]
     pub(super) fn get(&self, place: u32) -> Option<&T> {
-        self.0.get((place >> BITS) as usize)?.get()?.get((place % Self::LENGTH) as usize)
+        self.0
+            .get((place >> BITS) as usize)?
+            .get()?
+            .get((place % Self::LENGTH) as usize)
     }
 
-    /// The value at `place`; allocates its segment on first use. `place` must be below the number of segments times
-    /// `2^BITS`.
+    /// The value at `place`; allocates its segment on first use. `place` must be below the number of segments
+    /// times `2^BITS`.
     #[inline]
     pub(super) fn make(&self, place: u32) -> &T {
         let part = self.0[(place >> BITS) as usize]

@@ -20,14 +20,17 @@ const TABLES: [(&str, &str); 8] = [
         "(name text, code text, owner text, url text, number bigint, created timestamp, expires timestamp, is_removed boolean, \
          PRIMARY KEY ((name, code)))",
     ),
-    ("short1_urls", "(name text, owner text, url text, code text, PRIMARY KEY ((name, owner, url)))"),
+    (
+        "short1_urls",
+        "(name text, owner text, url text, code text, PRIMARY KEY ((name, owner, url)))",
+    ),
     (
         "short1_requests",
         "(name text, owner text, key text, digest bigint, code text, is_new boolean, at bigint, \
          PRIMARY KEY ((name, owner, key)))",
     ),
-    // Reads scan tombstones until they are dropped, so drop them after an hour. If a deleted row comes back, its link
-    // shows that it was removed.
+    // Reads scan tombstones until they are dropped, so drop them after an hour. If a deleted row comes back,
+    // its link shows that it was removed.
     (
         "short1_owners",
         "(name text, owner text, part bigint, number bigint, code text, PRIMARY KEY ((name, owner, part), number)) \
@@ -43,8 +46,8 @@ const TABLES: [(&str, &str); 8] = [
         "(name text, code text, part bigint, hour bigint, writer bigint, up_to bigint, clicks frozen<map<text, bigint>>, \
          PRIMARY KEY ((name, code, part), hour, writer))",
     ),
-    // The row of an ended writer is deleted. If its last batch is repeated within this time, a month, the tombstone
-    // still covers it.
+    // The row of an ended writer is deleted. If its last batch is repeated within this time, a month, the
+    // tombstone still covers it.
     (
         "short1_writers",
         "(name text, writer bigint, up_to bigint, is_last boolean, offered bigint, counted bigint, dropped bigint, \
@@ -119,19 +122,23 @@ impl Statements {
         for (table, definition) in TABLES {
             cql.table("open", table, definition).await?;
         }
+
         let has_details = match cql.table("open", DETAILS.0, DETAILS.1).await {
             Err(error) if error.kind() != ErrorKind::Config => return Err(error),
             made => made.is_ok(),
         };
+
         let session = &cql.session()?;
         let plain = |statement| prepare(session, statement, false);
         let transaction = |statement| prepare(session, statement, true);
         let mut fold = Batch::new(BatchType::Unlogged);
         fold.set_consistency(Consistency::Quorum);
         fold.set_serial_consistency(Some(SerialConsistency::Serial));
+
         let sum = "UPDATE short1_writers SET folds = ?, old_offered = ?, old_counted = ?, old_dropped = ? WHERE name = ? IF folds = ?";
         fold.append_statement(transaction(sum).await?);
         fold.append_statement(plain("DELETE FROM short1_writers WHERE name = ? AND writer = ?").await?);
+
         Ok(Self {
             key: plain("SELECT key FROM short1_stores WHERE name = ?").await?,
             begin: transaction("INSERT INTO short1_stores (name, key, next) VALUES (?, ?, 0) IF NOT EXISTS").await?,

@@ -46,16 +46,24 @@ impl Site {
         let builder = Shortener::builder(store).clock(clock.clone());
         let shortener = build(builder).build();
         let service = serve(Service::new(shortener.clone(), BASE).unwrap());
-        Self { clock, ..Self::of(service, shortener) }
+
+        Self {
+            clock,
+            ..Self::of(service, shortener)
+        }
     }
 
     /// A site whose service uses the system clock.
     pub(crate) fn of(service: Service, shortener: Shortener) -> Self {
-        Self { router: Mutex::new(service.router()), clock: ManualClock::new(), shortener }
+        Self {
+            router: Mutex::new(service.router()),
+            clock: ManualClock::new(),
+            shortener,
+        }
     }
 
-    /// Sends a request such as `GET /path`, with headers as `name: value`. It comes from 192.0.2.1 unless there is a
-    /// header `peer: ..`.
+    /// Sends a request such as `GET /path`, with headers as `name: value`. It comes from 192.0.2.1 unless
+    /// there is a header `peer: ..`.
     pub(crate) async fn ask(&self, what: &str, headers: &[&str], body: &str) -> Answer {
         self.send(what, headers, body.to_owned().into()).await
     }
@@ -63,26 +71,42 @@ impl Site {
     /// The same with a body that may not be text.
     pub(crate) async fn send(&self, what: &str, headers: &[&str], body: Body) -> Answer {
         let (method, path) = what.split_once(' ').unwrap();
-        let mut request = Request::builder().method(method).uri(path).header("host", "sho.rt");
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", "sho.rt");
+
         let mut peer = "192.0.2.1";
         for header in headers {
             let (name, value) = header.split_once(": ").unwrap();
             if name == "peer" {
                 peer = value;
             } else if name == "host" {
-                request.headers_mut().unwrap().insert("host", value.parse().unwrap());
+                request
+                    .headers_mut()
+                    .unwrap()
+                    .insert("host", value.parse().unwrap());
             } else {
                 request = request.header(name, value);
             }
         }
+
         let mut request = request.body(body).unwrap();
-        request.extensions_mut().insert(ConnectInfo(SocketAddr::new(peer.parse().unwrap(), 40_000)));
+        request
+            .extensions_mut()
+            .insert(ConnectInfo(SocketAddr::new(peer.parse().unwrap(), 40_000)));
+
         let mut router = self.router.lock().unwrap().clone();
         let response = router.call(request).await.unwrap();
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, 1 << 20).await.unwrap();
         let text = String::from_utf8_lossy(&body).into_owned();
-        Answer { status: parts.status.as_u16(), headers: parts.headers, text }
+
+        Answer {
+            status: parts.status.as_u16(),
+            headers: parts.headers,
+            text,
+        }
     }
 
     pub(crate) async fn get(&self, path: &str) -> Answer {

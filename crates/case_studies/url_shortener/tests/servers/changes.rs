@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Trials {
         ]
         .on(testkit::Backend::Disk, testkit::Test::setup()),
     );
+
     suite.into()
 }
 
@@ -42,37 +43,71 @@ async fn url(store: &Arc<dyn DynStore>, code: &Code) -> String {
 }
 
 async fn a_link_leads_to_its_new_url_and_both_urls_get_other_codes(store: Arc<dyn DynStore>) {
-    let [one, two, three] = ["https://example.com/1", "https://example.com/2", "https://example.com/3"]
-        .map(|url| Target::new(url).unwrap());
-    let to = |target| Change { target: Some(target), ..Change::default() };
+    let [one, two, three] = [
+        "https://example.com/1",
+        "https://example.com/2",
+        "https://example.com/3",
+    ]
+    .map(|url| Target::new(url).unwrap());
+
+    let to = |target| Change {
+        target: Some(target),
+        ..Change::default()
+    };
+
     let code = make(&store, &new("ann", &one)).await.code().unwrap();
-    let named = NewLink { alias: Code::new("sale"), ..new("ann", &one) };
+    let named = NewLink {
+        alias: Code::new("sale"),
+        ..new("ann", &one)
+    };
     let sale = make(&store, &named).await.code().unwrap();
+
     assert_eq!(url(&store, &code).await, one.as_str());
+
     for code in [&code, &sale] {
-        assert!(!store.change(code, "ben", &to(&two)).await.unwrap(), "the link has another owner");
+        assert!(
+            !store.change(code, "ben", &to(&two)).await.unwrap(),
+            "the link has another owner"
+        );
         assert_eq!(url(&store, code).await, one.as_str());
         assert!(store.change(code, "ann", &to(&two)).await.unwrap());
         assert_eq!(url(&store, code).await, two.as_str());
         assert!(store.change(code, "ann", &to(&three)).await.unwrap());
         assert_eq!(url(&store, code).await, three.as_str());
     }
+
     let mut codes = vec![code];
     for target in [&one, &two, &three] {
-        let Created::New(other) = make(&store, &new("ann", target)).await else { panic!("{target:?}") };
+        let Created::New(other) = make(&store, &new("ann", target)).await else {
+            panic!("{target:?}")
+        };
         assert!(!codes.contains(&other));
         codes.push(other);
     }
+
     assert_eq!(make(&store, &named).await, Created::AliasTaken);
-    let changed = NewLink { alias: Code::new("sale"), ..new("ann", &three) };
+    let changed = NewLink {
+        alias: Code::new("sale"),
+        ..new("ann", &three)
+    };
+
     assert_eq!(make(&store, &changed).await, Created::Same(sale));
 
     // A change to the same URL is none.
     assert!(store.change(&codes[1], "ann", &to(&one)).await.unwrap());
     assert_eq!(make(&store, &new("ann", &one)).await, Created::Same(codes[1]));
     assert!(store.remove(&code, "ann").await.unwrap());
-    assert!(!store.change(&code, "ann", &to(&one)).await.unwrap(), "it was removed");
-    assert!(!store.change(&Code::new("nothing").unwrap(), "ann", &to(&one)).await.unwrap());
+    assert!(
+        !store.change(&code, "ann", &to(&one)).await.unwrap(),
+        "it was removed"
+    );
+
+    assert!(
+        !store
+            .change(&Code::new("nothing").unwrap(), "ann", &to(&one))
+            .await
+            .unwrap()
+    );
 }
 
 async fn details_change_one_by_one_and_go_with_the_link(store: Arc<dyn DynStore>) {
@@ -80,13 +115,39 @@ async fn details_change_one_by_one_and_go_with_the_link(store: Arc<dyn DynStore>
     let code = make(&store, &new("ann", &target)).await.code().unwrap();
     let details = async || store.find_detailed(&code).await.unwrap().unwrap().details.clone();
     assert_eq!(details().await, Details::default());
-    let title = Change { title: Some("Äpfel"), ..Change::default() };
+
+    let title = Change {
+        title: Some("Äpfel"),
+        ..Change::default()
+    };
     assert!(store.change(&code, "ann", &title).await.unwrap());
-    let query = Change { passes_query: Some(true), ..Change::default() };
+
+    let query = Change {
+        passes_query: Some(true),
+        ..Change::default()
+    };
     assert!(store.change(&code, "ann", &query).await.unwrap());
-    assert_eq!(details().await, Details { title: "Äpfel".into(), passes_query: true });
-    assert_eq!(make(&store, &new("ann", &target)).await, Created::Same(code), "its URL is the same");
-    let neither = Change { title: Some(""), passes_query: Some(false), target: None };
+
+    assert_eq!(
+        details().await,
+        Details {
+            title: "Äpfel".into(),
+            passes_query: true
+        }
+    );
+
+    assert_eq!(
+        make(&store, &new("ann", &target)).await,
+        Created::Same(code),
+        "its URL is the same"
+    );
+
+    let neither = Change {
+        title: Some(""),
+        passes_query: Some(false),
+        target: None,
+    };
+
     assert!(store.change(&code, "ann", &neither).await.unwrap());
     assert_eq!(details().await, Details::default());
     assert!(store.change(&code, "ann", &title).await.unwrap());
@@ -95,26 +156,70 @@ async fn details_change_one_by_one_and_go_with_the_link(store: Arc<dyn DynStore>
 }
 
 async fn a_name_is_available_again_when_its_owner_asks_and_a_code_never(store: Arc<dyn DynStore>) {
-    let (target, other) =
-        (Target::new("https://example.com/1").unwrap(), Target::new("https://example.com/2").unwrap());
+    let target = Target::new("https://example.com/1").unwrap();
+    let other = Target::new("https://example.com/2").unwrap();
     let sale = Code::new("sale").unwrap();
-    let named = |owner, target| NewLink { alias: Some(sale), ..new(owner, target) };
+
+    let named = |owner, target| NewLink {
+        alias: Some(sale),
+        ..new(owner, target)
+    };
+
     let click = async |writer, number| {
-        let click = Click { code: sale, hour: 7, referrer: Referrer::direct() };
-        let batch =
-            Batch { writer, number, is_last: false, offered: 1, dropped: 0, clicks: vec![(click, 1)] };
+        let click = Click {
+            code: sale,
+            hour: 7,
+            referrer: Referrer::direct(),
+        };
+
+        let batch = Batch {
+            writer,
+            number,
+            is_last: false,
+            offered: 1,
+            dropped: 0,
+            clicks: vec![(click, 1)],
+        };
+
         store.add(&batch).await.unwrap();
     };
-    let clicks = async || store.clicks(&sale, 0).await.unwrap().iter().map(|row| row.clicks).sum::<u64>();
+
+    let clicks = async || {
+        store
+            .clicks(&sale, 0)
+            .await
+            .unwrap()
+            .iter()
+            .map(|row| row.clicks)
+            .sum::<u64>()
+    };
+
     assert!(!store.free(&sale, "ann").await.unwrap(), "there is none");
     make(&store, &named("ann", &target)).await;
-    assert!(store.change(&sale, "ann", &Change { title: Some("Sale"), ..Change::default() }).await.unwrap());
+
+    assert!(
+        store
+            .change(
+                &sale,
+                "ann",
+                &Change {
+                    title: Some("Sale"),
+                    ..Change::default()
+                }
+            )
+            .await
+            .unwrap()
+    );
+
     click(1, 0).await;
     click(1, 1).await;
     assert_eq!(clicks().await, 2);
     assert!(!store.free(&sale, "ann").await.unwrap(), "it is in use");
     assert!(store.remove(&sale, "ann").await.unwrap());
-    assert!(!store.free(&sale, "ben").await.unwrap(), "the link had another owner");
+    assert!(
+        !store.free(&sale, "ben").await.unwrap(),
+        "the link had another owner"
+    );
     assert_eq!(make(&store, &named("ben", &other)).await, Created::AliasTaken);
     assert!(store.free(&sale, "ann").await.unwrap());
     assert!(!store.free(&sale, "ann").await.unwrap());
@@ -125,6 +230,7 @@ async fn a_name_is_available_again_when_its_owner_asks_and_a_code_never(store: A
     assert_eq!((&*found.link.owner, &*found.link.url), ("ben", other.as_str()));
     assert_eq!(found.details, Details::default());
     assert_eq!(clicks().await, 0);
+
     // The same process and a later one go on counting, in the same hour.
     click(1, 2).await;
     click(2, 0).await;
@@ -144,12 +250,28 @@ async fn links_are_found_by_any_part_page_by_page(store: Arc<dyn DynStore>) {
         let text = format!("https://example.com/Page-{number}?x={}", number % 2);
         let target = Target::new(&text).unwrap();
         let alias = (number == 4).then(|| Code::new("Summer-Sale").unwrap());
-        let code = make(&store, &NewLink { alias, ..new("ann", &target) }).await.code().unwrap();
+
+        let code = make(
+            &store,
+            &NewLink {
+                alias,
+                ..new("ann", &target)
+            },
+        )
+        .await
+        .code()
+        .unwrap();
+
         make(&store, &new("ben", &target)).await;
         codes.insert(0, code);
     }
-    let title = Change { title: Some("Menü for Sunday"), ..Change::default() };
+
+    let title = Change {
+        title: Some("Menü for Sunday"),
+        ..Change::default()
+    };
     assert!(store.change(&codes[10], "ann", &title).await.unwrap());
+
     let all = async |text: &str, most| {
         let mut found: Vec<Code> = Vec::new();
         loop {
@@ -161,8 +283,12 @@ async fn links_are_found_by_any_part_page_by_page(store: Arc<dyn DynStore>) {
             found.extend(page.iter().map(|one| one.link.code));
         }
     };
+
     assert_eq!(all("", 10).await, codes);
-    assert_eq!(all("page-1", 4).await, [5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 23].map(|place| codes[place]));
+    assert_eq!(
+        all("page-1", 4).await,
+        [5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 23].map(|place| codes[place])
+    );
     assert_eq!(all("X=1", 30).await.len(), 12);
     assert_eq!(all("summer-s", 30).await, [codes[20]]);
     assert_eq!(all("MENÜ", 30).await, [codes[10]]);
@@ -179,22 +305,41 @@ async fn links_of_the_first_release_are_found_and_changed() {
     use url_shortener::DiskStore;
 
     const FORMAT: &str = include_str!("changes/format1.sql");
+
     let scratch = testkit::Scratch::new().unwrap();
     let disk = backends::Disk::open(scratch.path()).await.unwrap();
     disk.migrate("url_shortener", &[FORMAT]).await.unwrap();
+
     let fill = disk.write("fill", |connection| {
         connection.execute("INSERT INTO short_key VALUES (1, ?1)", [[7_u8; 16]])?;
         let row = params!["sale", "ann", "https://example.com/"];
-        connection.execute("INSERT INTO short_links VALUES (0, ?1, ?2, ?3, 1800000000, NULL, 0, 0)", row)
+        connection.execute(
+            "INSERT INTO short_links VALUES (0, ?1, ?2, ?3, 1800000000, NULL, 0, 0)",
+            row,
+        )
     });
+
     fill.await.unwrap();
     let store = DiskStore::open(disk).await.unwrap();
     let sale = Code::new("sale").unwrap();
     let found = store.find_detailed(&sale).await.unwrap().unwrap();
-    assert_eq!((&*found.link.url, &found.details), ("https://example.com/", &Details::default()));
-    let title = Change { title: Some("Sale"), ..Change::default() };
+    assert_eq!(
+        (&*found.link.url, &found.details),
+        ("https://example.com/", &Details::default())
+    );
+
+    let title = Change {
+        title: Some("Sale"),
+        ..Change::default()
+    };
     assert!(store.change(&sale, "ann", &title).await.unwrap());
-    assert_eq!(&*store.search("ann", "sal", None, 9).await.unwrap()[0].details.title, "Sale");
+
+    assert_eq!(
+        &*store.search("ann", "sal", None, 9).await.unwrap()[0]
+            .details
+            .title,
+        "Sale"
+    );
 }
 
 /// The cache has the texts of links, which another process changes meanwhile.
@@ -203,7 +348,12 @@ async fn a_search_in_memory_finds_what_the_store_has() {
     use url_shortener::{Cached, DiskStore};
 
     let scratch = testkit::Scratch::new().unwrap();
-    let open = async || DiskStore::open(backends::Disk::open(scratch.path()).await.unwrap()).await.unwrap();
+    let open = async || {
+        DiskStore::open(backends::Disk::open(scratch.path()).await.unwrap())
+            .await
+            .unwrap()
+    };
+
     let store: Arc<dyn DynStore> = Arc::new(Cached::new(open().await, 10).unwrap());
     let other: Arc<dyn DynStore> = Arc::new(open().await);
     let make = async |store: &Arc<dyn DynStore>, number: usize| {
@@ -211,27 +361,37 @@ async fn a_search_in_memory_finds_what_the_store_has() {
         let target = Target::new(&url).unwrap();
         make(store, &new("ann", &target)).await.code().unwrap()
     };
+
     let mut codes = Vec::new();
     for number in 0..300 {
         codes.push(make(&store, number).await);
     }
+
     let found = async |text: &str| -> Vec<Code> {
         let links = store.search("ann", text, None, 9).await.unwrap();
         links.iter().map(|one| one.link.code).collect()
     };
+
     // The first search reads all links in the background; it and all later ones find the same.
     for round in 0..50 {
         assert_eq!(
             found("page-29").await,
             [299, 298, 297, 296, 295, 294, 293, 292, 291].map(|number| codes[number])
         );
+
         let title = format!("Title {round}");
-        let change = Change { title: Some(&title), ..Change::default() };
+        let change = Change {
+            title: Some(&title),
+            ..Change::default()
+        };
+
         assert!(store.change(&codes[round], "ann", &change).await.unwrap());
         assert_eq!(found(&title).await, [codes[round]]);
+
         let new = make(if round % 2 == 0 { &store } else { &other }, 1_000 + round).await;
         assert_eq!(found(&format!("page-{}", 1_000 + round)).await, [new]);
         assert!(other.remove(&new, "ann").await.unwrap());
     }
+
     assert_eq!(found("page-1000").await, []);
 }

@@ -11,23 +11,43 @@ pub(crate) fn trials() -> Trials {
         (Server::Redis, cfg!(feature = "redis")),
         (Server::Postgres, cfg!(feature = "postgres")),
     ];
-    on_storages("links_are_where_the_text_says", &storages, async |text: &str| shortens(text).await).into()
+
+    on_storages("links_are_where_the_text_says", &storages, async |text: &str| {
+        shortens(text).await
+    })
+    .into()
 }
 
 async fn shortens(text: &str) -> Result<(), Failed> {
-    let (backend, name) = (Backend::open(text).await?, unique("open"));
-    let wish = Wish { owner: "ann", url: "https://example.com/long", ..Wish::default() };
+    let backend = Backend::open(text).await?;
+    let name = unique("open");
+
+    let wish = Wish {
+        owner: "ann",
+        url: "https://example.com/long",
+        ..Wish::default()
+    };
+
     let code = tokio::spawn({
-        let (backend, name) = (backend.clone(), name.clone());
+        let backend = backend.clone();
+        let name = name.clone();
+
         async move {
             let shortener = Shortener::builder(url_shortener::open(&backend, &name).await?).build();
-            let created = shortener.create(wish).await.map_err(|error| Failed::from(error.to_string()))?;
+            let created = shortener
+                .create(wish)
+                .await
+                .map_err(|error| Failed::from(error.to_string()))?;
             created.code().ok_or_else(|| Failed::from("no code"))
         }
     });
+
     let code = code.await??;
     let again = Shortener::builder(url_shortener::open(&backend, &name).await?).build();
-    assert!(again.find(&code).await?.is_some(), "the same name has the same links");
+    assert!(
+        again.find(&code).await?.is_some(),
+        "the same name has the same links"
+    );
     again.remove(&code, "ann").await?;
     Ok(())
 }

@@ -18,11 +18,19 @@ pub(crate) fn trials() -> Trials {
 fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
     let target = serve(|_| {
-        Router::new().route("/guide", get(async || Html(document("Guide", "<h1>You are there</h1>"))))
+        Router::new().route(
+            "/guide",
+            get(async || Html(document("Guide", "<h1>You are there</h1>"))),
+        )
     })?;
-    let base =
-        serve(|base| below_go(Service::new(shortener.clone(), &format!("{base}/go")).unwrap().router()))?
-            + "/go/";
+
+    let base = serve(|base| {
+        below_go(
+            Service::new(shortener.clone(), &format!("{base}/go"))
+                .unwrap()
+                .router(),
+        )
+    })? + "/go/";
 
     let mut page = browser.open(&base, width)?;
     look(&mut page)?;
@@ -48,6 +56,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
     page.go(&format!("{base}our-guide"))?;
     page.until("document.body.innerText === 'You are there'")?;
+
     // A browser without a window counts as a bot.
     shortener.clicked(&Code::new("our-guide").unwrap(), None);
     settled(shortener.flush())?;
@@ -83,6 +92,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     fs::write(&file, "url\nnowhere\n")?;
     page.click("details:last-of-type summary")?;
     page.choose("#file", &file)?;
+
     // The browser writes the status 422 to the console.
     page.until("document.querySelector('#imported').textContent.startsWith('line 2: ')")
 }

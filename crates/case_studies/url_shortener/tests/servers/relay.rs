@@ -32,8 +32,11 @@ pub(crate) fn trials() -> Trials {
     let on_kafka = tests![|test, url| block_on(test(url));
         what_is_no_batch_holds_up_no_other_and_one_of_a_newer_release_waits_for_that,
     ];
+
     let mut trials = Trials::from(
-        in_memory.on(Backend::Memory, Test::setup()).and(on_kafka.on(Backend::Kafka, Test::setup())),
+        in_memory
+            .on(Backend::Memory, Test::setup())
+            .and(on_kafka.on(Backend::Kafka, Test::setup())),
     );
 
     // The label of a trial is that of the heaviest server.
@@ -47,10 +50,17 @@ pub(crate) fn trials() -> Trials {
             name: "each_click_counts_once_though_messages_answers_and_workers_are_lost",
             run: |urls| block_on_threads(2, with_one_store(urls)),
         };
-        let urls = Backend::Kafka.locate().and_then(|kafka| Ok(format!("{kafka} {}", store.locate()?)));
+        let urls = Backend::Kafka
+            .locate()
+            .and_then(|kafka| Ok(format!("{kafka} {}", store.locate()?)));
         let setup = Test::setup_if(is_compiled, store.name()).at(urls);
-        trials.add(store.name(), Suite::new(vec![test], |test| test.name).on(label, setup).into());
+
+        trials.add(
+            store.name(),
+            Suite::new(vec![test], |test| test.name).on(label, setup).into(),
+        );
     }
+
     trials
 }
 
@@ -86,10 +96,15 @@ impl Shaky {
             let totals = self.totals().await.unwrap();
             assert!(totals.counted <= clicks, "{totals:?}");
             assert_eq!(totals.offered, totals.counted + totals.dropped);
+
             if (totals.counted, totals.open_writers) == (clicks, 0) {
                 return;
             }
-            assert!(timeout(PATIENCE, self.0.added.notified()).await.is_ok(), "{totals:?} of {clicks}");
+
+            assert!(
+                timeout(PATIENCE, self.0.added.notified()).await.is_ok(),
+                "{totals:?} of {clicks}"
+            );
         }
     }
 }
@@ -99,13 +114,19 @@ impl ClickStore for Shaky {
         self.0.store.add(batch).await?;
         self.0.added.notify_one();
         let chance = self.0.random.lock().unwrap().below(6);
+
         let kills = self.0.kills.load(SeqCst);
         if chance == 0 && kills > 0 {
             self.0.kills.store(kills - 1, SeqCst);
             self.0.killed.notify_one();
             pending::<()>().await;
         }
-        if chance == 1 { Err(lost("add clicks")) } else { Ok(()) }
+
+        if chance == 1 {
+            Err(lost("add clicks"))
+        } else {
+            Ok(())
+        }
     }
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
@@ -157,7 +178,11 @@ impl Bus for Lossy {
 
 async fn bus(url: &str, prefix: &str) -> KafkaBus {
     let kafka = Kafka::connect(&Config::parse(url).unwrap()).await.unwrap();
-    KafkaBus::builder().prefix(prefix).partitions(2).build(kafka).unwrap()
+    KafkaBus::builder()
+        .prefix(prefix)
+        .partitions(2)
+        .build(kafka)
+        .unwrap()
 }
 
 fn topic() -> Topic {
@@ -172,18 +197,37 @@ fn memory() -> Memory {
 fn batch(pages: u64) -> Batch {
     let click = |page| {
         let referrer = Referrer::of(&format!("https://h{page}.example/"));
-        (Click { code: Code::new("an-alias").unwrap(), hour: 1, referrer }, 1)
+        (
+            Click {
+                code: Code::new("an-alias").unwrap(),
+                hour: 1,
+                referrer,
+            },
+            1,
+        )
     };
+
     let clicks = (0..pages).map(click).collect();
-    Batch { writer: 7, number: 0, is_last: true, offered: pages, dropped: 0, clicks }
+    Batch {
+        writer: 7,
+        number: 0,
+        is_last: true,
+        offered: pages,
+        dropped: 0,
+        clicks,
+    }
 }
 
 /// Runs a service that counts clicks on one link in many batches; returns the code and the number of clicks.
 async fn clicked(relay: Relay<Memory, Lossy>, random: &mut SplitMix64) -> (Code, u64) {
     let clock = ManualClock::at(at(3_600));
     let shortener = Shortener::builder(relay).clock(clock).waiting_clicks(80).build();
-    let wish = Wish { url: "https://example.com/", ..Wish::default() };
+    let wish = Wish {
+        url: "https://example.com/",
+        ..Wish::default()
+    };
     let code = shortener.create(wish).await.unwrap().code().unwrap();
+
     let mut clicks = 0;
     for _ in 0..15 {
         // The queue has room for ten clicks of one thread.
@@ -192,6 +236,7 @@ async fn clicked(relay: Relay<Memory, Lossy>, random: &mut SplitMix64) -> (Code,
         clicks += some.min(10);
         while shortener.flush().await.is_err() {}
     }
+
     while shortener.close().await.is_err() {}
     (code, clicks)
 }
@@ -208,12 +253,15 @@ async fn with_one_store(urls: &str) {
 }
 
 async fn each_click_counts_once(url: String, store: Arc<dyn url_shortener::DynStore>) {
-    let (prefix, mut random) = (unique("short-"), SplitMix64(7));
+    let prefix = unique("short-");
+    let mut random = SplitMix64(7);
+
     let mut expected = Vec::new();
     for seed in 0..2 {
         let lossy = Lossy(bus(&url, &prefix).await, Mutex::new(SplitMix64(seed)));
         expected.push(clicked(Relay::new(memory(), lossy, topic()).unwrap(), &mut random).await);
     }
+
     // A batch of several messages, some of which were accepted before it is repeated.
     let large = batch(10_001);
     let lossy = Lossy(bus(&url, &prefix).await, Mutex::new(SplitMix64(3)));
@@ -221,8 +269,10 @@ async fn each_click_counts_once(url: String, store: Arc<dyn url_shortener::DynSt
     while relay.add(&large).await.is_err() {}
     expected.push((large.clicks[0].0.code, large.offered));
 
-    let (bus, store) = (bus(&url, &prefix).await, Shaky::new(store, 3));
+    let bus = bus(&url, &prefix).await;
+    let store = Shaky::new(store, 3);
     let counting = store.clone();
+
     let working = tokio::spawn({
         let bus = bus.clone();
         async move {
@@ -235,33 +285,51 @@ async fn each_click_counts_once(url: String, store: Arc<dyn url_shortener::DynSt
             }
         }
     });
-    store.has_counted(expected.iter().map(|(_, clicks)| clicks).sum()).await;
+
+    store
+        .has_counted(expected.iter().map(|(_, clicks)| clicks).sum())
+        .await;
+
     for (code, clicks) in &expected {
         let rows = store.clicks(code, 0).await.unwrap();
         assert_eq!(rows.iter().map(|row| row.clicks).sum::<u64>(), *clicks);
     }
+
     bus.remove_topics().await.unwrap();
     bus.close().await.unwrap();
     working.await.unwrap().unwrap();
 }
 
 async fn what_is_no_batch_holds_up_no_other_and_one_of_a_newer_release_waits_for_that(url: &str) {
-    let (bus, store) = (bus(url, &unique("short-")).await, Shaky::new(Arc::new(memory()), 0));
+    let bus = bus(url, &unique("short-")).await;
+    let store = Shaky::new(Arc::new(memory()), 0);
+
     let say = async |text: &str| {
-        bus.publish(Message::new(&topic(), text.to_owned()).with_key("7")).await.unwrap();
+        bus.publish(Message::new(&topic(), text.to_owned()).with_key("7"))
+            .await
+            .unwrap();
     };
+
     let relay = Relay::new(memory(), bus.clone(), topic()).unwrap();
     say("hello").await;
     relay.add(&batch(5)).await.unwrap();
     say("clicks2 and something new").await;
+
     let mut told = Vec::new();
     for _ in 0..2 {
         let worker = ClickWorker::join(&bus, &topic(), store.clone()).await.unwrap();
         let newer = worker.run(|error| told.push(error.kind())).await.unwrap_err();
         assert_eq!(newer.kind(), ErrorKind::Unsupported, "{newer}");
     }
+
     store.has_counted(5).await;
-    assert_eq!(told.iter().filter(|kind| **kind == ErrorKind::Corrupt).count(), 1, "{told:?}");
+
+    assert_eq!(
+        told.iter().filter(|kind| **kind == ErrorKind::Corrupt).count(),
+        1,
+        "{told:?}"
+    );
+
     bus.remove_topics().await.unwrap();
     bus.close().await.unwrap();
 }
@@ -307,15 +375,18 @@ impl Bus for Refusing {
 async fn a_message_that_is_refused_repeats_no_other() {
     let bus = Refusing::default();
     let relay = Relay::new(memory(), bus.clone(), topic()).unwrap();
+
     for _ in 0..3 {
         assert!(relay.add(&batch(10_001)).await.is_err());
     }
+
     relay.add(&batch(10_001)).await.unwrap();
     assert_eq!(*bus.taken.lock().unwrap(), ["7-0", "7-1", "7-2"]);
 }
 
 async fn a_bus_that_forgets_is_refused() {
-    let (bus, topic) = (pubsub::Memory::new(), topic());
+    let bus = pubsub::Memory::new();
+    let topic = topic();
     let refused = Relay::new(memory(), bus.clone(), topic.clone()).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Unsupported, "{refused}");
     let refused = ClickWorker::join(&bus, &topic, memory()).await.unwrap_err();

@@ -34,10 +34,13 @@ pub(crate) fn on_every_backend(suite: Suite<Test>) -> Suite<Test> {
         (Backend::Scylla, "scylla", cfg!(feature = "scylla")),
         (Backend::ScyllaCluster, "scylla", cfg!(feature = "scylla")),
     ];
+
     let suite = suite.on_postgres("", || Test::setup_if(cfg!(feature = "postgres"), "postgres"));
-    backends.into_iter().fold(suite, |suite, (backend, feature, is_compiled)| {
-        suite.on(backend, Test::setup_if(is_compiled, feature))
-    })
+    backends
+        .into_iter()
+        .fold(suite, |suite, (backend, feature, is_compiled)| {
+            suite.on(backend, Test::setup_if(is_compiled, feature))
+        })
 }
 
 /// Runs `case` on a new store of each kind that the backend at `url` has.
@@ -66,21 +69,37 @@ pub(crate) async fn with_stores(url: &str, case: &dyn Fn(Arc<dyn DynStore>) -> B
         "postgres" | "postgresql" => {
             use url_shortener::PostgresStore;
 
-            let postgres = backends::Postgres::connect(&backends::Config::parse(url).unwrap()).await.unwrap();
-            case(Arc::new(PostgresStore::open(postgres, &testkit::unique("links")).await.unwrap())).await;
+            let postgres = backends::Postgres::connect(&backends::Config::parse(url).unwrap())
+                .await
+                .unwrap();
+
+            case(Arc::new(
+                PostgresStore::open(postgres, &testkit::unique("links"))
+                    .await
+                    .unwrap(),
+            ))
+            .await;
         }
         #[cfg(feature = "scylla")]
         "scylla" => {
             let keyspace = super::cql::Keyspace::enter(url).await;
-            case(Arc::new(super::cql::open(&keyspace.url, &testkit::unique("links")).await)).await;
+            case(Arc::new(
+                super::cql::open(&keyspace.url, &testkit::unique("links")).await,
+            ))
+            .await;
             keyspace.leave().await;
         }
         #[cfg(feature = "redis")]
         scheme if scheme.starts_with("redis") || scheme.starts_with("valkey") => {
             use url_shortener::RedisStore;
 
-            let redis = backends::Redis::connect(&backends::Config::parse(url).unwrap()).await.unwrap();
-            case(Arc::new(RedisStore::open(redis, &testkit::unique("links")).await.unwrap())).await;
+            let redis = backends::Redis::connect(&backends::Config::parse(url).unwrap())
+                .await
+                .unwrap();
+            case(Arc::new(
+                RedisStore::open(redis, &testkit::unique("links")).await.unwrap(),
+            ))
+            .await;
         }
         scheme => panic!("no store for {scheme}"),
     }

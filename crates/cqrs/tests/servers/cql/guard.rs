@@ -29,14 +29,22 @@ pub(crate) const KIND: usize = 4;
 
 /// Returns a URL that leads to the same servers through the proxy while the runtime exists.
 pub(crate) async fn before(url: &str, judge: Arc<Judge>) -> Result<String, Failed> {
-    let (nodes, keyspace) = url.trim_start_matches("scylla://").split_once('/').ok_or("no keyspace")?;
+    let (nodes, keyspace) = url
+        .trim_start_matches("scylla://")
+        .split_once('/')
+        .ok_or("no keyspace")?;
+
     let mut own: Vec<String> = Vec::new();
     for node in nodes.split(',').map(str::to_owned) {
         // The driver expects all nodes on the same port.
-        let port = own.first().and_then(|first| first.rsplit_once(':')).map_or("0", |(_, port)| port);
+        let port = own
+            .first()
+            .and_then(|first| first.rsplit_once(':'))
+            .map_or("0", |(_, port)| port);
         let host = node.split(':').next().unwrap_or_default();
         let listener = TcpListener::bind(format!("{host}:{port}")).await?;
         own.push(listener.local_addr()?.to_string());
+
         let judge = Arc::clone(&judge);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -44,6 +52,7 @@ pub(crate) async fn before(url: &str, judge: Arc<Judge>) -> Result<String, Faile
             }
         });
     }
+
     Ok(format!("scylla://{}/{keyspace}", own.join(",")))
 }
 
@@ -51,9 +60,12 @@ async fn serve(client: TcpStream, node: String, judge: Arc<Judge>) -> Option<()>
     let (mut requests, mut to_client) = client.into_split();
     let (mut answers, mut to_server) = TcpStream::connect(node).await.ok()?.into_split();
     let (answer, mut answered) = mpsc::channel::<Vec<u8>>(64);
+
     // The stream ids of requests whose answers are dropped.
     let muted = Arc::new(Mutex::new(Vec::new()));
-    let (is_muted, from_server) = (Arc::clone(&muted), answer.clone());
+    let is_muted = Arc::clone(&muted);
+    let from_server = answer.clone();
+
     tokio::spawn(async move {
         while let Some(frame) = frame(&mut answers).await {
             let is_for = |number: &[u8; 2]| frame[2..4] == number[..];
@@ -61,17 +73,21 @@ async fn serve(client: TcpStream, node: String, judge: Arc<Judge>) -> Option<()>
                 from_server.send(frame).await.ok()?;
             }
         }
+
         Some(())
     });
+
     tokio::spawn(async move {
         while let Some(frame) = answered.recv().await {
             to_client.write_all(&frame).await.ok()?;
         }
         Some(())
     });
+
     loop {
         let frame = frame(&mut requests).await?;
         let number = [frame[2], frame[3]];
+
         match judge(&frame) {
             Fate::Lose => continue,
             Fate::Refuse => {
@@ -85,6 +101,7 @@ async fn serve(client: TcpStream, node: String, judge: Arc<Judge>) -> Option<()>
             Fate::Mute => muted.lock().push(number),
             Fate::Pass => {}
         }
+
         to_server.write_all(&frame).await.ok()?;
     }
 }

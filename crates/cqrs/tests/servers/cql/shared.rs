@@ -16,104 +16,163 @@ use crate::{
 
 /// Opens two independent handles on one store.
 async fn two(url: &str, shards: u32) -> Result<[CqlStore; 2], Failed> {
-    let (name, cql) = (unique("cqrs"), connect(url).await?);
-    Ok([CqlStore::sized(cql.clone(), &name, shards).await?, CqlStore::open(cql, &name).await?])
+    let name = unique("cqrs");
+    let cql = connect(url).await?;
+    Ok([
+        CqlStore::sized(cql.clone(), &name, shards).await?,
+        CqlStore::open(cql, &name).await?,
+    ])
 }
 
 pub(crate) async fn together(url: &str) -> Result<(), Failed> {
     const CLIENTS: u64 = 8;
     const EACH: usize = 25;
+
     let stores = two(url, 2).await?;
-    let views = stores.each_ref().map(|store| View::follow(store, Counts::default()));
+    let views = stores
+        .each_ref()
+        .map(|store| View::follow(store, Counts::default()));
+
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let store = &stores[client as usize % 2];
         let counters = Aggregates::<Counter, _>::builder(store).retries(10_000).build();
+
         clients.spawn(async move {
-            let (mut token, mut random) = (Token::default(), SplitMix64(client));
+            let mut token = Token::default();
+            let mut random = SplitMix64(client);
             for _ in 0..EACH {
                 let done = counters.execute(&(random.below(5)).to_string(), Up).await;
                 token.see(done.unwrap_or_else(|error| panic!("{error:?}")).position);
             }
+
             token
         });
     }
+
     let mut token = Token::default();
     clients.join_all().await.iter().for_each(|seen| token.merge(seen));
     assert_eq!(token.total(), CLIENTS * EACH as u64);
+
     for view in &views {
         view.wait(token.clone(), SOON).await?;
         assert_eq!(view.read(|counts| counts.0.values().sum::<u64>()), token.total());
         assert!(view.parked().is_empty(), "{:?}", view.parked());
     }
+
     Ok(())
 }
 
 /// More events than fit into a partition, and larger ones than fit into a row.
 pub(crate) async fn long(url: &str) -> Result<(), Failed> {
     const MOST: usize = NewEvents::MOST_BYTES;
-    let (name, cql) = (unique("cqrs"), connect(url).await?);
+
+    let name = unique("cqrs");
+    let cql = connect(url).await?;
     let stream = StreamId::new("zeros", "a")?;
-    let sizes = [vec![10; 100], vec![MOST; 10], vec![1; 4_500], vec![MOST, 1, 1], vec![2; 4_500]];
+
+    let sizes = [
+        vec![10; 100],
+        vec![MOST; 10],
+        vec![1; 4_500],
+        vec![MOST, 1, 1],
+        vec![2; 4_500],
+    ];
+
     let mut all = Vec::new();
     for sizes in sizes {
         let mut events = NewEvents::new();
         events.add(&sizes.iter().map(|size| Zeros(*size)).collect::<Vec<_>>(), None)?;
+
         // A new handle has to find the end of the stream.
         let fresh = CqlStore::sized(cql.clone(), &name, 1).await?;
         let appended = fresh.append(&stream, all.len() as u64, &events).await?;
         all.extend(sizes);
-        assert_eq!((appended.version, appended.position.number), (all.len() as u64, all.len() as u64));
+        assert_eq!(
+            (appended.version, appended.position.number),
+            (all.len() as u64, all.len() as u64)
+        );
     }
+
     let reader = CqlStore::open(cql, &name).await?;
     for is_log in [true, false] {
-        let (mut read, mut batches) = (Vec::new(), 0);
+        let mut read = Vec::new();
+        let mut batches = 0;
         loop {
             let after = read.len() as u64;
             let batch = match is_log {
                 true => reader.read_shard(0, after, 2_000).await?,
                 false => reader.read(&stream, after, 2_000).await?,
             };
+
             let sizes: Vec<_> = batch.iter().map(|event| event.payload().len()).collect();
             assert!(sizes.iter().sum::<usize>() < 10 * MOST, "{sizes:?}");
             read.extend(sizes);
             batches += 1;
+
             if batch.is_end() {
                 break;
             }
         }
-        assert!(read == all && batches < 15, "{} events in {batches} batches", read.len());
+
+        assert!(
+            read == all && batches < 15,
+            "{} events in {batches} batches",
+            read.len()
+        );
     }
+
     Ok(())
 }
 
 pub(crate) async fn apart(url: &str) -> Result<(), Failed> {
-    let ([one, again], [two, _]) = (two(url, 3).await?, two(url, 1).await?);
+    let [one, again] = two(url, 3).await?;
+    let [two, _] = two(url, 1).await?;
     for (store, ups) in [(&one, 1), (&two, 3)] {
         let counters = Aggregates::<Counter, _>::new(store);
         for _ in 0..ups {
-            counters.execute("a", Up).await.map_err(|error| format!("{error:?}"))?;
+            counters
+                .execute("a", Up)
+                .await
+                .map_err(|error| format!("{error:?}"))?;
         }
+
         store.save("progress", 0, vec![ups]).await?;
     }
+
     // An existing store keeps its number of shards.
     let Capability { shards, .. } = again.capability();
     assert_eq!((shards, two.capability().shards), (3, 1));
+
     let stream = StreamId::new("counter", "a")?;
     for (store, ups) in [(&again, 1), (&two, 3)] {
         assert_eq!(store.read(&stream, 0, 10).await?.len(), usize::from(ups));
-        assert_eq!(store.load("progress").await?.map(|register| register.value), Some(Arc::from([ups])));
+        assert_eq!(
+            store.load("progress").await?.map(|register| register.value),
+            Some(Arc::from([ups]))
+        );
     }
+
     Ok(())
 }
 
 pub(crate) async fn refused(url: &str) -> Result<(), Failed> {
     let cql = connect(url).await?;
-    for (name, shards) in
-        [("", 1), ("a b", 1), ("{a}", 1), (&*"x".repeat(201), 1), ("bank", 0), ("bank", 1_025)]
-    {
+    for (name, shards) in [
+        ("", 1),
+        ("a b", 1),
+        ("{a}", 1),
+        (&*"x".repeat(201), 1),
+        ("bank", 0),
+        ("bank", 1_025),
+    ] {
         let refused = CqlStore::sized(cql.clone(), name, shards).await;
-        assert_eq!(refused.err().map(|error| error.kind()), Some(ErrorKind::Invalid), "{name:?}");
+        assert_eq!(
+            refused.err().map(|error| error.kind()),
+            Some(ErrorKind::Invalid),
+            "{name:?}"
+        );
     }
+
     Ok(())
 }

@@ -38,21 +38,43 @@ struct Relayed {
 }
 
 pub(crate) fn cases() -> Vec<Case> {
-    conformance::cases().into_iter().filter(|case| OF_LOGS.contains(&case.name)).collect()
+    conformance::cases()
+        .into_iter()
+        .filter(|case| OF_LOGS.contains(&case.name))
+        .collect()
 }
 
 pub(crate) async fn run(case: &Case, url: &str) -> std::result::Result<(), Failed> {
-    let (store, topic) = (Memory::with_shards(4), Topic::new(url).await?);
+    let store = Memory::with_shards(4);
+    let topic = Topic::new(url).await?;
     let relay = topic.relay(&store).await?;
     let relaying = tokio::spawn(async move { relay.run().await });
-    let open = async || Ok::<_, Failed>(Relayed { store: store.clone(), feed: topic.feed().await? });
-    let (one, other, held) = (open().await?, open().await?, store.clone());
+
+    let open = async || {
+        Ok::<_, Failed>(Relayed {
+            store: store.clone(),
+            feed: topic.feed().await?,
+        })
+    };
+
+    let one = open().await?;
+    let other = open().await?;
+    let held = store.clone();
+
     let hold = move |stream, events, wait| -> cqrs::BoxFuture<'static, _> {
         let store = held.clone();
         let append = tokio::task::spawn_blocking(move || store.append_held(&stream, 0, &events, wait));
         Box::pin(async { append.await.unwrap_or_else(|e| panic!("{e}")) })
     };
-    case.run(Fixture::new(Arc::new(one), Arc::new(other), Arc::new(store.clone()), Arc::new(hold))).await;
+
+    case.run(Fixture::new(
+        Arc::new(one),
+        Arc::new(other),
+        Arc::new(store.clone()),
+        Arc::new(hold),
+    ))
+    .await;
+
     relaying.abort();
     topic.remove().await
 }
@@ -66,11 +88,17 @@ impl Relayed {
             while let Some(last) = self.store.read_shard(shard, number, usize::MAX).await?.last() {
                 number = last.position().number;
             }
+
             if shard == of && number == 0 {
                 return Ok(None);
             }
-            seen.see(Position { shard, number: number - u64::from(shard == of) });
+
+            seen.see(Position {
+                shard,
+                number: number - u64::from(shard == of),
+            });
         }
+
         Ok(Some(seen))
     }
 }

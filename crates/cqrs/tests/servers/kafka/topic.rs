@@ -22,7 +22,10 @@ pub(crate) struct Topic {
 impl Topic {
     pub(crate) async fn new(url: &str) -> Result<Self, Failed> {
         let kafka = Kafka::connect(&Config::parse(url)?.request_timeout(PATIENCE)).await?;
-        Ok(Self { kafka, name: unique("cqrs") })
+        Ok(Self {
+            kafka,
+            name: unique("cqrs"),
+        })
     }
 
     pub(crate) async fn relay(&self, feed: &(impl Feed + Clone + 'static)) -> Result<KafkaRelay, Failed> {

@@ -22,9 +22,15 @@ impl InTransaction {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         let mut connection = self.postgres.connection().await?;
-        let tx = connection.transaction().await.map_err(|error| postgres_error("begin", error))?;
+        let tx = connection
+            .transaction()
+            .await
+            .map_err(|error| postgres_error("begin", error))?;
         let appended = self.store.append_in(&tx, stream, expected, events).await?;
-        tx.commit().await.map_err(|error| postgres_error("commit", error))?;
+
+        tx.commit()
+            .await
+            .map_err(|error| postgres_error("commit", error))?;
         Ok(appended)
     }
 }

@@ -15,7 +15,9 @@ pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(url: &str) -> Res
     let schema = testkit::unique("events").replace('-', "_");
     let separator = if url.contains('?') { '&' } else { '?' };
     let postgres = Postgres::connect(&Config::parse(&format!("{url}{separator}schema={schema}"))?).await?;
-    postgres.migrate("cqrs", &[include_str!("../../../src/postgres/events1.sql")]).await?;
+    postgres
+        .migrate("cqrs", &[include_str!("../../../src/postgres/events1.sql")])
+        .await?;
 
     let former = postgres.connection().await?;
     let append = |version: u64| {
@@ -24,16 +26,26 @@ pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(url: &str) -> Res
              SELECT {schema}.event_append1('bank', 'account-1', {version} + 1, '{{paid}}', '{{1}}', '{{x}}')"
         )
     };
-    former.batch_execute(&format!("SELECT {schema}.event_store1('bank', 1)")).await?;
+
+    former
+        .batch_execute(&format!("SELECT {schema}.event_store1('bank', 1)"))
+        .await?;
     former.batch_execute(&append(0)).await?;
 
     let store = PostgresStore::open(postgres.clone(), "bank").await?;
     store.append(&stream(1), 2, &paid(0, None)).await?;
     former.batch_execute(&append(3)).await?;
 
-    let versions: Vec<u64> = follow(store, 5).await?.into_iter().map(|(_, version)| version).collect();
+    let versions: Vec<u64> = follow(store, 5)
+        .await?
+        .into_iter()
+        .map(|(_, version)| version)
+        .collect();
+
     assert_eq!(versions, [1, 2, 3, 4, 5]);
-    Ok(former.batch_execute(&format!("DROP SCHEMA {schema} CASCADE")).await?)
+    Ok(former
+        .batch_execute(&format!("DROP SCHEMA {schema} CASCADE"))
+        .await?)
 }
 
 pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Result<(), Failed> {
@@ -46,7 +58,10 @@ pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Re
     let zoe = StreamId::new("account", "Zoë")?;
     let lukasz = StreamId::new("account", "Łukasz")?;
     let events = paid(1, None);
-    let mut appends: Vec<_> = (0..20).map(|version| store.append(&zoe, version, &events)).collect();
+    let mut appends: Vec<_> = (0..20)
+        .map(|version| store.append(&zoe, version, &events))
+        .collect();
+
     appends.insert(13, store.append(&lukasz, 0, &events));
 
     let mut results = join_all(appends).await;
@@ -68,11 +83,15 @@ pub(super) async fn readers_notice_lost_events_in_a_longer_log(program: &str) ->
         PostgresStore::sized(postgres, "intact", 1).await?,
     ];
     let counters = Aggregates::<Counter, _>::new(&damaged);
+
     let view = View::follow(&damaged, Counts::default());
     let intact_view = View::follow(&intact, Counts::default());
 
     counters.execute("ann", Up).await.unwrap();
-    Aggregates::<Counter, _>::new(&intact).execute("ann", Up).await.unwrap();
+    Aggregates::<Counter, _>::new(&intact)
+        .execute("ann", Up)
+        .await
+        .unwrap();
     intact_view.wait(position(1), SOON).await?;
     block_in_place(|| standby.catch_up(&primary).and_then(|()| standby.disconnect()))?;
 
@@ -90,19 +109,37 @@ pub(super) async fn readers_notice_lost_events_in_a_longer_log(program: &str) ->
         )
     })?;
 
-    let has_stopped = || view.status().trouble.is_some_and(|trouble| trouble.contains("has other events"));
+    let has_stopped = || {
+        view.status()
+            .trouble
+            .is_some_and(|trouble| trouble.contains("has other events"))
+    };
+
     block_in_place(|| eventually(SOON, "the view reports the loss", has_stopped));
+
     for number in [2, 4] {
-        assert_eq!(view.wait(position(number), SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            view.wait(position(number), SOON).await.unwrap_err().kind(),
+            ErrorKind::Corrupt
+        );
     }
-    assert_eq!(view.read(|counts| counts.0.len()), 2, "the view has applied events of the new log");
+
+    assert_eq!(
+        view.read(|counts| counts.0.len()),
+        2,
+        "the view has applied events of the new log"
+    );
+
     intact_view.wait(position(2), SOON).await?;
 
     // The aggregate in memory continues from the remaining events.
     counters.execute("ann", Up).await.unwrap();
     view.rebuild(Counts::default()).await?;
     counters.execute("dan", Up).await.unwrap();
-    let counts = view.read_after(position(6), SOON, |counts| counts.0.clone()).await?;
+
+    let counts = view
+        .read_after(position(6), SOON, |counts| counts.0.clone())
+        .await?;
     let expected =
         [("ann", 2), ("bob", 1), ("cid", 1), ("dan", 2)].map(|(key, count)| (key.to_owned(), count));
     assert_eq!(counts, expected.into());

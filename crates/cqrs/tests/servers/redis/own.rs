@@ -43,13 +43,21 @@ pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
     const CLIENTS: u64 = 8;
     const EACH: u64 = 100;
     const KILLS: u64 = 3;
-    let mut server = RedisServer::builder(program).arg("--appendfsync").arg("always").start()?;
+
+    let mut server = RedisServer::builder(program)
+        .arg("--appendfsync")
+        .arg("always")
+        .start()?;
     let store = RedisStore::open(connect(&server.url()).await?, "bank").await?;
     let view = View::follow(&store, Counts::default());
-    let (counters, told) = (Aggregates::<Counter, _>::new(&store), Arc::new(AtomicU64::new(0)));
+    let counters = Aggregates::<Counter, _>::new(&store);
+    let told = Arc::new(AtomicU64::new(0));
+
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
-        let (counters, told) = (counters.clone(), Arc::clone(&told));
+        let counters = counters.clone();
+        let told = Arc::clone(&told);
+
         clients.spawn(async move {
             for n in 1..=EACH {
                 assert_eq!(insist(&counters, n.into(), &client.to_string()).await, n);
@@ -57,23 +65,34 @@ pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
             }
         });
     }
+
     for kill in 1..=KILLS {
         let due = kill * CLIENTS * EACH / (KILLS + 1);
         block_in_place(|| eventually(SOON, "clients go on", || told.load(Ordering::Relaxed) >= due));
         server.kill()?;
         server.restart()?;
     }
+
     clients.join_all().await;
     assert_eq!(count(&store).await?, CLIENTS * EACH);
+
     for client in 0..CLIENTS {
-        let batch = store.read(&StreamId::new("counter", &client.to_string())?, 0, 1_000).await?;
+        let batch = store
+            .read(&StreamId::new("counter", &client.to_string())?, 0, 1_000)
+            .await?;
+
         assert!(
-            batch.iter().map(|event| event.decode::<Counted>().ok()).eq((1..=EACH).map(|n| Some(Counted(n))))
+            batch
+                .iter()
+                .map(|event| event.decode::<Counted>().ok())
+                .eq((1..=EACH).map(|n| Some(Counted(n))))
         );
+
         if let Some(last) = batch.last() {
             view.wait(last.position(), SOON).await?;
         }
     }
+
     assert!(view.read(|counts| counts.0.values().all(|count| *count == EACH)) && view.parked().is_empty());
     Ok(())
 }
@@ -87,72 +106,117 @@ pub(crate) async fn lost(program: &str) -> Result<(), Failed> {
     let first = RedisStore::open(Redis::connect(&config).await?, "bank").await?;
     let stream = StreamId::new("counter", "a")?;
     let mut events = NewEvents::new();
+
     events.add(&[Counted(1), Counted(2)], Some(CommandId(7)))?;
     // This loads the script into the server.
     first.append(&StreamId::new("counter", "b")?, 0, &events).await?;
     proxy.drop_bytes(Direction::ToClient);
+
     let error = match testkit::fast_forward(first.append(&stream, 0, &events)).await {
         Err(AppendError::Failed(error)) => error,
         other => return Err(format!("an answer that was lost is {other:?}").into()),
     };
+
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
-    eventually(Duration::from_secs(20), "the server answers", || proxy.traffic().dropped > 0);
+    eventually(Duration::from_secs(20), "the server answers", || {
+        proxy.traffic().dropped > 0
+    });
+
     let read = testkit::fast_forward(first.read(&stream, 0, 10)).await;
     let error = read.err().ok_or("an answer that was lost was read")?;
     assert_eq!(error.retry(), Retry::Safe, "{error}");
     proxy.heal();
+
     let second = RedisStore::open(Redis::connect(&config).await?, "bank").await?;
     match second.append(&stream, 0, &events).await {
         Err(AppendError::Repeated { command, first }) => {
-            assert_eq!((command, first.version, first.position.number), (CommandId(7), 2, 2));
+            assert_eq!(
+                (command, first.version, first.position.number),
+                (CommandId(7), 2, 2)
+            );
         }
         other => return Err(format!("the same command again is {other:?}").into()),
     }
+
     assert_eq!(count(&second).await?, 4);
     Ok(())
 }
 
 /// A server without persistence, which is empty after a restart.
 pub(crate) async fn forgetful(program: &str) -> Result<(), Failed> {
-    let mut server = RedisServer::builder(program).arg("--appendonly").arg("no").start()?;
+    let mut server = RedisServer::builder(program)
+        .arg("--appendonly")
+        .arg("no")
+        .start()?;
     let store = RedisStore::open(connect(&server.url()).await?, "bank").await?;
     let counters = Aggregates::<Counter, _>::new(&store);
     let view = View::follow(&store, Counts::default());
+
     for n in 1..=3 {
         assert_eq!(insist(&counters, n, "a").await, n as u64);
     }
+
     let last = counters.current("a").await?.position;
     view.wait(last, SOON).await?;
     server.kill()?;
     server.restart()?;
-    let says_so =
-        || view.status().trouble.is_some_and(|trouble| trouble.contains("the server has lost events"));
+
+    let says_so = || {
+        view.status()
+            .trouble
+            .is_some_and(|trouble| trouble.contains("the server has lost events"))
+    };
+
     block_in_place(|| eventually(SOON, "the reader says what is wrong", says_so));
     // Commands are decided on the remaining events, and a rebuilt view contains only those.
     assert_eq!(insist(&counters, 4, "a").await, 1);
+
     let now = counters.current("a").await?;
     assert_eq!((now.version, view.rebuild(Counts::default()).await?), (1, 1));
-    assert_eq!(view.read_after(now.position, SOON, |counts| counts.0["a"]).await?, 1);
+
+    assert_eq!(
+        view.read_after(now.position, SOON, |counts| counts.0["a"])
+            .await?,
+        1
+    );
+
     Ok(())
 }
 
 pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let allow = |rights: &str| {
-        let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(rights.split_whitespace()).collect();
+        let words: Vec<_> = ["ACL", "SETUSER", "app"]
+            .into_iter()
+            .chain(rights.split_whitespace())
+            .collect();
         server.ask(&words)
     };
+
     allow(RIGHTS)?;
     let redis = connect(&format!("redis://app:secret@{}", server.addr())).await?;
     let store = RedisStore::open(redis, "bank").await?;
     let counters = Aggregates::<Counter, _>::builder(&store).build();
     let view = View::follow(&store, Counts::default());
-    let done = counters.execute("a", Up).await.map_err(|error| format!("{error:?}"))?;
-    assert_eq!(view.read_after(done.position, SOON, |counts| counts.0["a"]).await?, 1);
+    let done = counters
+        .execute("a", Up)
+        .await
+        .map_err(|error| format!("{error:?}"))?;
+
+    assert_eq!(
+        view.read_after(done.position, SOON, |counts| counts.0["a"])
+            .await?,
+        1
+    );
+
     assert_eq!(counters.current("a").await?.version, 1);
-    assert_eq!(store.find(&StreamId::new("counter", "a")?, CommandId(1)).await?, None);
+    assert_eq!(
+        store.find(&StreamId::new("counter", "a")?, CommandId(1)).await?,
+        None
+    );
     assert_eq!(store.save("progress", 0, vec![1]).await?, 1);
     assert!(store.load("progress").await?.is_some());
+
     // If the user lacks one of the rights, an append changes nothing.
     for right in ["-xadd", "-rpush +xadd", "-hset +rpush"] {
         allow(right)?;
@@ -162,6 +226,7 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
             "{right}: {refused:?}"
         );
     }
+
     allow("+hset")?;
     assert_eq!(count(&store).await?, 1);
     assert_eq!(insist(&counters, 1, "a").await, 2);

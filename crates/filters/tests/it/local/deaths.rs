@@ -35,25 +35,39 @@ impl Scan for Rows {
     }
 }
 
-/// The child process of the test below, which starts itself again. It announces keys one after the other, prints each,
-/// and rebuilds continuously.
+/// The child process of the test below, which starts itself again. It announces keys one after the other,
+/// prints each, and rebuilds continuously.
 async fn a_writer_to_be_killed(folder: &str) {
     let filter = Local::builder().folder(folder).build().expect("a filter");
-    let from: u64 = env::var("FILTERS_TEST_FROM").expect("a start").parse().expect("a number");
+    let from: u64 = env::var("FILTERS_TEST_FROM")
+        .expect("a start")
+        .parse()
+        .expect("a number");
     let last = Arc::new(AtomicU64::new(from - 1));
-    let (rebuilder, rows) = (filter.clone(), Arc::clone(&last));
+    let rebuilder = filter.clone();
+    let rows = Arc::clone(&last);
+
     tokio::spawn(async move {
         loop {
-            let mut scan = Rows { last: Arc::clone(&rows), read: false };
-            rebuilder.rebuild(plan(10_000), &mut scan).await.expect("a rebuild");
+            let mut scan = Rows {
+                last: Arc::clone(&rows),
+                read: false,
+            };
+            rebuilder
+                .rebuild(plan(10_000), &mut scan)
+                .await
+                .expect("a rebuild");
         }
     });
+
     let mut out = std::io::stdout().lock();
     for key in from.. {
         let announced = filter.announce(&[hash(key)]).await.expect("an announcement");
         last.store(key, Ordering::SeqCst);
         announced.settle();
-        writeln!(out, "\nannounced {key}").and_then(|()| out.flush()).expect("a reader");
+        writeln!(out, "\nannounced {key}")
+            .and_then(|()| out.flush())
+            .expect("a reader");
     }
 }
 
@@ -67,25 +81,38 @@ async fn a_killed_process_forgets_no_key() {
     let mut from = 1;
     for round in 0..6 {
         let mut child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "local::deaths::a_killed_process_forgets_no_key", "--nocapture"])
+            .args([
+                "--exact",
+                "local::deaths::a_killed_process_forgets_no_key",
+                "--nocapture",
+            ])
             .env(FOLDER, scratch.path())
             .env("FILTERS_TEST_FROM", from.to_string())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let until = from + 200 + round * 370;
+
         for line in lines {
-            let Some(key) = line.unwrap().strip_prefix("announced ").map(str::to_owned) else { continue };
+            let Some(key) = line.unwrap().strip_prefix("announced ").map(str::to_owned) else {
+                continue;
+            };
+
             from = key.parse::<u64>().unwrap() + 1;
             if from > until {
                 break;
             }
         }
+
         child.kill().unwrap();
         child.wait().unwrap();
         let filter = Local::builder().folder(scratch.path()).build().unwrap();
-        let denied: Vec<u64> = (1..from).filter(|key| filter.answer(hash(*key)) == Answer::Absent).collect();
+        let denied: Vec<u64> = (1..from)
+            .filter(|key| filter.answer(hash(*key)) == Answer::Absent)
+            .collect();
+
         assert!(denied.is_empty(), "after {from} keys: {denied:?}");
     }
 }

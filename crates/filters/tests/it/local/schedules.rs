@@ -40,8 +40,19 @@ enum Fault {
 
 impl World {
     fn new(seed: u64, most: u64, filter: Local, fault: Fault) -> Self {
-        let (rows, writing, lost) = (BTreeMap::new(), Vec::new(), Vec::new());
-        Self { filter, random: SplitMix64(seed), most, rows, writing, lost, fault }
+        let rows = BTreeMap::new();
+        let writing = Vec::new();
+        let lost = Vec::new();
+
+        Self {
+            filter,
+            random: SplitMix64(seed),
+            most,
+            rows,
+            writing,
+            lost,
+            fault,
+        }
     }
 
     fn below(&mut self, limit: u64) -> u64 {
@@ -59,17 +70,24 @@ impl World {
                         return false;
                     }
                 }
+
                 let announced = self.filter.announce(&[hash(row)]).await.expect("an announcement");
                 self.writing.push((row, announced));
             }
             3 | 4 if !self.writing.is_empty() => {
                 let which = self.below(self.writing.len() as u64) as usize;
                 let (row, announced) = self.writing.swap_remove(which);
+
                 match self.below(3) {
                     0 => {
                         // A time-out: the database may still apply the write.
                         self.lost.push(row);
-                        if self.fault == Fault::SettleDoubts { announced.settle() } else { drop(announced) }
+
+                        if self.fault == Fault::SettleDoubts {
+                            announced.settle();
+                        } else {
+                            drop(announced);
+                        }
                     }
                     _ => {
                         self.rows.insert(row, ());
@@ -88,11 +106,14 @@ impl World {
             }
             _ => {}
         }
+
         self.consistent()
     }
 
     fn consistent(&self) -> bool {
-        self.rows.keys().all(|row| self.filter.answer(hash(*row)) == Answer::Maybe)
+        self.rows
+            .keys()
+            .all(|row| self.filter.answer(hash(*row)) == Answer::Maybe)
     }
 }
 
@@ -109,15 +130,19 @@ impl Scan for Reading<'_> {
             for _ in 0..self.world.below(6) {
                 self.fine &= self.world.step().await;
             }
+
             let most = self.world.most;
             if self.from >= most {
                 return Ok(false);
             }
+
             let end = self.from + most.div_ceil(LOTS);
             hashes.extend(self.world.rows.range(self.from..end).map(|(row, ())| hash(*row)));
+
             // A batch without rows would end the scan, so add an absent key, which does no harm.
             hashes.push(hash(most + self.from));
             self.from = end;
+
             for _ in 0..self.world.below(6) {
                 self.fine &= self.world.step().await;
             }
@@ -128,13 +153,19 @@ impl Scan for Reading<'_> {
 
 /// Returns whether none of up to `most` rows was ever denied.
 async fn run(seed: u64, kind: Kind, most: u64, fault: Fault) -> bool {
-    let filter = Local::builder().kind(kind).clock(ManualClock::new()).build().expect("a filter");
+    let filter = Local::builder()
+        .kind(kind)
+        .clock(ManualClock::new())
+        .build()
+        .expect("a filter");
+
     let mut world = World::new(seed, most, filter, fault);
     for _ in 0..6 {
         if !rebuilt(&mut world, plan(most)).await {
             return false;
         }
     }
+
     true
 }
 
@@ -144,8 +175,14 @@ async fn rebuilt(world: &mut World, plan: Plan) -> bool {
             return false;
         }
     }
+
     let filter = world.filter.clone();
-    let mut reading = Reading { world, from: 0, fine: true };
+    let mut reading = Reading {
+        world,
+        from: 0,
+        fine: true,
+    };
+
     filter.rebuild(plan, &mut reading).await.expect("a rebuild");
     reading.fine && world.consistent()
 }
@@ -155,31 +192,38 @@ async fn lives(seed: u64, most: u64) -> bool {
     let scratch = Scratch::new().expect("a folder");
     let mut random = SplitMix64(!seed);
     let mut life = || {
-        let builder = Local::builder().kind(random.of(&KINDS)).late_keys(1 + random.below(40));
+        let builder = Local::builder()
+            .kind(random.of(&KINDS))
+            .late_keys(1 + random.below(40));
         builder.folder(scratch.path()).build().expect("a filter")
     };
+
     let mut world = World::new(seed, most, life(), Fault::None);
     for _ in 0..8 {
         // Use overfull filters, which report many absent keys as present.
         if !rebuilt(&mut world, Plan::for_bits(most, 2.0).expect("a plan")).await {
             return false;
         }
+
         for _ in 0..world.below(30) {
             if !world.step().await {
                 return false;
             }
         }
+
         if world.below(2) == 0 {
             // The database may still apply the writes of this process.
             let lost: Vec<u64> = world.writing.drain(..).map(|(row, _)| row).collect();
             world.lost.extend(lost);
             world.filter = Local::builder().build().expect("a filter");
             world.filter = life();
+
             if !world.consistent() {
                 return false;
             }
         }
     }
+
     true
 }
 

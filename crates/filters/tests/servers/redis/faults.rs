@@ -22,26 +22,55 @@ use super::handles::{LONG, connect, found, keys, rebuild};
 /// The server is killed and started again, either empty or with the data on its disk.
 pub(crate) async fn restarted(program: &str, remembers: bool) -> Result<(), Failed> {
     let persistence = if remembers { "yes" } else { "no" };
-    let mut server = RedisServer::builder(program).arg("--appendonly").arg(persistence).start()?;
-    let ack = if remembers { Ack::Fsync { local: true, replicas: 0 } } else { Ack::None };
-    let builder = HostedBloom::builder().segments(8).ack(ack).ack_timeout(LONG).trust_fsync();
+    let mut server = RedisServer::builder(program)
+        .arg("--appendonly")
+        .arg(persistence)
+        .start()?;
+
+    let ack = if remembers {
+        Ack::Fsync {
+            local: true,
+            replicas: 0,
+        }
+    } else {
+        Ack::None
+    };
+
+    let builder = HostedBloom::builder()
+        .segments(8)
+        .ack(ack)
+        .ack_timeout(LONG)
+        .trust_fsync();
+
     let filter = builder.clone().build(connect(&server.url()).await?)?;
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
+
     for kind in 10..30 {
         filter.announce(&keys(kind, 20)).await?.settle();
     }
+
     assert!(found(&filter, &keys(9, 1_000)).await? < 60);
     server.kill()?;
     server.restart()?;
     while filter.health().await.is_err() {}
+
     for filter in [&filter, &builder.build(connect(&server.url()).await?)?] {
         assert_eq!(found(filter, &keys(1, 1_000)).await?, 1_000);
         for kind in 10..30 {
             assert_eq!(found(filter, &keys(kind, 20)).await?, 20);
         }
+
         let strangers = found(filter, &keys(9, 1_000)).await?;
-        assert!(if remembers { strangers < 60 } else { strangers == 1_000 }, "{strangers}");
+        assert!(
+            if remembers {
+                strangers < 60
+            } else {
+                strangers == 1_000
+            },
+            "{strangers}"
+        );
     }
+
     filter.announce(&keys(3, 100)).await?.settle();
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
     assert_eq!(found(&filter, &keys(3, 100)).await?, 100);
@@ -52,16 +81,27 @@ pub(crate) async fn restarted(program: &str, remembers: bool) -> Result<(), Fail
 pub(crate) async fn flushed(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let raw = connect(&server.url()).await?;
+
     for ack in [Ack::None, Ack::Replicas(0)] {
-        let filter = HostedBloom::builder().ack(ack).build(connect(&server.url()).await?)?;
+        let filter = HostedBloom::builder()
+            .ack(ack)
+            .build(connect(&server.url()).await?)?;
+
         for kind in 1..10 {
-            cmd("SCRIPT").arg("FLUSH").query_async::<()>(&mut raw.connection()?).await?;
+            cmd("SCRIPT")
+                .arg("FLUSH")
+                .query_async::<()>(&mut raw.connection()?)
+                .await?;
             filter.announce(&keys(kind, 100)).await?.settle();
-            cmd("SCRIPT").arg("FLUSH").query_async::<()>(&mut raw.connection()?).await?;
+            cmd("SCRIPT")
+                .arg("FLUSH")
+                .query_async::<()>(&mut raw.connection()?)
+                .await?;
             rebuild(&filter, 1_000, keys(1, 100)).await?;
             assert_eq!(found(&filter, &keys(kind, 100)).await?, 100);
         }
     }
+
     Ok(())
 }
 
@@ -71,22 +111,43 @@ pub(crate) async fn frozen(program: &str) -> Result<(), Failed> {
     let replica = RedisServer::builder(program).replica_of(master.addr()).start()?;
     let is_linked = || replica.role().is_ok_and(|role| role.is_linked);
     block_in_place(|| eventually(LONG, "the replica is linked", is_linked));
+
     let builder = HostedBloom::builder().ack(Ack::Replicas(1));
-    let patient = builder.clone().ack_timeout(LONG).build(connect(&master.url()).await?)?;
+    let patient = builder
+        .clone()
+        .ack_timeout(LONG)
+        .build(connect(&master.url()).await?)?;
+
     rebuild(&patient, 10_000, keys(1, 100)).await?;
     patient.announce(&keys(2, 1_000)).await?.settle();
     let there = HostedBloom::builder().build(connect(&replica.url()).await?)?;
-    assert_eq!(found(&there, &keys(2, 1_000)).await?, 1_000, "the replica has them");
+
+    assert_eq!(
+        found(&there, &keys(2, 1_000)).await?,
+        1_000,
+        "the replica has them"
+    );
+
     assert!(found(&there, &keys(9, 1_000)).await? < 60);
     replica.freeze()?;
-    let hasty = builder.ack_timeout(Duration::from_millis(2)).build(connect(&master.url()).await?)?;
+    let hasty = builder
+        .ack_timeout(Duration::from_millis(2))
+        .build(connect(&master.url()).await?)?;
+
     for kind in 10..60 {
         // Announces keys of several segments, whose heads are unknown at first, or of a single segment.
         let hashes = keys(kind, if kind % 2 == 0 { 100 } else { 1 });
         let error = hasty.announce(&hashes).await.unwrap_err();
-        assert_eq!((error.kind(), error.retry()), (ErrorKind::Unavailable, Retry::Safe), "{error}");
+
+        assert_eq!(
+            (error.kind(), error.retry()),
+            (ErrorKind::Unavailable, Retry::Safe),
+            "{error}"
+        );
+
         assert!(error.to_string().contains("received by 0 replicas"), "{error}");
     }
+
     assert!(hasty.stats().unacknowledged >= 50);
     replica.thaw()?;
     patient.announce(&keys(10, 100)).await?.settle();
@@ -96,14 +157,25 @@ pub(crate) async fn frozen(program: &str) -> Result<(), Failed> {
 
 /// One rebuild fails because the server lacks memory, and one dies while the server is full.
 pub(crate) async fn full(program: &str) -> Result<(), Failed> {
-    let server = RedisServer::builder(program).arg("--appendonly").arg("no").start()?;
+    let server = RedisServer::builder(program)
+        .arg("--appendonly")
+        .arg("no")
+        .start()?;
     server.ask(&["CONFIG", "SET", "maxmemory", "40mb"])?;
-    let builder = HostedBloom::builder().segments(8).lease(Duration::from_millis(300));
+
+    let builder = HostedBloom::builder()
+        .segments(8)
+        .lease(Duration::from_millis(300));
     let filter = builder.clone().build(connect(&server.url()).await?)?;
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
+
     // This needs 8 MiB for each segment.
     let large = Plan::for_bits(64 << 20, 8.0)?;
-    let error = filter.rebuild(large, &mut Vec::new().into_iter()).await.unwrap_err();
+    let error = filter
+        .rebuild(large, &mut Vec::new().into_iter())
+        .await
+        .unwrap_err();
+
     assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
     filter.announce(&keys(2, 100)).await?.settle();
 
@@ -117,10 +189,15 @@ pub(crate) async fn full(program: &str) -> Result<(), Failed> {
         () = opened.notified() => {}
     }
     server.ask(&["CONFIG", "SET", "maxmemory", "40mb"])?;
-    assert_eq!(filter.announce(&keys(3, 100)).await.unwrap_err().kind(), ErrorKind::Overloaded);
+    assert_eq!(
+        filter.announce(&keys(3, 100)).await.unwrap_err().kind(),
+        ErrorKind::Overloaded
+    );
+
     while let Err(error) = rebuild(&filter, 1_000, keys(1, 1_000)).await {
         assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
     }
+
     filter.announce(&keys(3, 100)).await?.settle();
     for kind in 1..=3 {
         assert_eq!(found(&filter, &keys(kind, 100)).await?, 100);
@@ -132,13 +209,20 @@ const TAKE_BACK: &str = "
     for _, name in ipairs(redis.call('KEYS', '{filter:1}:*')) do redis.call('DEL', name) end
     for _, name in ipairs(redis.call('KEYS', 'was:*')) do redis.call('RENAME', name, name:sub(5)) end";
 
-/// After a segment has received some new bits, it returns to its state at the start of the scan, as on a promoted
-/// replica.
+/// After a segment has received some new bits, it returns to its state at the start of the scan, as on a
+/// promoted replica.
 pub(crate) async fn half_built(program: &str) -> Result<(), Failed> {
-    let server = RedisServer::builder(program).arg("--appendonly").arg("no").start()?;
-    let filter = HostedBloom::builder().segments(2).build(connect(&server.url()).await?)?;
+    let server = RedisServer::builder(program)
+        .arg("--appendonly")
+        .arg("no")
+        .start()?;
+    let filter = HostedBloom::builder()
+        .segments(2)
+        .build(connect(&server.url()).await?)?;
+
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
     let mut scan = Saving(&server, keys(1, 10_000));
+
     // A segment has more pieces than are sent together, so some arrive before the rebuild ends.
     let mut rebuilding = pin!(filter.rebuild(Plan::for_bits(16 << 20, 8.0)?, &mut scan));
     let mut was_taken_back = false;
@@ -150,8 +234,12 @@ pub(crate) async fn half_built(program: &str) -> Result<(), Failed> {
         }
         rebuilt
     });
+
     let error = rebuilt.await.unwrap_err();
-    assert!(was_taken_back && error.kind() == ErrorKind::Unavailable, "{error}");
+    assert!(
+        was_taken_back && error.kind() == ErrorKind::Unavailable,
+        "{error}"
+    );
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 1_000);
     rebuild(&filter, 10_000, keys(1, 10_000)).await?;
     assert_eq!(found(&filter, &keys(1, 10_000)).await?, 10_000);
@@ -159,13 +247,21 @@ pub(crate) async fn half_built(program: &str) -> Result<(), Failed> {
 }
 
 fn names(server: &RedisServer, pattern: &str) -> Vec<String> {
-    server.ask(&["KEYS", pattern]).unwrap().items().iter().map(Reply::text).collect()
+    server
+        .ask(&["KEYS", pattern])
+        .unwrap()
+        .items()
+        .iter()
+        .map(Reply::text)
+        .collect()
 }
 
 /// Returns whether any bits of the new table are set.
 fn is_filled(server: &RedisServer) -> bool {
     let bits = |name: &String| server.ask(&["BITCOUNT", name]).unwrap().integer();
-    names(server, "{filter:1}:b*").iter().any(|name| bits(name) > Some(0))
+    names(server, "{filter:1}:b*")
+        .iter()
+        .any(|name| bits(name) > Some(0))
 }
 
 /// A scan that copies the keys of a segment on the server.
@@ -196,7 +292,11 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let rights = "on >secret ~{filter:* +ping +eval +evalsha +time +get +set +getrange +setrange +setbit +bitcount +bitfield +bitop \
                   +append +strlen +exists +pttl +rename +del +unlink";
-    let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(rights.split_whitespace()).collect();
+    let words: Vec<_> = ["ACL", "SETUSER", "app"]
+        .into_iter()
+        .chain(rights.split_whitespace())
+        .collect();
+
     server.ask(&words)?;
     let url = format!("redis://app:secret@{}", server.addr());
     let filter = HostedBloom::builder().segments(8).build(connect(&url).await?)?;
@@ -204,9 +304,11 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
     rebuild(&filter, 10_000, keys(2, 10_000)).await?;
     rebuild(&filter, 10_000, keys(2, 10_000)).await?;
     filter.announce(&keys(3, 100)).await?.settle();
+
     for (kind, count) in [(1, 100), (2, 10_000), (3, 100)] {
         assert_eq!(found(&filter, &keys(kind, count)).await?, count as usize);
     }
+
     assert!(!filter.state().await?.rebuilding);
     Ok(filter.remove().await?)
 }

@@ -26,7 +26,9 @@ pub(crate) async fn connect(url: &str) -> Result<backends::Redis, Failed> {
 }
 
 pub(crate) fn keys(kind: u64, count: u64) -> Vec<u64> {
-    (0..count).map(|number| xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), kind)).collect()
+    (0..count)
+        .map(|number| xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), kind))
+        .collect()
 }
 
 pub(crate) fn plan(items: u64) -> Plan {
@@ -35,7 +37,12 @@ pub(crate) fn plan(items: u64) -> Plan {
 
 /// Returns how many of `hashes` may be present.
 pub(crate) async fn found(filter: &HostedBloom, hashes: &[u64]) -> Result<usize> {
-    Ok(filter.check(hashes).await?.iter().filter(|answer| **answer == Answer::Maybe).count())
+    Ok(filter
+        .check(hashes)
+        .await?
+        .iter()
+        .filter(|answer| **answer == Answer::Maybe)
+        .count())
 }
 
 pub(crate) async fn rebuild(filter: &HostedBloom, items: u64, scan: Vec<u64>) -> Result<()> {
@@ -68,20 +75,31 @@ impl Own {
         let prefix = format!("{{{}:{segment}}}:", self.prefix);
         let head: Vec<u8> = self.ask(cmd("GET").arg(format!("{prefix}head"))).await?;
         let number = |at: usize| u64::from_be_bytes(head[at..at + 8].try_into().unwrap());
+
         let mut names = Vec::new();
         for (letter, at) in [('e', 16), ('b', 50)] {
             if number(at) > 0 {
                 names.push(format!("{prefix}{letter}{}:{:016x}", number(at), number(at + 8)));
             }
         }
+
         Ok(names)
     }
 }
 
 pub(crate) async fn run(case: &str, url: &str) -> Result<(), Failed> {
     let prefix = testkit::unique("hosted");
-    let builder = HostedBloom::builder().prefix(&prefix).segments(8).lease(Duration::from_millis(300));
-    let own = Own { url: url.to_owned(), builder, prefix };
+    let builder = HostedBloom::builder()
+        .prefix(&prefix)
+        .segments(8)
+        .lease(Duration::from_millis(300));
+
+    let own = Own {
+        url: url.to_owned(),
+        builder,
+        prefix,
+    };
+
     match case {
         "a_segment_without_a_head_is_unknown_alone" => headless(&own).await?,
         "a_table_that_is_lost_stays_lost" => lost(&own).await?,
@@ -98,6 +116,7 @@ pub(crate) async fn run(case: &str, url: &str) -> Result<(), Failed> {
         "nothing_is_left_of_a_filter_that_was_removed" => removed(&own).await?,
         unknown => return Err(format!("no case {unknown}").into()),
     }
+
     own.handle().await?.remove().await?;
     Ok(())
 }
@@ -114,7 +133,9 @@ impl Stuck {
 impl Scan for Stuck {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async {
-            let Some(batch) = self.0.pop_front() else { return std::future::pending().await };
+            let Some(batch) = self.0.pop_front() else {
+                return std::future::pending().await;
+            };
             hashes.extend(batch);
             Ok(true)
         })
@@ -123,54 +144,82 @@ impl Scan for Stuck {
 
 /// If the head of a segment is lost, only the keys of that segment are unknown.
 async fn headless(own: &Own) -> Result<(), Failed> {
-    let (filter, other) = (own.handle().await?, own.handle().await?);
+    let filter = own.handle().await?;
+    let other = own.handle().await?;
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
+
     let strangers = keys(2, 4_000);
     assert!(found(&other, &strangers).await? < 100);
+
     let tables = own.names(3).await?;
-    own.ask::<u64>(cmd("DEL").arg(format!("{{{}:3}}:head", own.prefix))).await?;
+    own.ask::<u64>(cmd("DEL").arg(format!("{{{}:3}}:head", own.prefix)))
+        .await?;
+
     // A handle that knows the table may continue to read it. Announcements detect the loss.
     assert!(found(&filter, &strangers).await? < 100);
     filter.announce(&keys(3, 100)).await?.settle();
     assert_eq!(found(&other, &keys(3, 100)).await?, 100);
     own.ask::<u64>(cmd("DEL").arg(&tables)).await?;
+
     for filter in [&filter, &other, &own.handle().await?] {
         let maybe = found(filter, &strangers).await?;
         assert!((400..700).contains(&maybe), "{maybe} of 4000, not an eighth");
         assert_eq!(found(filter, &keys(1, 1_000)).await?, 1_000);
         assert_eq!(found(filter, &keys(3, 100)).await?, 100);
     }
+
     rebuild(&other, 1_000, keys(1, 1_000)).await?;
+
     for filter in [&filter, &other] {
         assert!(found(filter, &strangers).await? < 100);
-        assert_eq!(found(filter, &keys(3, 100)).await?, 100, "they are in doubt still");
+        assert_eq!(
+            found(filter, &keys(3, 100)).await?,
+            100,
+            "they are in doubt still"
+        );
     }
+
     Ok(())
 }
 
 /// An announcement does not create a lost table again, because that would deny the earlier keys.
 async fn lost(own: &Own) -> Result<(), Failed> {
-    let (filter, other) = (own.handle().await?, own.handle().await?);
+    let filter = own.handle().await?;
+    let other = own.handle().await?;
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
     assert_eq!(found(&other, &keys(1, 1_000)).await?, 1_000);
+
     for segment in 0..8 {
-        assert_eq!(own.ask::<u64>(cmd("DEL").arg(own.names(segment).await?)).await?, 1);
+        assert_eq!(
+            own.ask::<u64>(cmd("DEL").arg(own.names(segment).await?)).await?,
+            1
+        );
     }
+
     filter.announce(&keys(2, 500)).await?.settle();
+
     for filter in [&filter, &other, &own.handle().await?] {
         for _ in 0..2 {
             assert_eq!(found(filter, &keys(1, 1_000)).await?, 1_000);
             assert_eq!(found(filter, &keys(9, 1_000)).await?, 1_000);
         }
+
         assert!(filter.stats().unknown >= 1_000, "{:?}", filter.stats());
         let state = filter.state().await?;
         assert_eq!((state.epoch, state.expected_rate), (0, 1.0), "{state:?}");
     }
+
     rebuild(&filter, 2_000, keys(1, 1_000)).await?;
+
     for filter in [&filter, &other] {
-        assert_eq!(found(filter, &keys(2, 500)).await?, 500, "they are in doubt still");
+        assert_eq!(
+            found(filter, &keys(2, 500)).await?,
+            500,
+            "they are in doubt still"
+        );
         assert!(found(filter, &keys(9, 1_000)).await? < 60);
     }
+
     Ok(())
 }
 
@@ -183,9 +232,18 @@ impl Scan for Meddling<'_> {
             if self.1.is_empty() {
                 let building = self.0.names(5).await.unwrap().pop().unwrap();
                 assert_eq!(self.0.ask::<u64>(cmd("DEL").arg(building)).await.unwrap(), 1);
-                self.0.handle().await.unwrap().announce(&keys(3, 100)).await?.settle();
+
+                self.0
+                    .handle()
+                    .await
+                    .unwrap()
+                    .announce(&keys(3, 100))
+                    .await?
+                    .settle();
+
                 return Ok(false);
             }
+
             hashes.append(&mut self.1);
             Ok(true)
         })
@@ -197,16 +255,22 @@ async fn lost_in_the_making(own: &Own) -> Result<(), Failed> {
     // The loss is detected when a piece is added or, without any pieces, by the swap.
     for scanned in [Vec::new(), keys(2, 1_000)] {
         rebuild(&filter, 1_000, keys(1, 1_000)).await?;
-        let error = filter.rebuild(plan(1_000), &mut Meddling(own, scanned)).await.unwrap_err();
+        let error = filter
+            .rebuild(plan(1_000), &mut Meddling(own, scanned))
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     }
+
     for kind in [1, 3] {
         assert_eq!(found(&filter, &keys(kind, 100)).await?, 100);
     }
+
     assert!(found(&filter, &keys(2, 1_000)).await? < 60);
     for segment in 0..8 {
         assert_eq!(own.names(segment).await?.len(), 1, "what was half built is gone");
     }
+
     rebuild(&filter, 1_000, keys(2, 1_000)).await?;
     assert_eq!(found(&filter, &keys(2, 1_000)).await?, 1_000);
     Ok(())
@@ -225,8 +289,10 @@ impl Scan for Watching<'_> {
             for segment in 0..8 {
                 let name = format!("{{{}:{segment}}}:head", self.own.prefix);
                 let head = self.own.ask(cmd("GET").arg(name)).await.unwrap();
-                self.seen.push((head, self.own.names(segment).await.unwrap().pop().unwrap()));
+                self.seen
+                    .push((head, self.own.names(segment).await.unwrap().pop().unwrap()));
             }
+
             hashes.append(&mut self.keys);
             Ok(false)
         })
@@ -235,21 +301,33 @@ impl Scan for Watching<'_> {
 
 /// The promoted replica has the start of a rebuild, but neither its bits nor its end.
 async fn taken_back(own: &Own) -> Result<(), Failed> {
-    let (filter, other) = (own.handle().await?, own.handle().await?);
-    let mut scan = Watching { own, keys: keys(1, 1_000), seen: Vec::new() };
+    let filter = own.handle().await?;
+    let other = own.handle().await?;
+
+    let mut scan = Watching {
+        own,
+        keys: keys(1, 1_000),
+        seen: Vec::new(),
+    };
+
     filter.rebuild(plan(1_000), &mut scan).await?;
     assert_eq!(found(&other, &keys(1, 1_000)).await?, 1_000);
+
     for (segment, (head, building)) in (0..).zip(&scan.seen) {
         let finished = own.names(segment).await?.pop().unwrap();
         let len: u64 = own.ask(cmd("STRLEN").arg(&finished)).await?;
         let _: u64 = own.ask(cmd("DEL").arg(&finished)).await?;
-        let _: u64 = own.ask(cmd("SETRANGE").arg(building).arg(len - 1).arg(&b"\0"[..])).await?;
+        let _: u64 = own
+            .ask(cmd("SETRANGE").arg(building).arg(len - 1).arg(&b"\0"[..]))
+            .await?;
         let name = format!("{{{}:{segment}}}:head", own.prefix);
         let _: String = own.ask(cmd("SET").arg(name).arg(head)).await?;
     }
+
     for filter in [&filter, &other] {
         assert_eq!(found(filter, &keys(1, 1_000)).await?, 1_000);
     }
+
     // The rebuild that was undone looks like one that has died.
     rebuild(&other, 1_000, keys(1, 1_000)).await?;
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 1_000);
@@ -257,21 +335,26 @@ async fn taken_back(own: &Own) -> Result<(), Failed> {
     Ok(())
 }
 
-/// A process dies after each possible number of steps of its rebuild. Another process then rebuilds the filter.
+/// A process dies after each possible number of steps of its rebuild. Another process then rebuilds the
+/// filter.
 async fn died(own: &Own) -> Result<(), Failed> {
     let survivor = own.handle().await?;
     rebuild(&survivor, 1_000, keys(1, 1_000)).await?;
-    let (mut written, mut ends) = (keys(1, 1_000), 0);
+    let mut written = keys(1, 1_000);
+
+    let mut ends = 0;
     for steps in 0..16 {
         // The previous rebuild ends when its lease expires.
         while survivor.state().await?.rebuilding {}
         let dying = own.handle().await?;
+
         // Some die during the scan, and some later.
         let mut scan: Box<dyn Scan> = if steps % 2 == 0 {
             Box::new(Stuck::new(&keys(1, 1_000)))
         } else {
             Box::new(written.clone().into_iter())
         };
+
         // A process that dies drops nothing.
         let mut rebuild = ManuallyDrop::new(Box::pin(dying.rebuild(plan(500 + 100 * steps), &mut *scan)));
         let mut left = steps;
@@ -279,7 +362,9 @@ async fn died(own: &Own) -> Result<(), Failed> {
             if left == 0 {
                 return Poll::Ready(());
             }
+
             left -= 1;
+
             match rebuild.as_mut().poll(context) {
                 Poll::Ready(Ok(_)) => {
                     ends += 1;
@@ -290,24 +375,39 @@ async fn died(own: &Own) -> Result<(), Failed> {
             }
         })
         .await;
+
         drop(dying);
         let new = keys(100 + steps, 20);
         survivor.announce(&new).await?.settle();
         written.extend(&new);
-        assert_eq!(found(&survivor, &written).await?, written.len(), "after {steps} steps");
-        assert_eq!(found(&own.handle().await?, &written).await?, written.len(), "after {steps} steps");
+
+        assert_eq!(
+            found(&survivor, &written).await?,
+            written.len(),
+            "after {steps} steps"
+        );
+
+        assert_eq!(
+            found(&own.handle().await?, &written).await?,
+            written.len(),
+            "after {steps} steps"
+        );
     }
+
     let heir = own.handle().await?;
     while let Err(error) = rebuild(&heir, 2_000, written.clone()).await {
         assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
     }
+
     for filter in [&survivor, &heir] {
         assert_eq!(found(filter, &written).await?, written.len());
         assert!(found(filter, &keys(9, 1_000)).await? < 60);
     }
+
     for segment in 0..8 {
         assert_eq!(own.names(segment).await?.len(), 1, "what was half built is gone");
     }
+
     assert!(ends < 8, "then none of them died");
     Ok(())
 }
@@ -328,17 +428,24 @@ impl Scan for Overtaken<'_> {
 
 async fn taken_over(own: &Own) -> Result<(), Failed> {
     // The lease is so long that the slow handle does not renew it during the scan.
-    let (slow, fast) = (own.with(|builder| builder.lease(LONG)).await?, own.handle().await?);
+    let slow = own.with(|builder| builder.lease(LONG)).await?;
+    let fast = own.handle().await?;
     rebuild(&fast, 100, keys(1, 100)).await?;
+
     // This simulates a process that was stopped for longer than its lease.
-    let mut scan = Forgetful { own, then: Overtaken(&fast, true) };
+    let mut scan = Forgetful {
+        own,
+        then: Overtaken(&fast, true),
+    };
     let error = slow.rebuild(plan(100), &mut scan).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
+
     for filter in [&slow, &fast] {
         assert_eq!(found(filter, &keys(1, 1_000)).await?, 1_000);
         assert!(found(filter, &keys(9, 1_000)).await? < 60);
         assert_eq!(filter.state().await?.planned, 1_000);
     }
+
     Ok(())
 }
 
@@ -359,9 +466,12 @@ impl Scan for Forgetful<'_> {
 }
 
 async fn forgotten(own: &Own) -> Result<(), Failed> {
-    let filter = own.with(|builder| builder.in_doubt(Duration::from_millis(1))).await?;
+    let filter = own
+        .with(|builder| builder.in_doubt(Duration::from_millis(1)))
+        .await?;
     filter.announce(&keys(1, 1_000)).await?.settle();
     while filter.state().await?.unsettled > 0 {}
+
     let rebuilt = filter.rebuild(plan(1_000), &mut Vec::new().into_iter()).await?;
     assert_eq!(rebuilt.carried, 0);
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 0);
@@ -374,24 +484,34 @@ async fn remembered(own: &Own) -> Result<(), Failed> {
     // No window ends during the test.
     let in_doubt = Duration::from_secs(40 * 86_400);
     let filter = own.with(|builder| builder.in_doubt(in_doubt)).await?;
+
     // These are enough keys for every segment.
     filter.announce(&keys(1, 1_000)).await?.settle();
+
     for segment in 0..8 {
         let name = |window: u64| format!("{{{}:{segment}}}:recent:{}", own.prefix, window % 2);
         let now: (u64, u64) = own.ask(&cmd("TIME")).await?;
         let length = in_doubt.as_millis() as u64;
         let window = now.0 * 1_000 / length;
+
         // A key that is announced at the very end of a window must still be kept for the full time.
         let expires: u64 = own.ask(cmd("PEXPIRETIME").arg(name(window))).await?;
-        assert!(expires >= (window + 2) * length, "window {window} of {length} ms expires at {expires}");
+        assert!(
+            expires >= (window + 2) * length,
+            "window {window} of {length} ms expires at {expires}"
+        );
+
         // Turn this window into the previous one.
         let kept: Vec<u8> = own.ask(cmd("GETDEL").arg(name(window))).await?;
         let before = [&(window - 1).to_be_bytes()[..], &kept[8..]].concat();
-        own.ask::<()>(cmd("SET").arg(name(window - 1)).arg(before)).await?;
+        own.ask::<()>(cmd("SET").arg(name(window - 1)).arg(before))
+            .await?;
     }
+
     filter.announce(&keys(2, 1_000)).await?.settle();
     let rebuilt = filter.rebuild(plan(2_000), &mut Vec::new().into_iter()).await?;
     assert_eq!(rebuilt.carried, 2_000);
+
     for kind in [1, 2] {
         assert_eq!(found(&filter, &keys(kind, 1_000)).await?, 1_000);
     }
@@ -401,6 +521,7 @@ async fn remembered(own: &Own) -> Result<(), Failed> {
 async fn overloaded(own: &Own) -> Result<(), Failed> {
     let filter = own.with(|builder| builder.unsettled(8_000)).await?;
     rebuild(&filter, 10_000, Vec::new()).await?;
+
     let mut taken = 0;
     let error = loop {
         match filter.announce(&keys(taken, 100)).await {
@@ -410,15 +531,19 @@ async fn overloaded(own: &Own) -> Result<(), Failed> {
         taken += 1;
         assert!(taken < 1_000, "nothing is refused");
     };
+
     assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
     // Each of the two windows has half of the room.
     assert!((30..=90).contains(&taken), "{taken} hundreds");
+
     for kind in 0..taken {
         assert_eq!(found(&filter, &keys(kind, 100)).await?, 100);
     }
+
     assert_eq!(filter.stats().overloaded, 1);
     let rebuilt = filter.rebuild(plan(10_000), &mut Vec::new().into_iter()).await?;
     assert!(rebuilt.carried >= taken * 100, "{rebuilt:?}");
+
     for kind in 0..taken {
         assert_eq!(found(&filter, &keys(kind, 100)).await?, 100);
     }
@@ -428,42 +553,75 @@ async fn overloaded(own: &Own) -> Result<(), Failed> {
 async fn misshapen(own: &Own) -> Result<(), Failed> {
     let filter = own.handle().await?;
     rebuild(&filter, 100, keys(1, 100)).await?;
+
     for other in [
         own.with(|builder| builder.segments(4)).await?,
-        own.with(|builder| builder.hasher(fingerprint(&Xxh3::seeded(7)))).await?,
+        own.with(|builder| builder.hasher(fingerprint(&Xxh3::seeded(7))))
+            .await?,
         own.with(|builder| builder.in_doubt(LONG / 2)).await?,
     ] {
-        assert_eq!(other.check(&keys(1, 100)).await.unwrap_err().kind(), ErrorKind::Config);
-        assert_eq!(other.announce(&keys(2, 100)).await.unwrap_err().kind(), ErrorKind::Config);
+        assert_eq!(
+            other.check(&keys(1, 100)).await.unwrap_err().kind(),
+            ErrorKind::Config
+        );
+        assert_eq!(
+            other.announce(&keys(2, 100)).await.unwrap_err().kind(),
+            ErrorKind::Config
+        );
         assert_eq!(other.state().await.unwrap_err().kind(), ErrorKind::Config);
-        assert_eq!(rebuild(&other, 100, Vec::new()).await.unwrap_err().kind(), ErrorKind::Config);
+        assert_eq!(
+            rebuild(&other, 100, Vec::new()).await.unwrap_err().kind(),
+            ErrorKind::Config
+        );
     }
+
     assert_eq!(found(&filter, &keys(1, 100)).await?, 100);
     assert!(found(&filter, &keys(9, 1_000)).await? < 100);
+
     for refused in [own.builder.clone().segments(0), own.builder.clone().prefix("{a}")] {
-        assert_eq!(refused.build(connect(&own.url).await?).unwrap_err().kind(), ErrorKind::Config);
+        assert_eq!(
+            refused.build(connect(&own.url).await?).unwrap_err().kind(),
+            ErrorKind::Config
+        );
     }
-    let fsync = Ack::Fsync { local: true, replicas: 0 };
-    let refused = own.builder.clone().ack(fsync).build(connect(&own.url).await?).unwrap_err();
+
+    let fsync = Ack::Fsync {
+        local: true,
+        replicas: 0,
+    };
+
+    let refused = own
+        .builder
+        .clone()
+        .ack(fsync)
+        .build(connect(&own.url).await?)
+        .unwrap_err();
+
     assert_eq!(refused.kind(), ErrorKind::Unsupported);
     Ok(())
 }
 
 async fn foreign(own: &Own) -> Result<(), Failed> {
     let filter = own.handle().await?;
-    for (head, kind) in [(&b"hello"[..], ErrorKind::Corrupt), (&[194, 2, 0], ErrorKind::Unsupported)] {
+    for (head, kind) in [
+        (&b"hello"[..], ErrorKind::Corrupt),
+        (&[194, 2, 0], ErrorKind::Unsupported),
+    ] {
         for segment in 0..8 {
             let name = format!("{{{}:{segment}}}:head", own.prefix);
             own.ask::<String>(cmd("SET").arg(name).arg(head)).await?;
         }
+
         match filter.check(&keys(1, 100)).await {
             Ok(answers) => assert!(kind == ErrorKind::Corrupt && answers == [Answer::Maybe; 100]),
             Err(error) => assert!(kind == ErrorKind::Unsupported && error.kind() == kind, "{error}"),
         }
         assert_eq!(filter.announce(&keys(1, 100)).await.unwrap_err().kind(), kind);
     }
+
     for segment in 0..8 {
-        own.ask::<u64>(cmd("DEL").arg(format!("{{{}:{segment}}}:head", own.prefix))).await?;
+        own.ask::<u64>(cmd("DEL").arg(format!("{{{}:{segment}}}:head", own.prefix)))
+            .await?;
     }
     Ok(())
 }
@@ -479,28 +637,35 @@ async fn begun(own: &Own, mut rebuild: Pin<&mut impl Future<Output = Result<Rebu
 }
 
 async fn dropped(own: &Own) -> Result<(), Failed> {
-    let (filter, other) = (own.with(|builder| builder.lease(LONG)).await?, own.handle().await?);
+    let filter = own.with(|builder| builder.lease(LONG)).await?;
+    let other = own.handle().await?;
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
+
     {
         let mut scan = Stuck::new(&keys(2, 1_000));
         begun(own, pin!(filter.rebuild(plan(100), &mut scan))).await;
     }
+
     while other.state().await?.rebuilding {}
     for segment in 0..8 {
         while own.names(segment).await?.len() > 1 {}
     }
+
     rebuild(&other, 1_000, keys(1, 1_000)).await?;
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 1_000);
     Ok(())
 }
 
 async fn removed(own: &Own) -> Result<(), Failed> {
-    let (filter, dying) = (own.handle().await?, own.handle().await?);
+    let filter = own.handle().await?;
+    let dying = own.handle().await?;
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
     filter.announce(&keys(2, 100)).await?.settle();
+
     let mut scan = Stuck::new(&[]);
     let mut stopped = pin!(dying.rebuild(plan(100), &mut scan));
     begun(own, stopped.as_mut()).await;
+
     let mut names = Vec::new();
     for segment in 0..8 {
         names.extend(own.names(segment).await?);
@@ -508,10 +673,12 @@ async fn removed(own: &Own) -> Result<(), Failed> {
             names.push(format!("{{{}:{segment}}}:{name}", own.prefix));
         }
     }
+
     filter.remove().await?;
     for name in names {
         assert_eq!(own.ask::<u64>(cmd("EXISTS").arg(&name)).await?, 0, "{name}");
     }
+
     assert_eq!(found(&filter, &keys(9, 100)).await?, 100, "nothing is known");
     filter.announce(&keys(3, 100)).await?.settle();
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;

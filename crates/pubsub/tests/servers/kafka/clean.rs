@@ -23,8 +23,13 @@ pub(crate) fn client(url: &str) -> ClientConfig {
 pub(crate) async fn clean(url: &str, prefix: &str) -> Result<(), Failed> {
     let admin: AdminClient<DefaultClientContext> = client(url).create()?;
     let all = admin.inner().fetch_metadata(None, MINUTE)?;
-    let ours: Vec<&str> =
-        all.topics().iter().map(MetadataTopic::name).filter(|name| name.starts_with(prefix)).collect();
+    let ours: Vec<&str> = all
+        .topics()
+        .iter()
+        .map(MetadataTopic::name)
+        .filter(|name| name.starts_with(prefix))
+        .collect();
+
     if !ours.is_empty() {
         admin.delete_topics(&ours, &AdminOptions::new()).await?;
     }

@@ -1,5 +1,5 @@
-//! Topics that other programs created: compressed, with small size limits, with similar names, and deleted and created
-//! again.
+//! Topics that other programs created: compressed, with small size limits, with similar names, and deleted
+//! and created again.
 
 use std::collections::HashSet;
 
@@ -26,7 +26,11 @@ async fn create(url: &str, name: &str, setting: (&str, &str)) -> Result<(), Fail
     let admin: AdminClient<DefaultClientContext> = client(url).create()?;
     loop {
         let topic = NewTopic::new(name, 1, TopicReplication::Fixed(1)).set(setting.0, setting.1);
-        match admin.create_topics(&[topic], &AdminOptions::new()).await?.remove(0) {
+        match admin
+            .create_topics(&[topic], &AdminOptions::new())
+            .await?
+            .remove(0)
+        {
             Ok(_) => return Ok(()),
             Err((_, Code::TopicAlreadyExists)) => {}
             Err((name, code)) => return Err(format!("{name}: {code}").into()),
@@ -38,7 +42,11 @@ async fn create(url: &str, name: &str, setting: (&str, &str)) -> Result<(), Fail
 fn names(url: &str, prefix: &str) -> Result<Vec<String>, Failed> {
     let admin: AdminClient<DefaultClientContext> = client(url).create()?;
     let all = admin.inner().fetch_metadata(None, PATIENCE)?;
-    let names = all.topics().iter().map(MetadataTopic::name).filter(|name| name.starts_with(prefix));
+    let names = all
+        .topics()
+        .iter()
+        .map(MetadataTopic::name)
+        .filter(|name| name.starts_with(prefix));
     Ok(names.map(str::to_owned).collect())
 }
 
@@ -46,13 +54,16 @@ fn names(url: &str, prefix: &str) -> Result<Vec<String>, Failed> {
 pub(crate) async fn compressed(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("given"));
     let bus = connect(url, KafkaBus::builder().prefix(&prefix)).await?;
+
     for codec in ["gzip", "snappy", "lz4", "zstd"] {
         create(url, &format!("{prefix}{codec}"), ("compression.type", codec)).await?;
-        bus.publish(Message::new(&codec.parse()?, "abc".repeat(50))).await?;
+        bus.publish(Message::new(&codec.parse()?, "abc".repeat(50)))
+            .await?;
         let options = Options::new().start(Start::Beginning);
         let mut subscription = bus.subscribe(&codec.parse()?, options).await?;
         assert_eq!(receive(&mut subscription).await?.payload(), &"abc".repeat(50));
     }
+
     bus.close().await?;
     clean(url, &prefix).await
 }
@@ -61,11 +72,18 @@ pub(crate) async fn compressed(url: &str) -> Result<(), Failed> {
 pub(crate) async fn packed(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("given"));
     create(url, &format!("{prefix}t"), ("max.message.bytes", "10000")).await?;
-    for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+
+    for codec in [
+        Compression::Gzip,
+        Compression::Snappy,
+        Compression::Lz4,
+        Compression::Zstd,
+    ] {
         let bus = connect(url, KafkaBus::builder().prefix(&prefix).compression(codec)).await?;
         bus.publish(Message::new(&"t".parse()?, vec![0; 100_000])).await?;
         bus.close().await?;
     }
+
     clean(url, &prefix).await
 }
 
@@ -74,31 +92,48 @@ pub(crate) async fn tight(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("given"));
     let topic = format!("{prefix}t");
     create(url, &topic, ("max.message.bytes", "100000")).await?;
+
     let bus = connect(url, KafkaBus::builder().prefix(&prefix)).await?;
     let message = |n: usize, size: usize| {
         let payload = [format!("{n:04}").into_bytes(), vec![b'x'; size]].concat();
         Ok::<_, Failed>(Message::new(&"t".parse()?, payload))
     };
-    let batch = (0..500).map(|n| message(n, 1_000)).collect::<Result<Vec<_>, _>>()?;
-    bus.publish_batch(batch).await.into_iter().collect::<Result<Vec<()>, _>>()?;
-    let mut all = bus.subscribe(&"t".parse()?, Options::new().start(Start::Beginning)).await?;
+
+    let batch = (0..500)
+        .map(|n| message(n, 1_000))
+        .collect::<Result<Vec<_>, _>>()?;
+    bus.publish_batch(batch)
+        .await
+        .into_iter()
+        .collect::<Result<Vec<()>, _>>()?;
+
+    let mut all = bus
+        .subscribe(&"t".parse()?, Options::new().start(Start::Beginning))
+        .await?;
+
     for n in 0..500 {
-        assert_eq!(receive(&mut all).await?.payload()[..4], *format!("{n:04}").as_bytes());
+        assert_eq!(
+            receive(&mut all).await?.payload()[..4],
+            *format!("{n:04}").as_bytes()
+        );
     }
 
     // The size limit of the topic is lowered while messages are in flight.
     lower(url, &topic, "20000").await?;
     let mut publishing = tokio::task::JoinSet::new();
     for n in 0..100 {
-        let (bus, message) = (bus.clone(), message(n, if n == 50 { 30_000 } else { 1_000 })?);
+        let bus = bus.clone();
+        let message = message(n, if n == 50 { 30_000 } else { 1_000 })?;
         publishing.spawn(async move { (n, bus.publish(message).await) });
     }
+
     while let Some(published) = publishing.join_next().await {
         match published? {
             (50, Err(error)) => assert_eq!(error.kind(), ErrorKind::Invalid),
             (n, published) => assert!(published.is_ok() && n != 50, "{n}: {published:?}"),
         }
     }
+
     bus.close().await?;
     clean(url, &prefix).await
 }
@@ -107,8 +142,16 @@ pub(crate) async fn tight(url: &str) -> Result<(), Failed> {
 async fn lower(url: &str, topic: &str, bytes: &str) -> Result<(), Failed> {
     let admin: AdminClient<DefaultClientContext> = client(url).create()?;
     let change = AlterConfig::new(ResourceSpecifier::Topic(topic)).set("max.message.bytes", bytes);
-    admin.alter_configs(&[change], &AdminOptions::new()).await?.remove(0).map_err(|(_, code)| code)?;
-    let (producer, large): (FutureProducer, _) = (client(url).create()?, vec![b'x'; 30_000]);
+
+    admin
+        .alter_configs(&[change], &AdminOptions::new())
+        .await?
+        .remove(0)
+        .map_err(|(_, code)| code)?;
+
+    let producer: FutureProducer = client(url).create()?;
+    let large = vec![b'x'; 30_000];
+
     loop {
         let record = FutureRecord::<(), [u8]>::to(topic).payload(&large);
         match producer.send(record, PATIENCE).await {
@@ -126,8 +169,14 @@ pub(crate) async fn impossible(url: &str) -> Result<(), Failed> {
     let topics = ["orders.1", &"u".repeat(245), "orders.2", "users"];
     let message = |topic: &str| Ok::<_, Failed>(Message::new(&topic.parse()?, ""));
     let batch = topics.into_iter().map(message).collect::<Result<Vec<_>, _>>()?;
-    let results: Vec<_> =
-        bus.publish_batch(batch).await.into_iter().map(|r| r.map_err(|e| e.kind())).collect();
+
+    let results: Vec<_> = bus
+        .publish_batch(batch)
+        .await
+        .into_iter()
+        .map(|r| r.map_err(|e| e.kind()))
+        .collect();
+
     assert_eq!(results, [Ok(()), Err(ErrorKind::Invalid), Ok(()), Ok(())]);
     bus.close().await?;
     clean(url, &prefix).await
@@ -138,11 +187,26 @@ pub(crate) async fn alike(url: &str) -> Result<(), Failed> {
     let prefix = unique("given").replace(['.', '_'], "-");
     let there = format!("{prefix}_a");
     create(url, &there, ("retention.ms", "1000000")).await?;
-    let bus = connect(url, KafkaBus::builder().prefix(format!("{prefix}.")).partitions(1)).await?;
-    let error =
-        bus.publish(Message::new(&"a".parse()?, "")).await.map_err(|error| (error.kind(), error.to_string()));
-    let Err((ErrorKind::Invalid, text)) = error else { return Err(format!("{error:?}").into()) };
-    assert!(text.contains(&there) && text.contains(&format!("{prefix}.a")), "{text}");
+
+    let bus = connect(
+        url,
+        KafkaBus::builder().prefix(format!("{prefix}.")).partitions(1),
+    )
+    .await?;
+
+    let error = bus
+        .publish(Message::new(&"a".parse()?, ""))
+        .await
+        .map_err(|error| (error.kind(), error.to_string()));
+
+    let Err((ErrorKind::Invalid, text)) = error else {
+        return Err(format!("{error:?}").into());
+    };
+
+    assert!(
+        text.contains(&there) && text.contains(&format!("{prefix}.a")),
+        "{text}"
+    );
     bus.close().await?;
     clean(url, &prefix).await
 }
@@ -151,18 +215,23 @@ pub(crate) async fn alike(url: &str) -> Result<(), Failed> {
 pub(crate) async fn awaited(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("given"));
     let builder = || KafkaBus::builder().prefix(&prefix).partitions(1);
-    let (bus, other) = (connect(url, builder()).await?, connect(url, builder()).await?);
+    let bus = connect(url, builder()).await?;
+    let other = connect(url, builder()).await?;
+
     let mut all = Vec::new();
     for pattern in ["orders.eu", "orders.*"] {
         for options in [Options::new(), drops(), Options::new().group("g")] {
             all.push(bus.subscribe(&pattern.parse()?, options).await?);
         }
     }
+
     assert_eq!(block_in_place(|| names(url, &prefix))?, Vec::<String>::new());
     other.publish(Message::new(&"orders.eu".parse()?, "1")).await?;
+
     for subscription in &mut all {
         assert_eq!(receive(subscription).await?.payload(), "1");
     }
+
     bus.close().await?;
     other.close().await?;
     clean(url, &prefix).await
@@ -172,35 +241,61 @@ pub(crate) async fn awaited(url: &str) -> Result<(), Failed> {
 pub(crate) async fn renewed(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("given"));
     let builder = || KafkaBus::builder().prefix(&prefix).partitions(1);
-    let (bus, other) = (connect(url, builder()).await?, connect(url, builder()).await?);
+    let bus = connect(url, builder()).await?;
+    let other = connect(url, builder()).await?;
     let topic: Topic = "t.x".parse()?;
+
     let batch = |name: &str, count: usize| {
-        (0..count).map(|n| Message::new(&topic, format!("{name}{n}"))).collect::<Vec<_>>()
+        (0..count)
+            .map(|n| Message::new(&topic, format!("{name}{n}")))
+            .collect::<Vec<_>>()
     };
-    other.publish_batch(batch("old", 10)).await.into_iter().collect::<Result<Vec<()>, _>>()?;
+
+    other
+        .publish_batch(batch("old", 10))
+        .await
+        .into_iter()
+        .collect::<Result<Vec<()>, _>>()?;
+
     let mut all = Vec::new();
     for options in [Options::new(), drops(), Options::new().group("g")] {
         all.push(bus.subscribe(&"t.*".parse()?, options).await?);
     }
-    other.publish_batch(batch("before", 1)).await.into_iter().collect::<Result<Vec<()>, _>>()?;
+
+    other
+        .publish_batch(batch("before", 1))
+        .await
+        .into_iter()
+        .collect::<Result<Vec<()>, _>>()?;
+
     for subscription in &mut all {
         assert_eq!(receive(subscription).await?.payload(), "before0");
     }
+
     // Asking for another event acknowledges the last message.
-    all.iter_mut().for_each(|subscription| assert!(subscription.try_next().is_none()));
+    all.iter_mut()
+        .for_each(|subscription| assert!(subscription.try_next().is_none()));
 
     clean(url, &prefix).await?;
     create(url, &format!("{prefix}t"), ("retention.ms", "1000000")).await?;
+
     // The new topic has more messages than the old one from the start.
     let mut is_repeated = false;
-    while !other.publish_batch(batch("new", 40)).await.iter().all(Result::is_ok) {
+    while !other
+        .publish_batch(batch("new", 40))
+        .await
+        .iter()
+        .all(Result::is_ok)
+    {
         is_repeated = true;
     }
 
     for (at, subscription) in all.iter_mut().enumerate() {
         let mut missing: HashSet<String> = (0..40).map(|n| format!("new{n}")).collect();
         let mut gaps = 0;
-        // A repeated batch has all messages behind the old offset, so they may arrive before the new topic is noticed.
+
+        // A repeated batch has all messages behind the old offset, so they may arrive before the new topic is
+        // noticed.
         while !missing.is_empty() || (is_repeated && gaps == 0 && at != 2) {
             match timeout(PATIENCE, subscription.next()).await {
                 Ok(Some(Event::Message(message))) => {
@@ -210,44 +305,67 @@ pub(crate) async fn renewed(url: &str) -> Result<(), Failed> {
                 other => return Err(format!("{other:?} with {} missing", missing.len()).into()),
             }
         }
+
         // A group may be reassigned from the beginning, and then misses nothing.
         assert!(gaps > 0 || at == 2, "{at}: no gap");
     }
+
     bus.close().await?;
     other.close().await?;
     clean(url, &prefix).await
 }
 
-/// A process that may describe a topic but not read it is told so. It reads the topic as soon as it has the right to.
+/// A process that may describe a topic but not read it is told so. It reads the topic as soon as it has the
+/// right to.
 pub(crate) async fn forbidden(jars: &str) -> Result<(), Failed> {
     // Without any ACL for a resource, everything is allowed.
     let settings = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                     allow.everyone.if.no.acl.found=true\n";
     let broker = block_in_place(|| KafkaServer::start(jars, settings, &[]))?;
-    let bus = connect(&format!("kafka://{}", broker.addr()), KafkaBus::builder().partitions(1)).await?;
+
+    let bus = connect(
+        &format!("kafka://{}", broker.addr()),
+        KafkaBus::builder().partitions(1),
+    )
+    .await?;
+
     bus.publish(Message::new(&"secret.x".parse()?, "1")).await?;
     // From now on, the client may only write to the topic and describe it.
     block_in_place(|| broker.allow_writing("secret"))?;
     bus.health().await?;
+
     let mut all = Vec::new();
     for options in [Options::new(), Options::new().group("g")] {
-        all.push(bus.subscribe(&"secret.*".parse()?, options.start(Start::Beginning)).await?);
+        all.push(
+            bus.subscribe(&"secret.*".parse()?, options.start(Start::Beginning))
+                .await?,
+        );
     }
+
     for subscription in &mut all {
         match timeout(PATIENCE, subscription.next()).await? {
             Some(Event::Gap(cause)) => assert_eq!(cause.to_string(), "this process may not read the topic"),
             other => return Err(format!("expected a gap, got {other:?}").into()),
         }
     }
-    let health = bus.health().await.map_err(|error| (error.kind(), error.to_string()));
-    assert!(matches!(&health, Err((ErrorKind::Config, text)) if text.contains("secret")), "{health:?}");
+
+    let health = bus
+        .health()
+        .await
+        .map_err(|error| (error.kind(), error.to_string()));
+    assert!(
+        matches!(&health, Err((ErrorKind::Config, text)) if text.contains("secret")),
+        "{health:?}"
+    );
 
     block_in_place(|| broker.allow_reading("secret"))?;
     for subscription in &mut all {
         assert_eq!(receive(subscription).await?.payload(), "1");
     }
+
     let handle = tokio::runtime::Handle::current();
     block_in_place(|| eventually(PATIENCE, "good health", || handle.block_on(bus.health()).is_ok()));
+
     // This acknowledges the messages of the subscriptions.
     drop(all);
     Ok(bus.close().await?)

@@ -31,18 +31,25 @@ use super::{
     records::receive,
 };
 
-/// The environment variable that makes a process a member. It holds the address of the brokers and the prefix.
+/// The environment variable that makes a process a member. It holds the address of the brokers and the
+/// prefix.
 const PART: &str = "PUBSUB_TEST_PART";
 /// The default for `PUBSUB_KILLS`, the number of members to kill.
 const KILLS: usize = 3;
 const CAPACITY: usize = 100;
 
 fn builder(prefix: &str) -> KafkaBuilder {
-    KafkaBus::builder().prefix(prefix).partitions(3).session(Duration::from_secs(6))
+    KafkaBus::builder()
+        .prefix(prefix)
+        .partitions(3)
+        .session(Duration::from_secs(6))
 }
 
 async fn join(bus: &KafkaBus) -> Result<Subscription, Failed> {
-    let options = Options::new().group("workers").overflow(Overflow::Block).capacity(CAPACITY);
+    let options = Options::new()
+        .group("workers")
+        .overflow(Overflow::Block)
+        .capacity(CAPACITY);
     Ok(bus.subscribe(&"numbers.*".parse()?, options).await?)
 }
 
@@ -55,7 +62,13 @@ async fn publish(bus: &KafkaBus, number: usize) -> Result<(), Failed> {
 pub(crate) fn part() -> Option<ExitCode> {
     let part = env::var(PART).ok()?;
     let (url, prefix) = part.split_once(' ').unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
+
     runtime.block_on(async {
         let bus = connect(url, builder(prefix)).await.unwrap();
         let mut numbers = join(&bus).await.unwrap();
@@ -65,6 +78,7 @@ pub(crate) fn part() -> Option<ExitCode> {
             stdout().flush().unwrap();
         }
     });
+
     Some(ExitCode::SUCCESS)
 }
 
@@ -79,16 +93,22 @@ struct Member {
 impl Member {
     fn start(url: &str, prefix: &str, all: &Handled) -> Result<Self, Failed> {
         let mut command = Command::new(env::current_exe()?);
-        let mut process = command.env(PART, format!("{url} {prefix}")).stdout(Stdio::piped()).spawn()?;
+        let mut process = command
+            .env(PART, format!("{url} {prefix}"))
+            .stdout(Stdio::piped())
+            .spawn()?;
         let lines = BufReader::new(process.stdout.take().ok_or("no output")?).lines();
         let handled = Arc::<Mutex<usize>>::default();
-        let (mine, all) = (Arc::clone(&handled), Arc::clone(all));
+        let mine = Arc::clone(&handled);
+
+        let all = Arc::clone(all);
         thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
                 *all.lock().unwrap().entry(line.parse().unwrap()).or_default() += 1;
                 *mine.lock().unwrap() += 1;
             }
         });
+
         Ok(Self { process, handled })
     }
 }
@@ -106,10 +126,14 @@ pub(crate) async fn first(url: &str) -> Result<(), Failed> {
     let bus = connect(url, builder(&prefix)).await?;
     let mut place = TopicPartitionList::new();
     place.add_partition_offset(&format!("{prefix}numbers"), 0, Offset::Offset(7))?;
+
     // This consumer has no subscription, like one that is about to be the first member.
-    let other: BaseConsumer = client(url).set("group.id", format!("{prefix}workers/numbers.*")).create()?;
+    let other: BaseConsumer = client(url)
+        .set("group.id", format!("{prefix}workers/numbers.*"))
+        .create()?;
     publish(&bus, 0).await?;
     block_in_place(|| other.committed_offsets(place.clone(), PATIENCE))?;
+
     let member = join(&bus).await?;
     assert!(block_in_place(|| other.commit(&place, CommitMode::Sync)).is_err());
     drop(member);
@@ -117,17 +141,21 @@ pub(crate) async fn first(url: &str) -> Result<(), Failed> {
     clean(url, &prefix).await
 }
 
-/// A group that was there before its topic has offsets as soon as a message arrives. Otherwise, a member that joins while the first one leaves
-/// would take the group for a new one, and start behind its messages.
+/// A group that was there before its topic has offsets as soon as a message arrives. Otherwise, a member that
+/// joins while the first one leaves would take the group for a new one, and start behind its messages.
 pub(crate) async fn begun(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("members"));
     let bus = connect(url, builder(&prefix).partitions(1)).await?;
-    let other: BaseConsumer = client(url).set("group.id", format!("{prefix}workers/numbers.*")).create()?;
+    let other: BaseConsumer = client(url)
+        .set("group.id", format!("{prefix}workers/numbers.*"))
+        .create()?;
     let mut member = join(&bus).await?;
+
     publish(&bus, 0).await?;
     receive(&mut member).await?;
     let mut place = TopicPartitionList::new();
     place.add_partition(&format!("{prefix}numbers"), 0);
+
     let committed = block_in_place(|| other.committed_offsets(place, PATIENCE))?;
     assert_ne!(committed.elements()[0].offset(), Offset::Invalid);
     drop(member);
@@ -139,23 +167,29 @@ pub(crate) async fn begun(url: &str) -> Result<(), Failed> {
 pub(crate) async fn away(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("members"));
     let bus = connect(url, builder(&prefix)).await?;
+
     let join = async || {
         let options = Options::new().group("workers").acks(Acks::Manual);
         bus.subscribe(&"*.x".parse()?, options).await
     };
+
     let mut member = join().await?;
     publish(&bus, 0).await?;
     receive(&mut member).await?.ack();
     drop(member);
+
     for number in 1..=20 {
         publish(&bus, number).await?;
     }
-    let (mut member, mut got) = (join().await?, HashSet::new());
+
+    let mut member = join().await?;
+    let mut got = HashSet::new();
     while got.len() < 20 {
         let message = receive(&mut member).await?;
         got.insert(str::from_utf8(message.payload())?.parse::<usize>()?);
         message.ack();
     }
+
     assert_eq!(got, (1..=20).collect());
     drop(member);
     bus.close().await?;
@@ -167,17 +201,21 @@ pub(crate) async fn late(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("members"));
     let bus = connect(url, builder(&prefix).partitions(1)).await?;
     publish(&bus, 0).await?;
+
     let mut member = join(&bus).await?;
     publish(&bus, 1).await?;
     receive(&mut member).await?;
     drop(member);
+
     for number in 2..20 {
         publish(&bus, number).await?;
     }
+
     let admin: AdminClient<DefaultClientContext> = client(url).create()?;
     let mut records = TopicPartitionList::new();
     records.add_partition_offset(&format!("{prefix}numbers"), 0, Offset::Offset(10))?;
     admin.delete_records(&records, &AdminOptions::new()).await?;
+
     let mut member = join(&bus).await?;
     let gap = timeout(PATIENCE, member.next()).await?;
     assert!(matches!(gap, Some(Event::Gap(Cause::Expired))), "{gap:?}");
@@ -187,30 +225,37 @@ pub(crate) async fn late(url: &str) -> Result<(), Failed> {
     clean(url, &prefix).await
 }
 
-/// A bus is closed while a member works and has more messages waiting. The member receives no more of them; they are
-/// left to other members.
+/// A bus is closed while a member works and has more messages waiting. The member receives no more of them;
+/// they are left to other members.
 pub(crate) async fn closed(url: &str) -> Result<(), Failed> {
     const COUNT: usize = 20;
+
     let prefix = format!("{}.", unique("members"));
     let brief = builder(&prefix).drain(Duration::from_millis(200));
-    let (bus, other) = (connect(url, brief).await?, connect(url, builder(&prefix)).await?);
+    let bus = connect(url, brief).await?;
+    let other = connect(url, builder(&prefix)).await?;
     publish(&other, 0).await?;
+
     let mut member = join(&bus).await?;
     for number in 0..COUNT {
         publish(&other, number).await?;
     }
+
     let taken = receive(&mut member).await?;
     // All other messages have arrived in this process as well.
     block_in_place(|| eventually(PATIENCE, "what waits", || bus.stats().records as usize >= COUNT));
     bus.close().await?;
+
     let next = member.next().await;
     assert!(matches!(next, Some(Event::Closed)), "{next:?} behind {taken:?}");
 
-    let (mut member, mut got) = (join(&other).await?, HashSet::new());
+    let mut member = join(&other).await?;
+    let mut got = HashSet::new();
     while got.len() < COUNT {
         let number = receive(&mut member).await?;
         assert!(got.insert(number.payload().clone()), "{number:?} came twice");
     }
+
     drop(member);
     other.close().await?;
     clean(url, &prefix).await
@@ -221,6 +266,7 @@ pub(crate) async fn patient(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("members"));
     let bus = connect(url, builder(&prefix).session(Duration::from_secs(1_000))).await?;
     publish(&bus, 0).await?;
+
     let mut member = join(&bus).await?;
     publish(&bus, 1).await?;
     receive(&mut member).await?;
@@ -228,18 +274,23 @@ pub(crate) async fn patient(url: &str) -> Result<(), Failed> {
     clean(url, &prefix).await
 }
 
-/// Members are killed one after the other while they work. Every number is handled, and few are handled twice.
+/// Members are killed one after the other while they work. Every number is handled, and few are handled
+/// twice.
 pub(crate) async fn killed(url: &str) -> Result<(), Failed> {
     let kills =
         env::var("PUBSUB_KILLS").map_or(KILLS, |kills| kills.parse().expect("PUBSUB_KILLS is a number"));
     let prefix = format!("{}.", unique("members"));
     let bus = connect(url, builder(&prefix)).await?;
+
     // The group starts after the first number.
     publish(&bus, 0).await?;
     drop(join(&bus).await?);
     let is_over = Arc::new(AtomicBool::new(false));
+
     let publishing = {
-        let (bus, is_over) = (bus.clone(), Arc::clone(&is_over));
+        let bus = bus.clone();
+        let is_over = Arc::clone(&is_over);
+
         tokio::spawn(async move {
             let mut count = 1;
             while !is_over.load(Ordering::Relaxed) {
@@ -249,24 +300,42 @@ pub(crate) async fn killed(url: &str) -> Result<(), Failed> {
             Ok::<_, Failed>(count)
         })
     };
+
     let handled = Handled::default();
-    let mut members = vec![Member::start(url, &prefix, &handled)?, Member::start(url, &prefix, &handled)?];
+    let mut members = vec![
+        Member::start(url, &prefix, &handled)?,
+        Member::start(url, &prefix, &handled)?,
+    ];
+
     for kill in 0..kills {
         let victim = members.remove(0);
         block_in_place(|| {
             // The member has begun to work. Some are killed early, others late.
             let wanted = 1 + kill * 37 % 200;
-            eventually(PATIENCE, "a member at work", || *victim.handled.lock().unwrap() >= wanted);
+            eventually(PATIENCE, "a member at work", || {
+                *victim.handled.lock().unwrap() >= wanted
+            });
         });
+
         drop(victim);
         members.push(Member::start(url, &prefix, &handled)?);
     }
+
     is_over.store(true, Ordering::Relaxed);
     let count = publishing.await??;
-    block_in_place(|| eventually(PATIENCE, "every number", || handled.lock().unwrap().len() == count - 1));
+
+    block_in_place(|| {
+        eventually(PATIENCE, "every number", || {
+            handled.lock().unwrap().len() == count - 1
+        });
+    });
+
     drop(members);
     let twice: usize = handled.lock().unwrap().values().map(|times| times - 1).sum();
-    assert!(twice <= 2 * CAPACITY * kills, "{twice} of {count} numbers came again after {kills} kills");
+    assert!(
+        twice <= 2 * CAPACITY * kills,
+        "{twice} of {count} numbers came again after {kills} kills"
+    );
     bus.close().await?;
     clean(url, &prefix).await
 }
@@ -274,9 +343,12 @@ pub(crate) async fn killed(url: &str) -> Result<(), Failed> {
 /// Partitions move to another member under load, and no number is handled twice.
 pub(crate) async fn joined(url: &str) -> Result<(), Failed> {
     const COUNT: usize = 3_000;
+
     let prefix = format!("{}.", unique("members"));
-    let (bus, other) = (connect(url, builder(&prefix)).await?, connect(url, builder(&prefix)).await?);
+    let bus = connect(url, builder(&prefix)).await?;
+    let other = connect(url, builder(&prefix)).await?;
     let mut first = join(&bus).await?;
+
     let publishing = bus.clone();
     let publishing = tokio::spawn(async move {
         for number in 0..COUNT {
@@ -284,10 +356,12 @@ pub(crate) async fn joined(url: &str) -> Result<(), Failed> {
         }
         Ok::<_, Failed>(())
     });
+
     let mut handled = Vec::new();
     for _ in 0..100 {
         handled.push(receive(&mut first).await?);
     }
+
     let mut second = join(&other).await?;
     // Continue until both members work.
     let mut seconds = 0;
@@ -300,15 +374,18 @@ pub(crate) async fn joined(url: &str) -> Result<(), Failed> {
         };
         handled.extend(event.and_then(Event::message));
     }
+
     drop(first);
     while handled.len() < COUNT {
         handled.push(receive(&mut second).await?);
     }
+
     publishing.await??;
     let mut numbers: Vec<usize> = handled
         .iter()
         .map(|number| String::from_utf8_lossy(number.payload()).parse())
         .collect::<Result<_, _>>()?;
+
     numbers.sort_unstable();
     assert!(numbers.into_iter().eq(0..COUNT), "some came twice");
     bus.close().await?;

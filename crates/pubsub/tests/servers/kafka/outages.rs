@@ -22,11 +22,18 @@ pub(crate) async fn killed(jars: &str) -> Result<(), Failed> {
     let [first, mut second] = block_in_place(|| KafkaServer::two(jars))?;
     let url = format!("kafka://{},{}", first.addr(), second.addr());
     let bus = connect(&url, KafkaBus::builder().partitions(4).replication(2)).await?;
-    let (is_over, stored) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let is_over = Arc::new(AtomicBool::new(false));
+    let stored = Arc::new(AtomicU64::new(0));
+
     let publishing = {
-        let (bus, is_over, stored) = (bus.clone(), Arc::clone(&is_over), Arc::clone(&stored));
+        let bus = bus.clone();
+        let is_over = Arc::clone(&is_over);
+        let stored = Arc::clone(&stored);
+
         tokio::spawn(async move {
-            let (topic, mut acknowledged): (Topic, _) = ("a.b".parse()?, Vec::new());
+            let topic: Topic = "a.b".parse()?;
+            let mut acknowledged = Vec::new();
+
             let mut number = 0_u64;
             while !is_over.load(Ordering::Relaxed) {
                 let message = |n: u64| Message::new(&topic, n.to_string()).with_key(n.to_string());
@@ -39,13 +46,16 @@ pub(crate) async fn killed(jars: &str) -> Result<(), Failed> {
                     number += 1;
                 }
             }
+
             Ok::<_, Failed>(acknowledged)
         })
     };
+
     let more = |what| {
         let before = stored.load(Ordering::Relaxed);
         eventually(PATIENCE, what, || stored.load(Ordering::Relaxed) > before + 1_000);
     };
+
     block_in_place(|| {
         more("messages are stored");
         second.server().kill()?;
@@ -54,16 +64,19 @@ pub(crate) async fn killed(jars: &str) -> Result<(), Failed> {
         more("messages are stored with the broker again");
         Ok::<_, std::io::Error>(())
     })?;
+
     is_over.store(true, Ordering::Relaxed);
     let mut missing: HashSet<String> = publishing.await??.into_iter().collect();
     let options = Options::new().start(Start::Beginning).overflow(Overflow::Block);
     let mut all = bus.subscribe(&"a.*".parse()?, options).await?;
     let until = Instant::now() + PATIENCE;
+
     while !missing.is_empty() {
         match timeout_at(until, all.next()).await {
             Ok(Some(Event::Message(message))) => missing.remove(&*String::from_utf8_lossy(message.payload())),
             other => return Err(format!("{} messages are lost: {other:?}", missing.len()).into()),
         };
     }
+
     Ok(bus.close().await?)
 }

@@ -25,7 +25,8 @@ use super::{
 async fn pair(url: &str) -> Result<(String, KafkaBus, KafkaBus), Failed> {
     let prefix = format!("{}.", unique("readers"));
     let builder = || KafkaBus::builder().prefix(&prefix).partitions(1);
-    let (bus, other) = (connect(url, builder()).await?, connect(url, builder()).await?);
+    let bus = connect(url, builder()).await?;
+    let other = connect(url, builder()).await?;
     Ok((prefix, bus, other))
 }
 
@@ -40,14 +41,19 @@ pub(crate) async fn conflated(url: &str) -> Result<(), Failed> {
     let (prefix, bus, other) = pair(url).await?;
     let options = Options::new().overflow(Overflow::Conflate);
     let mut subscription = bus.subscribe(&"a".parse()?, options).await?;
+
     for (count, key) in ["x", "y", "x", "z"].into_iter().enumerate() {
-        other.publish(Message::new(&"a".parse()?, count.to_string()).with_key(key)).await?;
+        other
+            .publish(Message::new(&"a".parse()?, count.to_string()).with_key(key))
+            .await?;
         // When this record arrives, the earlier ones have been delivered.
         block_in_place(|| eventually(PATIENCE, "a record", || bus.stats().records > count as u64));
     }
+
     assert!(matches!(subscription.next().await, Some(Event::Lagged(1))));
     assert_eq!(receive(&mut subscription).await?.payload(), "2");
     assert_eq!(receive(&mut subscription).await?.payload(), "1");
+
     let position = subscription.position().ok_or("no position")?;
     let options = Options::new().start(Start::After(position));
     let mut subscription = bus.subscribe(&"a".parse()?, options).await?;
@@ -63,8 +69,15 @@ pub(crate) async fn grown(url: &str) -> Result<(), Failed> {
     let mut member = bus.subscribe(&"a".parse()?, Options::new().group("g")).await?;
     let topic = format!("{prefix}a");
     let admin: AdminClient<DefaultClientContext> = client(url).create()?;
-    let grown = admin.create_partitions([&NewPartitions::new(&topic, 2)], &AdminOptions::new()).await?;
-    grown.into_iter().collect::<Result<Vec<_>, _>>().map_err(|(_, code)| code)?;
+    let grown = admin
+        .create_partitions([&NewPartitions::new(&topic, 2)], &AdminOptions::new())
+        .await?;
+
+    grown
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|(_, code)| code)?;
+
     let producer: BaseProducer = client(url).create()?;
     block_in_place(|| {
         eventually(PATIENCE, "a new partition", || {
@@ -72,6 +85,7 @@ pub(crate) async fn grown(url: &str) -> Result<(), Failed> {
             asked.is_ok_and(|metadata| metadata.topics()[0].partitions().len() == 2)
         });
     });
+
     let record = BaseRecord::to(&topic).partition(1).key("k").payload("v");
     producer.send(record).map_err(|(error, _)| error)?;
     block_in_place(|| producer.flush(PATIENCE))?;
@@ -85,24 +99,34 @@ pub(crate) async fn paused(url: &str) -> Result<(), Failed> {
     let (prefix, bus, other) = pair(url).await?;
     let options = Options::new().overflow(Overflow::Block).capacity(1);
     let mut subscription = bus.subscribe(&">".parse()?, options).await?;
+
     let publish = async |topic: String| {
         let batch = vec![Message::new(&topic.parse()?, ""); 10];
-        bus.publish_batch(batch).await.into_iter().collect::<Result<Vec<()>, _>>()?;
+        bus.publish_batch(batch)
+            .await
+            .into_iter()
+            .collect::<Result<Vec<()>, _>>()?;
         Ok::<(), Failed>(())
     };
+
     publish("t".to_owned()).await?;
     block_in_place(|| eventually(PATIENCE, "a record without room", || bus.stats().records > 1));
-    let (mut topics, since) = (1, Instant::now());
+    let mut topics = 1;
+    let since = Instant::now();
+
     // The reader pauses its partitions after it has been blocked for a second.
     while since.elapsed() < Duration::from_secs(3) {
         publish(format!("t{topics}")).await?;
         topics += 1;
     }
+
     let came = bus.stats().records;
     assert!(came <= 10, "{came} messages of {topics} topics came");
+
     for _ in 0..10 * topics {
         receive(&mut subscription).await?;
     }
+
     assert!(timeout(Duration::ZERO, subscription.next()).await.is_err());
     end(url, (prefix, bus, other)).await
 }
@@ -112,9 +136,11 @@ pub(crate) async fn left(url: &str) -> Result<(), Failed> {
     let (prefix, bus, other) = pair(url).await?;
     drop(bus.subscribe(&"a".parse()?, drops()).await?);
     let mut subscription = bus.subscribe(&"b".parse()?, drops()).await?;
+
     for topic in ["a", "a", "a", "b"] {
         other.publish(Message::new(&topic.parse()?, "")).await?;
     }
+
     receive(&mut subscription).await?;
     assert_eq!(bus.stats().records, 1);
     end(url, (prefix, bus, other)).await

@@ -24,9 +24,13 @@ pub(crate) fn drops() -> Options {
 pub(crate) async fn found(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("topics"));
     let builder = || KafkaBus::builder().prefix(&prefix).partitions(3);
-    let (bus, other) = (connect(url, builder()).await?, connect(url, builder()).await?);
+    let bus = connect(url, builder()).await?;
+    let other = connect(url, builder()).await?;
     let mut subscription = bus.subscribe(&"*.created".parse()?, Options::new()).await?;
-    let mut group = bus.subscribe(&"*.created".parse()?, Options::new().group("g")).await?;
+    let mut group = bus
+        .subscribe(&"*.created".parse()?, Options::new().group("g"))
+        .await?;
+
     for token in ["orders", "users"] {
         let topic: Topic = format!("{token}.created").parse()?;
         other.publish(Message::new(&topic, "")).await?;
@@ -34,6 +38,7 @@ pub(crate) async fn found(url: &str) -> Result<(), Failed> {
         assert_eq!(receive(&mut subscription).await?.topic(), &topic);
         assert_eq!(receive(&mut group).await?.topic(), &topic);
     }
+
     bus.close().await?;
     other.close().await?;
     clean(url, &prefix).await
@@ -42,29 +47,45 @@ pub(crate) async fn found(url: &str) -> Result<(), Failed> {
 /// Of many Kafka topics, only those with possible matches are read.
 pub(crate) async fn tight(url: &str) -> Result<(), Failed> {
     const TOKENS: usize = 200;
+
     let prefix = format!("{}.", unique("topics"));
     let builder = || KafkaBus::builder().prefix(&prefix).partitions(1);
     let publisher = connect(url, builder()).await?;
+
     let publish = async |round: usize| {
         let message =
             |n: usize| Ok::<_, Failed>(Message::new(&format!("t{n}.x").parse()?, vec![round as u8; 100]));
+
         let batch = (0..TOKENS).map(message).collect::<Result<Vec<_>, _>>()?;
-        publisher.publish_batch(batch).await.into_iter().collect::<Result<Vec<()>, _>>()?;
+        publisher
+            .publish_batch(batch)
+            .await
+            .into_iter()
+            .collect::<Result<Vec<()>, _>>()?;
+
         Ok::<(), Failed>(())
     };
+
     publish(0).await?;
+
     for pattern in ["t7.x", "t7.*"] {
         let bus = connect(url, builder()).await?;
         let mut subscription = bus.subscribe(&pattern.parse()?, Options::new()).await?;
+
         let mut matched = 0;
         for round in 1..=3 {
             publish(round).await?;
             matched += receive(&mut subscription).await?.payload().len() as u64;
         }
+
         let received = bus.stats().bytes;
-        assert!(2 * received <= 3 * matched, "{pattern}: {received} bytes came, {matched} matched");
+        assert!(
+            2 * received <= 3 * matched,
+            "{pattern}: {received} bytes came, {matched} matched"
+        );
         bus.close().await?;
     }
+
     publisher.close().await?;
     clean(url, &prefix).await
 }
@@ -72,11 +93,19 @@ pub(crate) async fn tight(url: &str) -> Result<(), Failed> {
 /// An existing subscription finds a new topic, even if another subscription starts with its latest messages.
 pub(crate) async fn found_by_another(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("topics"));
-    let builder = || KafkaBus::builder().prefix(&prefix).partitions(1).discovery(PATIENCE * 10);
-    let (bus, other) = (connect(url, builder()).await?, connect(url, builder()).await?);
+    let builder = || {
+        KafkaBus::builder()
+            .prefix(&prefix)
+            .partitions(1)
+            .discovery(PATIENCE * 10)
+    };
+
+    let bus = connect(url, builder()).await?;
+    let other = connect(url, builder()).await?;
     let mut all = bus.subscribe(&"*".parse()?, drops()).await?;
     let publish = async |text: &'static str| other.publish(Message::new(&"a".parse()?, text)).await;
     publish("1").await?;
+
     let mut new = bus.subscribe(&"a".parse()?, drops()).await?;
     publish("2").await?;
     assert_eq!(receive(&mut new).await?.payload(), "2");
@@ -90,10 +119,19 @@ pub(crate) async fn found_by_another(url: &str) -> Result<(), Failed> {
 pub(crate) async fn replaced(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("topics"));
     let builder = || KafkaBus::builder().prefix(&prefix).partitions(1);
-    let (bus, other) = (connect(url, builder()).await?, connect(url, builder()).await?);
-    let publish = async |token: &str| other.publish(Message::new(&token.parse()?, token.to_owned())).await;
+    let bus = connect(url, builder()).await?;
+    let other = connect(url, builder()).await?;
+
+    let publish = async |token: &str| {
+        other
+            .publish(Message::new(&token.parse()?, token.to_owned()))
+            .await
+    };
+
     publish("old").await?;
-    let mut group = bus.subscribe(&"*".parse()?, Options::new().group("g").start(Start::Beginning)).await?;
+    let mut group = bus
+        .subscribe(&"*".parse()?, Options::new().group("g").start(Start::Beginning))
+        .await?;
     assert_eq!(receive(&mut group).await?.payload(), "old");
     clean(url, &format!("{prefix}old")).await?;
     publish("new").await?;
@@ -103,11 +141,12 @@ pub(crate) async fn replaced(url: &str) -> Result<(), Failed> {
     clean(url, &prefix).await
 }
 
-/// Reports messages that were deleted before a subscription started, and while it was stalled. Deleted topics do not
-/// interfere.
+/// Reports messages that were deleted before a subscription started, and while it was stalled. Deleted topics
+/// do not interfere.
 pub(crate) async fn expired(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("topics"));
     let bus = connect(url, KafkaBus::builder().prefix(&prefix).partitions(1)).await?;
+
     let delete = async |before: i64| {
         let admin: AdminClient<DefaultClientContext> = client(url).create()?;
         let mut records = TopicPartitionList::new();
@@ -115,6 +154,7 @@ pub(crate) async fn expired(url: &str) -> Result<(), Failed> {
         admin.delete_records(&records, &AdminOptions::new()).await?;
         Ok::<(), Failed>(())
     };
+
     let publish = async |numbers: std::ops::Range<usize>, size: usize| {
         for number in numbers {
             let payload = [format!("{number:04}").into_bytes(), vec![0; size]].concat();
@@ -122,15 +162,21 @@ pub(crate) async fn expired(url: &str) -> Result<(), Failed> {
         }
         Ok::<(), Failed>(())
     };
+
     publish(0..10, 0).await?;
     delete(5).await?;
+
     for topic in ["gone", "gone-2", "gone-3", "gone-4"] {
         bus.subscribe(&topic.parse()?, Options::new()).await?;
     }
+
     let start = Start::After([(format!("{prefix}a/0"), 3)].into_iter().collect());
     let options = Options::new().start(start).overflow(Overflow::Block).capacity(1);
     let mut subscription = bus.subscribe(&"*".parse()?, options).await?;
-    assert!(matches!(subscription.next().await, Some(Event::Gap(Cause::Expired))));
+    assert!(matches!(
+        subscription.next().await,
+        Some(Event::Gap(Cause::Expired))
+    ));
     assert_eq!(receive(&mut subscription).await?.payload(), "0005");
 
     // These are more than the driver fetches ahead.
@@ -138,6 +184,7 @@ pub(crate) async fn expired(url: &str) -> Result<(), Failed> {
     clean(url, &format!("{prefix}gone")).await?;
     delete(60).await?;
     publish(60..61, 0).await?;
+
     let mut last = 5;
     let gap = loop {
         match timeout(PATIENCE, subscription.next()).await?.ok_or("an end")? {
@@ -148,6 +195,7 @@ pub(crate) async fn expired(url: &str) -> Result<(), Failed> {
             other => break other,
         }
     };
+
     assert!(matches!(gap, Event::Gap(Cause::Expired)), "{gap:?} behind {last}");
     assert_eq!(receive(&mut subscription).await?.payload(), "0060");
     bus.close().await?;

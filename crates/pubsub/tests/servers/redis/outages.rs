@@ -10,18 +10,22 @@ pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     let bus = connect_patiently(&server.url()).await?;
     let topics = ["a.1", "a.2", "b"];
-    let (literal, glob, all) =
-        (Watch::start(&bus, "b").await?, Watch::start(&bus, "a.*").await?, Watch::start(&bus, ">").await?);
+    let literal = Watch::start(&bus, "b").await?;
+    let glob = Watch::start(&bus, "a.*").await?;
+    let all = Watch::start(&bus, ">").await?;
     let publishers = Publishers::start(&bus, &topics)?;
+
     for round in 1..=3 {
         let before = all.messages();
         until("messages come", || all.messages() > before + 100).await;
         server.kill()?;
         server.restart()?;
+
         let told = || [&literal, &glob, &all].iter().all(|watch| watch.holes() == round);
         let after = until("the gap is told", told).await;
         assert!(after < IN_TIME, "told {after:?} after the server was back");
     }
+
     let published = publishers.stop().await?;
     assert_eq!(all.holes_until_the_end(&published, "b").await?, 3);
     literal.check(&published, &["b"]).await?;
@@ -33,19 +37,23 @@ pub(crate) async fn killed(program: &str) -> Result<(), Failed> {
 pub(crate) async fn frozen(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;
-    let (bus, direct) =
-        (connect(&format!("redis://{}", proxy.addr())).await?, connect_patiently(&server.url()).await?);
+    let bus = connect(&format!("redis://{}", proxy.addr())).await?;
+    let direct = connect_patiently(&server.url()).await?;
     let watch = Watch::start(&bus, "a").await?;
     let publishers = Publishers::start(&direct, &["a"])?;
+
     until("messages come", || watch.messages() > 100).await;
     let before = proxy.traffic().connections;
     server.freeze()?;
     until("it is given up", || proxy.traffic().connections > before).await;
     server.thaw()?;
+
     let after = until("the gap is told", || watch.holes() >= 1).await;
     assert!(after < IN_TIME, "told {after:?} after the server was back");
+
     let published = publishers.stop().await?;
     assert_eq!(watch.holes_until_the_end(&published, "a").await?, 1);
+
     let missing = watch.check(&published, &["a"]).await?;
     // These were in transit on the abandoned connection.
     assert!(missing < 10_000, "{missing} missing");
@@ -55,12 +63,11 @@ pub(crate) async fn frozen(program: &str) -> Result<(), Failed> {
 pub(crate) async fn cut(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;
-    let (bus, direct) = (
-        connect_patiently(&format!("redis://{}", proxy.addr())).await?,
-        connect_patiently(&server.url()).await?,
-    );
+    let bus = connect_patiently(&format!("redis://{}", proxy.addr())).await?;
+    let direct = connect_patiently(&server.url()).await?;
     let watch = Watch::start(&bus, "a").await?;
     let publishers = Publishers::start(&direct, &["a"])?;
+
     for round in 1..=5 {
         let before = watch.messages();
         until("messages come", || watch.messages() > before + 100).await;
@@ -68,6 +75,7 @@ pub(crate) async fn cut(program: &str) -> Result<(), Failed> {
         let after = until("the gap is told", || watch.holes() == round).await;
         assert!(after < UNDER_LOAD, "told after {after:?}");
     }
+
     let missing = watch.check(&publishers.stop().await?, &["a"]).await?;
     assert!(missing > 0, "nothing was lost, so nothing was tested");
     Ok(())
@@ -76,12 +84,15 @@ pub(crate) async fn cut(program: &str) -> Result<(), Failed> {
 /// Publishes half a gigabyte to a subscriber that does not read.
 pub(crate) async fn stalled(program: &str) -> Result<(), Failed> {
     const COUNT: u64 = 5_000;
+
     let server = RedisServer::builder(program).start()?;
     let bus = connect_patiently(&server.url()).await?;
-    let (topic, pattern) = (Topic::parse("a")?, Pattern::parse("a")?);
+    let topic = Topic::parse("a")?;
+    let pattern = Pattern::parse("a")?;
     let mut stalled = bus.subscribe(&pattern, Options::new().capacity(10)).await?;
     let mut other = bus.subscribe(&pattern, Options::new().capacity(1_000)).await?;
     let before = resident()?;
+
     for _ in 0..COUNT {
         bus.publish(Message::new(&topic, vec![b'x'; 100_000])).await?;
         match other.next().await {
@@ -89,12 +100,15 @@ pub(crate) async fn stalled(program: &str) -> Result<(), Failed> {
             event => return Err(format!("{event:?}").into()),
         }
     }
+
     let grown = resident()?.saturating_sub(before);
     assert!(grown < 100 << 20, "{grown} bytes more");
+
     match stalled.next().await {
         Some(Event::Lagged(lost)) => assert_eq!(lost, COUNT - 10),
         event => return Err(format!("{event:?}").into()),
     }
+
     for _ in 0..10 {
         assert!(matches!(stalled.try_next(), Some(Event::Message(_))));
     }
@@ -103,8 +117,11 @@ pub(crate) async fn stalled(program: &str) -> Result<(), Failed> {
 
 /// Returns the resident memory of this process in bytes.
 fn resident() -> Result<u64, Failed> {
-    let pages: u64 =
-        std::fs::read_to_string("/proc/self/statm")?.split(' ').nth(1).ok_or("no pages")?.parse()?;
+    let pages: u64 = std::fs::read_to_string("/proc/self/statm")?
+        .split(' ')
+        .nth(1)
+        .ok_or("no pages")?
+        .parse()?;
     Ok(pages * 4096)
 }
 
@@ -112,48 +129,68 @@ fn resident() -> Result<u64, Failed> {
 pub(crate) async fn tight(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let direct = connect_patiently(&server.url()).await?;
+
     for pattern in ["orders7.created", "orders7.*"] {
         let proxy = FaultProxy::start(server.addr())?;
         let bus = connect_patiently(&format!("redis://{}", proxy.addr())).await?;
         let watch = Watch::start(&bus, pattern).await?;
         let before = proxy.traffic().to_client;
         let matched = publish_to_many(&direct, pattern).await?;
+
         until("they come", || watch.messages() == 200).await;
         let came = proxy.traffic().to_client - before;
-        assert!(came >= matched && came * 2 <= matched * 3, "{came} bytes for {matched} of {pattern}");
+        assert!(
+            came >= matched && came * 2 <= matched * 3,
+            "{came} bytes for {matched} of {pattern}"
+        );
     }
+
     Ok(())
 }
 
-/// Publishes two hundred messages under `orders7`, and as many in total under 999 other first tokens. Returns how many
-/// bytes the pattern matches.
+/// Publishes two hundred messages under `orders7`, and as many in total under 999 other first tokens. Returns
+/// how many bytes the pattern matches.
 pub(crate) async fn publish_to_many(bus: &impl Bus, pattern: &str) -> Result<u64, Failed> {
     const BYTES: usize = 1_000;
+
     let pattern = Pattern::parse(pattern)?;
     let mut matched = 0;
+
     let mut batch = Vec::new();
     for n in 0..1_000 {
         let topic = Topic::parse(&format!("orders{n}.created"))?;
         let count = if n == 7 { 200 } else { 1 };
         batch.extend((0..count).map(|_| Message::new(&topic, vec![b'x'; BYTES])));
-        matched += if pattern.matches(&topic) { count * BYTES as u64 } else { 0 };
+
+        matched += if pattern.matches(&topic) {
+            count * BYTES as u64
+        } else {
+            0
+        };
     }
-    bus.publish_batch(batch).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+    bus.publish_batch(batch)
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(matched)
 }
 
 pub(crate) async fn unreadable(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let bus = connect_patiently(&server.url()).await?;
-    let (mut a, mut b) = (
-        bus.subscribe(&Pattern::parse("a")?, Options::new()).await?,
-        bus.subscribe(&Pattern::parse("b")?, Options::new()).await?,
-    );
+    let mut a = bus.subscribe(&Pattern::parse("a")?, Options::new()).await?;
+    let mut b = bus.subscribe(&Pattern::parse("b")?, Options::new()).await?;
     server.ask(&["PUBLISH", "pubsub:a", "not one of ours"])?;
+
     for topic in ["a", "b"] {
         bus.publish(Message::new(&Topic::parse(topic)?, "")).await?;
     }
-    assert!(matches!(a.next().await, Some(Event::Gap(pubsub::Cause::Unreadable))));
+
+    assert!(matches!(
+        a.next().await,
+        Some(Event::Gap(pubsub::Cause::Unreadable))
+    ));
     assert!(matches!(a.next().await, Some(Event::Message(_))));
     assert!(matches!(b.next().await, Some(Event::Message(_))));
     Ok(())
@@ -162,11 +199,13 @@ pub(crate) async fn unreadable(program: &str) -> Result<(), Failed> {
 pub(crate) async fn prefixed(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let redis = async || Redis::connect(&Config::parse(&server.url())?).await;
-    let (short, long) =
-        (RedisBus::with_prefix(redis().await?, "a:")?, RedisBus::with_prefix(redis().await?, "a:b:")?);
+    let short = RedisBus::with_prefix(redis().await?, "a:")?;
+    let long = RedisBus::with_prefix(redis().await?, "a:b:")?;
     let mut all = short.subscribe(&">".parse()?, Options::new()).await?;
+
     long.publish(Message::new(&"x".parse()?, "long")).await?;
     short.publish(Message::new(&"x".parse()?, "short")).await?;
+
     match all.next().await {
         Some(Event::Message(message)) => assert_eq!(message.payload(), "short"),
         other => return Err(format!("expected a message, got {other:?}").into()),
@@ -178,19 +217,28 @@ pub(crate) async fn prefixed(program: &str) -> Result<(), Failed> {
 pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let rights = "on >secret resetchannels &pubsub:* +ping +hello +publish +subscribe +psubscribe +unsubscribe +punsubscribe";
-    let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(rights.split(' ')).collect();
+    let words: Vec<_> = ["ACL", "SETUSER", "app"]
+        .into_iter()
+        .chain(rights.split(' '))
+        .collect();
+
     server.ask(&words)?;
     let bus = connect_patiently(&format!("redis://app:secret@{}", server.addr())).await?;
+
     let mut subscriptions = Vec::new();
     for pattern in ["orders.eu", "orders.*", "orders.>", "*.eu", ">", "users.*"] {
         subscriptions.push((pattern, bus.subscribe(&pattern.parse()?, Options::new()).await?));
     }
+
     for topic in ["orders.eu", "users.eu", "orders.us"] {
         bus.publish(Message::new(&topic.parse()?, topic)).await?;
     }
+
     let of_users = ["users.eu"];
-    let (all, of_orders, of_eu) =
-        (["orders.eu", "users.eu", "orders.us"], ["orders.eu", "orders.us"], ["orders.eu", "users.eu"]);
+    let all = ["orders.eu", "users.eu", "orders.us"];
+    let of_orders = ["orders.eu", "orders.us"];
+    let of_eu = ["orders.eu", "users.eu"];
+
     let wanted: [&[&str]; 6] = [&of_orders[..1], &of_orders, &of_orders, &of_eu, &all, &of_users];
     for ((pattern, mut subscription), wanted) in subscriptions.into_iter().zip(wanted) {
         for topic in wanted {
@@ -199,8 +247,10 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
                 other => return Err(format!("{pattern}: {topic} was expected, not {other:?}").into()),
             }
         }
+
         assert!(subscription.try_next().is_none(), "{pattern}");
     }
+
     Ok(())
 }
 
@@ -208,12 +258,14 @@ pub(crate) async fn narrow(program: &str) -> Result<(), Failed> {
 pub(crate) fn two_runtimes(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let url = server.url();
+
     let hear = async |bus: &RedisBus| -> Result<(), Failed> {
         let mut heard = bus.subscribe(&Pattern::parse("a")?, Options::new()).await?;
         bus.publish(Message::new(&Topic::parse("a")?, "1")).await?;
         assert!(matches!(heard.next().await, Some(Event::Message(_))));
         Ok(())
     };
+
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     let tests = || -> Result<(), Failed> {
         let first = runtime()?;
@@ -223,6 +275,7 @@ pub(crate) fn two_runtimes(program: &str) -> Result<(), Failed> {
         runtime()?.block_on(hear(&bus))?;
         runtime()?.block_on(hear(&bus))
     };
+
     // The current thread already has a runtime, so use another thread.
     std::thread::scope(|scope| scope.spawn(tests).join()).map_err(|_| "it panicked")?
 }

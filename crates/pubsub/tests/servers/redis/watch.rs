@@ -1,4 +1,5 @@
-//! Publishers that number their messages, and a subscriber that checks that every missing number was reported.
+//! Publishers that number their messages, and a subscriber that checks that every missing number was
+//! reported.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -15,7 +16,8 @@ use testkit::Failed;
 use tokio::{task::JoinHandle, time::Instant};
 
 pub(crate) const LONG: Duration = Duration::from_secs(40);
-/// A subscription works again within a second. The rest is for the servers and the test, which has the machine to itself.
+/// A subscription works again within a second. The rest is for the servers and the test, which has the
+/// machine to itself.
 pub(crate) const IN_TIME: Duration = Duration::from_millis(1_300);
 /// The same for tests that run beside others.
 pub(crate) const UNDER_LOAD: Duration = Duration::from_secs(5);
@@ -26,8 +28,8 @@ pub(crate) async fn connect(url: &str) -> Result<RedisBus, Failed> {
     connect_within(url, TIMEOUT).await
 }
 
-/// Connects with a long time-out, for connections that must survive. A server that is not scheduled for a while is not
-/// abandoned.
+/// Connects with a long time-out, for connections that must survive. A server that is not scheduled for a
+/// while is not abandoned.
 pub(crate) async fn connect_patiently(url: &str) -> Result<RedisBus, Failed> {
     connect_within(url, LONG).await
 }
@@ -67,7 +69,10 @@ impl Publishers {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = Vec::new();
         for topic in topics {
-            let (bus, topic, stop) = (bus.clone(), Topic::parse(topic)?, Arc::clone(&stop));
+            let bus = bus.clone();
+            let topic = Topic::parse(topic)?;
+            let stop = Arc::clone(&stop);
+
             tasks.push(tokio::spawn(async move {
                 let mut published = BTreeSet::new();
                 for number in 1.. {
@@ -82,9 +87,11 @@ impl Publishers {
                         look_again().await;
                     }
                 }
+
                 (topic, published)
             }));
         }
+
         Ok(Self { stop, tasks })
     }
 
@@ -112,8 +119,11 @@ impl Watch {
     pub(crate) async fn start(bus: &RedisBus, pattern: &str) -> Result<Self, Failed> {
         let options = Options::new().capacity(1_000_000);
         let mut subscription = bus.subscribe(&Pattern::parse(pattern)?, options).await?;
-        let (got, holes) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicUsize::new(0)));
-        let (log, count) = (Arc::clone(&got), Arc::clone(&holes));
+        let got = Arc::new(Mutex::new(Vec::new()));
+        let holes = Arc::new(AtomicUsize::new(0));
+        let log = Arc::clone(&got);
+        let count = Arc::clone(&holes);
+
         let reader = tokio::spawn(async move {
             while let Some(event) = subscription.next().await {
                 log.lock().push(match event {
@@ -126,6 +136,7 @@ impl Watch {
                 });
             }
         });
+
         Ok(Self { got, holes, reader })
     }
 
@@ -151,35 +162,50 @@ impl Watch {
 
     async fn wait_for_the_end(&self, published: &Published, topic: &Topic) {
         let end = published[topic].last().map(|last| (topic.clone(), *last));
-        until("the last message arrives", || self.got.lock().iter().rev().any(|got| *got == end)).await;
+        until("the last message arrives", || {
+            self.got.lock().iter().rev().any(|got| *got == end)
+        })
+        .await;
     }
 
-    /// Checks that each message of these topics arrived once and in order, or that a loss was reported in its place.
-    /// During a failover, a message may arrive late there. Returns how many are missing.
+    /// Checks that each message of these topics arrived once and in order, or that a loss was reported in its
+    /// place. During a failover, a message may arrive late there. Returns how many are missing.
     pub(crate) async fn check(self, published: &Published, topics: &[&str]) -> Result<usize, Failed> {
         let mut missing = 0;
         for topic in topics {
             let topic = Topic::parse(topic)?;
             let numbers = &published[&topic];
             self.wait_for_the_end(published, &topic).await;
-            let (mut last, mut is_told, mut holes) = (0, false, BTreeSet::new());
+
+            let mut last = 0;
+            let mut is_told = false;
+
+            let mut holes = BTreeSet::new();
             for got in &*self.got.lock() {
                 let Some((_, number)) = got.as_ref().filter(|(of, _)| *of == topic) else {
                     is_told |= got.is_none();
                     continue;
                 };
+
                 if *number < last {
                     assert!(holes.remove(number), "{topic}: {number} came after {last}");
                     continue;
                 }
+
                 holes.extend(last + 1..*number);
                 let between = numbers.range(last + 1..*number).count();
-                assert!(between == 0 || is_told, "{topic}: {between} missing between {last} and {number}");
+                assert!(
+                    between == 0 || is_told,
+                    "{topic}: {between} missing between {last} and {number}"
+                );
                 assert!(*number > last, "{topic}: {number} came twice");
-                (last, is_told) = (*number, false);
+                last = *number;
+                is_told = false;
             }
+
             missing += numbers.intersection(&holes).count();
         }
+
         self.reader.abort();
         Ok(missing)
     }

@@ -17,10 +17,16 @@ const PROXIES: [&str; 3] = ["10.0.0.0/8", "192.0.2.1", "2001:db8:aaaa::/48"];
 /// The client of a request from `peer` with these lines of `field`.
 fn of(ip: &ClientIp, peer: &str, field: &'static str, lines: &[&[u8]]) -> String {
     let mut request = Request::new(());
-    request.extensions_mut().insert(SocketAddr::new(peer.parse::<IpAddr>().unwrap(), 4_711));
+    request
+        .extensions_mut()
+        .insert(SocketAddr::new(peer.parse::<IpAddr>().unwrap(), 4_711));
+
     for line in lines {
-        request.headers_mut().append(field, HeaderValue::from_bytes(line).unwrap());
+        request
+            .headers_mut()
+            .append(field, HeaderValue::from_bytes(line).unwrap());
     }
+
     ip.of(&request).unwrap().to_string()
 }
 
@@ -32,7 +38,12 @@ fn clients_behind_nat64_have_a_quota_each() {
     assert_eq!(client("64:ff9b::203.0.113.9", &[]), "203.0.113.9");
     assert_eq!(client("10.0.0.1", &[b"64:ff9b::198.51.100.7"]), "198.51.100.7");
     assert_eq!(client("64:ff9b:1::203.0.113.9", &[]), "64:ff9b:1::cb00:7109");
-    assert_eq!(client("64:ff9b::10.0.0.1", &[b"198.51.100.7"]), "10.0.0.1", "it is no listed proxy");
+
+    assert_eq!(
+        client("64:ff9b::10.0.0.1", &[b"198.51.100.7"]),
+        "10.0.0.1",
+        "it is no listed proxy"
+    );
 }
 
 #[test]
@@ -40,22 +51,35 @@ fn only_what_listed_proxies_saw_is_believed() {
     let ip = ClientIp::trusting(PROXIES).unwrap();
     let check = |peer: &str, lines: &[&[u8]], client: &str| {
         let shown: Vec<_> = lines.iter().map(|line| String::from_utf8_lossy(line)).collect();
-        assert_eq!(of(&ip, peer, "x-forwarded-for", lines), client, "{shown:?} from {peer}");
+        assert_eq!(
+            of(&ip, peer, "x-forwarded-for", lines),
+            client,
+            "{shown:?} from {peer}"
+        );
     };
+
     // Only a listed proxy may name the client.
     check("203.0.113.5", &[], "203.0.113.5");
     check("203.0.113.5", &[b"198.51.100.7"], "203.0.113.5");
     check("203.0.113.5", &[b"10.0.0.1"], "203.0.113.5");
+
     // One proxy, two proxies, and a proxy without a client.
     check("10.0.0.1", &[b"198.51.100.7"], "198.51.100.7");
     check("10.0.0.1", &[b"198.51.100.7, 192.0.2.1"], "198.51.100.7");
     check("10.0.0.1", &[], "10.0.0.1");
     check("10.0.0.1", &[b"10.0.0.2,10.0.0.3"], "10.0.0.2");
+
     // Entries that the client sent are on the left, in the same line or in an earlier one.
     check("10.0.0.1", &[b"6.6.6.6, 198.51.100.7"], "198.51.100.7");
     check("10.0.0.1", &[b"10.9.9.9, 198.51.100.7, 10.0.0.2"], "198.51.100.7");
     check("10.0.0.1", &[b"6.6.6.6", b"198.51.100.7"], "198.51.100.7");
-    check("10.0.0.1", &[b"6.6.6.6, 198.51.100.7", b"10.0.0.2"], "198.51.100.7");
+
+    check(
+        "10.0.0.1",
+        &[b"6.6.6.6, 198.51.100.7", b"10.0.0.2"],
+        "198.51.100.7",
+    );
+
     check("10.0.0.1", &[b"\xff\xfe, \", 198.51.100.7"], "198.51.100.7");
     // If an entry cannot be parsed, the proxy that passed it on counts as the client.
     for garbage in [
@@ -75,8 +99,10 @@ fn only_what_listed_proxies_saw_is_believed() {
     ] {
         check("10.0.0.1", &[garbage], "10.0.0.1");
     }
+
     check("10.0.0.1", &[b"6.6.6.6, nonsense, 10.0.0.2"], "10.0.0.2");
     check("10.0.0.1", &[b"6.6.6.6, nonsense", b"10.0.0.2"], "10.0.0.2");
+
     // Formats of an address.
     check("10.0.0.1", &[b"198.51.100.7:1234"], "198.51.100.7");
     check("10.0.0.1", &[b"[2001:db8:1:2:3::4]:80"], "2001:db8:1:2::");
@@ -84,7 +110,13 @@ fn only_what_listed_proxies_saw_is_believed() {
     check("10.0.0.1", &[b"[::ffff:198.51.100.7]"], "198.51.100.7");
     check("10.0.0.1", &[b"[2001:db8:1:2:3::4]"], "2001:db8:1:2::");
     check("10.0.0.1", &[b"\t2001:db8:1:2:3::4 "], "2001:db8:1:2::");
-    check("::ffff:10.0.0.1", &[b"::ffff:198.51.100.7, ::ffff:192.0.2.1"], "198.51.100.7");
+
+    check(
+        "::ffff:10.0.0.1",
+        &[b"::ffff:198.51.100.7, ::ffff:192.0.2.1"],
+        "198.51.100.7",
+    );
+
     check("2001:db8:aaaa::1", &[b"198.51.100.7"], "198.51.100.7");
     check("2001:db8:aaab::1", &[b"198.51.100.7"], "2001:db8:aaab::");
     check("192.0.2.2", &[b"198.51.100.7"], "192.0.2.2");
@@ -97,14 +129,26 @@ fn forwarded_is_read_instead_where_it_is_asked_for() {
         let shown: Vec<_> = lines.iter().map(|line| String::from_utf8_lossy(line)).collect();
         assert_eq!(of(&ip, "10.0.0.1", "forwarded", lines), client, "{shown:?}");
     };
+
     check(&[b"for=198.51.100.7"], "198.51.100.7");
-    check(&[b"for=6.6.6.6, for=198.51.100.7;proto=https;by=10.0.0.1"], "198.51.100.7");
+    check(
+        &[b"for=6.6.6.6, for=198.51.100.7;proto=https;by=10.0.0.1"],
+        "198.51.100.7",
+    );
     check(&[b"proto=https; FOR=\"198.51.100.7:443\""], "198.51.100.7");
-    check(&[b"for=\"[2001:db8:1:2:3::4]:80\", for=10.0.0.2"], "2001:db8:1:2::");
+    check(
+        &[b"for=\"[2001:db8:1:2:3::4]:80\", for=10.0.0.2"],
+        "2001:db8:1:2::",
+    );
+
     // A quote that the client left open does not hide the entries of the proxy.
     check(&[b"for=\"6.6.6.6, for=198.51.100.7"], "198.51.100.7");
     check(&[b"for=\"6.6.6.6", b"for=198.51.100.7"], "198.51.100.7");
-    check(&[b"for=6.6.6.6;x=\", for=198.51.100.7;host=\"a,b\""], "198.51.100.7");
+    check(
+        &[b"for=6.6.6.6;x=\", for=198.51.100.7;host=\"a,b\""],
+        "198.51.100.7",
+    );
+
     // The address is missing or hidden, so the proxy counts as the client.
     for garbage in [
         &b"for=unknown"[..],
@@ -118,9 +162,19 @@ fn forwarded_is_read_instead_where_it_is_asked_for() {
     ] {
         check(&[garbage], "10.0.0.1");
     }
-    assert_eq!(of(&ip, "10.0.0.1", "x-forwarded-for", &[b"6.6.6.6"]), "10.0.0.1", "the other field");
+
+    assert_eq!(
+        of(&ip, "10.0.0.1", "x-forwarded-for", &[b"6.6.6.6"]),
+        "10.0.0.1",
+        "the other field"
+    );
+
     let ip = ClientIp::trusting(PROXIES).unwrap();
-    assert_eq!(of(&ip, "10.0.0.1", "forwarded", &[b"for=6.6.6.6"]), "10.0.0.1", "the other field");
+    assert_eq!(
+        of(&ip, "10.0.0.1", "forwarded", &[b"for=6.6.6.6"]),
+        "10.0.0.1",
+        "the other field"
+    );
 }
 
 #[test]
@@ -129,9 +183,25 @@ fn ipv6_clients_are_known_by_their_network() {
     check(ClientIp::direct(), "2001:db8:1:2:3:4:5:6", "2001:db8:1:2::");
     check(ClientIp::direct(), "203.0.113.5", "203.0.113.5");
     check(ClientIp::direct(), "::ffff:203.0.113.5", "203.0.113.5");
-    check(ClientIp::direct().ipv6_prefix(48), "2001:db8:1:2::3", "2001:db8:1::");
-    check(ClientIp::direct().ipv6_prefix(128), "2001:db8:1:2::3", "2001:db8:1:2::3");
-    check(ClientIp::direct().ipv6_prefix(255), "2001:db8:1:2::3", "2001:db8:1:2::3");
+
+    check(
+        ClientIp::direct().ipv6_prefix(48),
+        "2001:db8:1:2::3",
+        "2001:db8:1::",
+    );
+
+    check(
+        ClientIp::direct().ipv6_prefix(128),
+        "2001:db8:1:2::3",
+        "2001:db8:1:2::3",
+    );
+
+    check(
+        ClientIp::direct().ipv6_prefix(255),
+        "2001:db8:1:2::3",
+        "2001:db8:1:2::3",
+    );
+
     check(ClientIp::direct().ipv6_prefix(0), "2001:db8:1:2::3", "::");
 }
 
@@ -139,9 +209,12 @@ fn ipv6_clients_are_known_by_their_network() {
 fn the_address_of_the_connection_may_be_elsewhere_or_nowhere() {
     let mut request = Request::new(());
     assert_eq!(ClientIp::direct().of(&request), None);
-    request.headers_mut().insert("x-forwarded-for", HeaderValue::from_static("6.6.6.6"));
+    request
+        .headers_mut()
+        .insert("x-forwarded-for", HeaderValue::from_static("6.6.6.6"));
     assert_eq!(ClientIp::trusting(["0.0.0.0/0"]).unwrap().of(&request), None);
     request.extensions_mut().insert(IpAddr::from([203, 0, 113, 5]));
+
     let ip = ClientIp::direct().peer(|extensions| extensions.get::<IpAddr>().copied());
     assert_eq!(ip.of(&request), Some([203, 0, 113, 5].into()));
     assert_eq!(ip.ipv6_prefix(48).of(&request), Some([203, 0, 113, 5].into()));
@@ -153,11 +226,19 @@ fn a_proxy_that_is_not_listed_is_known_by_its_header() {
     let ip = ClientIp::trusting(PROXIES).unwrap();
     let unlisted = |peer: &str, field: &'static str| {
         let mut request = Request::new(());
-        request.extensions_mut().insert(SocketAddr::new(peer.parse::<IpAddr>().unwrap(), 4_711));
-        request.headers_mut().insert(field, HeaderValue::from_static("6.6.6.6"));
+        request
+            .extensions_mut()
+            .insert(SocketAddr::new(peer.parse::<IpAddr>().unwrap(), 4_711));
+        request
+            .headers_mut()
+            .insert(field, HeaderValue::from_static("6.6.6.6"));
         ip.unlisted(&request).map(|peer| peer.to_string())
     };
-    assert_eq!(unlisted("203.0.113.5", "x-forwarded-for").as_deref(), Some("203.0.113.5"));
+
+    assert_eq!(
+        unlisted("203.0.113.5", "x-forwarded-for").as_deref(),
+        Some("203.0.113.5")
+    );
     assert_eq!(unlisted("10.0.0.1", "x-forwarded-for"), None);
     assert_eq!(unlisted("203.0.113.5", "accept"), None);
 }
@@ -169,12 +250,18 @@ async fn a_layer_over_a_store_tells_clients_apart() {
     let limiter = OverStore::from(RateLimiter::new(store, limit("2/h")));
     let client = ClientIp::trusting(PROXIES).unwrap().into_text();
     let layer = RateLimitLayer::over_store(limiter, client).build().unwrap();
+
     let mut service = layer.layer(Mock::default());
-    for (peer, status) in
-        [("203.0.113.5", 201), ("203.0.113.5", 201), ("203.0.113.5", 429), ("203.0.113.6", 201)]
-    {
+    for (peer, status) in [
+        ("203.0.113.5", 201),
+        ("203.0.113.5", 201),
+        ("203.0.113.5", 429),
+        ("203.0.113.6", 201),
+    ] {
         let mut request = Request::new(());
-        request.extensions_mut().insert(SocketAddr::new(peer.parse().unwrap(), 4_711));
+        request
+            .extensions_mut()
+            .insert(SocketAddr::new(peer.parse().unwrap(), 4_711));
         assert_eq!(service.call(request).await.unwrap().status(), status, "{peer}");
     }
 }
@@ -183,11 +270,18 @@ async fn a_layer_over_a_store_tells_clients_apart() {
 #[test]
 fn a_server_that_tells_no_address_is_told_so() {
     let (limiter, _) = limiter::<IpAddr>(limit("2/h"));
-    let layer =
-        RateLimitLayer::builder(limiter, ClientIp::direct()).cost(|_: &Request<()>| 1).build().unwrap();
+    let layer = RateLimitLayer::builder(limiter, ClientIp::direct())
+        .cost(|_: &Request<()>| 1)
+        .build()
+        .unwrap();
     let response = call(&mut layer.layer(Mock::default()), Request::new(()));
     let problem: serde_json::Value = serde_json::from_str(response.body()).unwrap();
-    assert_eq!((response.status().as_u16(), &problem["status"]), (403, &serde_json::json!(403)));
+
+    assert_eq!(
+        (response.status().as_u16(), &problem["status"]),
+        (403, &serde_json::json!(403))
+    );
+
     let detail = problem["detail"].as_str().unwrap();
     assert!(detail.contains("into_make_service_with_connect_info"), "{detail}");
     assert_eq!(layer.counts().no_key, 1);
@@ -213,6 +307,7 @@ fn blocks_that_are_none() {
         let error = ClientIp::trusting([block]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Config, "{block}");
     }
+
     ClientIp::trusting(["0.0.0.0/0", "::/0", "10.0.0.1/32", "::1/128", "::1"]).unwrap();
     ClientIp::trusting(Vec::<String>::new()).unwrap();
 }

@@ -20,7 +20,11 @@ fn the_fields_follow_this_draft() {
 /// Responses to the requests of one user, each after a pause in milliseconds.
 fn responses(limit: Limit, pauses: &[u64]) -> Vec<http::Response<String>> {
     let (limiter, clock) = limiter::<String>(limit);
-    let mut service = RateLimitLayer::builder(limiter, user).build().unwrap().layer(Mock::default());
+    let mut service = RateLimitLayer::builder(limiter, user)
+        .build()
+        .unwrap()
+        .layer(Mock::default());
+
     let mut after = |pause| {
         clock.advance(Duration::from_millis(pause));
         call(&mut service, request("alice"))
@@ -54,7 +58,11 @@ fn a_bucket_tells_what_remains_and_how_to_pace_it() {
         line(201, "\"default\";r=0;t=20", None),
         line(429, "\"default\";r=0;t=10", Some("10")),
     ];
-    assert_eq!(fields(limit("3/min"), &[0, 0, 0, 0, 19_100, 900 + 100, 10_000]), expected);
+
+    assert_eq!(
+        fields(limit("3/min"), &[0, 0, 0, 0, 19_100, 900 + 100, 10_000]),
+        expected
+    );
 }
 
 #[test]
@@ -67,6 +75,7 @@ fn a_window_tells_when_it_ends() {
         // A request every 30 s keeps to the rate, although the window ends sooner.
         line(201, "\"default\";r=1;t=60", None),
     ];
+
     assert_eq!(fields(window, &[0, 29_500, 0, 30_500]), expected);
 }
 
@@ -81,7 +90,11 @@ fn the_policy_is_in_whole_seconds() {
         ("1000000000/s", "\"default\";q=1000000000;w=1"),
     ] {
         let response = &responses(limit(quota), &[0])[0];
-        assert_eq!(text(response.headers(), "ratelimit-policy"), Some(policy), "{quota}");
+        assert_eq!(
+            text(response.headers(), "ratelimit-policy"),
+            Some(policy),
+            "{quota}"
+        );
     }
 }
 
@@ -92,8 +105,12 @@ fn every_part_has_a_policy_and_the_strictest_is_told() {
     let policies = text(responses[0].headers(), "ratelimit-policy").unwrap();
     assert_eq!(policies, "\"default-2/s\";q=2;w=1, \"default-4/h\";q=4;w=3600");
     assert_eq!(items(responses[0].headers(), "ratelimit-policy").len(), 2);
-    let told: Vec<_> =
-        responses.iter().map(|response| text(response.headers(), "ratelimit").unwrap()).collect();
+
+    let told: Vec<_> = responses
+        .iter()
+        .map(|response| text(response.headers(), "ratelimit").unwrap())
+        .collect();
+
     assert_eq!(
         told,
         [
@@ -105,29 +122,56 @@ fn every_part_has_a_policy_and_the_strictest_is_told() {
             "\"default-4/h\";r=0;t=898",
         ]
     );
+
     assert_eq!(responses[2].status(), 429);
-    assert!(responses[2].body().contains(r#""violated-policies":["default-2/s"]"#));
+
+    assert!(
+        responses[2]
+            .body()
+            .contains(r#""violated-policies":["default-2/s"]"#)
+    );
+
     assert_eq!(text(responses[5].headers(), "retry-after"), Some("898"));
-    assert!(responses[5].body().contains(r#""violated-policies":["default-4/h"]"#));
+
+    assert!(
+        responses[5]
+            .body()
+            .contains(r#""violated-policies":["default-4/h"]"#)
+    );
 }
 
 #[test]
 fn a_cost_that_exceeds_one_part_names_it() {
     let (limiter, _clock) = limiter::<String>(Limit::all_of([limit("9/s"), limit("4/h")]).unwrap());
-    let layer = RateLimitLayer::builder(limiter, user).cost(|_: &Request<()>| 5).build().unwrap();
+    let layer = RateLimitLayer::builder(limiter, user)
+        .cost(|_: &Request<()>| 5)
+        .build()
+        .unwrap();
     let response = call(&mut layer.layer(Mock::default()), request("alice"));
     assert_eq!(response.status(), 413);
-    assert!(response.body().contains(r#""violated-policies":["default-4/h"]"#), "{}", response.body());
+
+    assert!(
+        response.body().contains(r#""violated-policies":["default-4/h"]"#),
+        "{}",
+        response.body()
+    );
 }
 
 #[test]
 fn a_denial_is_problem_details() {
     let (limiter, _clock) = limiter::<String>(limit("1/min"));
-    let layer = RateLimitLayer::builder(limiter, user).policy(r#"a "b" \"#).unit(QuotaUnit::ContentBytes);
+    let layer = RateLimitLayer::builder(limiter, user)
+        .policy(r#"a "b" \"#)
+        .unit(QuotaUnit::ContentBytes);
     let mut service = layer.build().unwrap().layer(Mock::default());
     call(&mut service, request("alice"));
+
     let response = call(&mut service, request("alice"));
-    assert_eq!(text(response.headers(), "content-type"), Some("application/problem+json"));
+    assert_eq!(
+        text(response.headers(), "content-type"),
+        Some("application/problem+json")
+    );
+
     let body: serde_json::Value = serde_json::from_str(response.body()).unwrap();
     let expected = serde_json::json!({
         "type": "https://iana.org/assignments/http-problem-types#quota-exceeded",
@@ -136,8 +180,10 @@ fn a_denial_is_problem_details() {
         "detail": "retry after 60 s",
         "violated-policies": [r#"a "b" \"#],
     });
+
     assert_eq!(body, expected);
     assert_eq!(items(response.headers(), "ratelimit")[0].0, r#"a "b" \"#);
+
     let policy = text(response.headers(), "ratelimit-policy").unwrap();
     assert!(policy.ends_with(r#"";q=1;w=60;qu="content-bytes""#), "{policy}");
     items(response.headers(), "ratelimit-policy");
@@ -147,22 +193,33 @@ fn a_denial_is_problem_details() {
 fn limits() -> impl Strategy<Value = Limit> {
     let micros = prop_oneof![Just(1_u64), 1_u64..3_000_000, 1_u64..31_536_000_000_000];
     let tokens = prop_oneof![1_u64..10, 1_u64..2_000, 1_u64..31_000_000_000_000_000];
+
     // Without the queue, which delays the call of the service.
-    let algorithms = Algorithm::ALL.into_iter().filter(|algorithm| *algorithm != Algorithm::LeakyBucketQueue);
+    let algorithms = Algorithm::ALL
+        .into_iter()
+        .filter(|algorithm| *algorithm != Algorithm::LeakyBucketQueue);
+
     let algorithm = prop::sample::select(algorithms.collect::<Vec<_>>());
     let part = (tokens, micros, prop::option::of(1_u64..1 << 40), algorithm).prop_filter_map(
         "no such limit",
         |(tokens, micros, burst, algorithm)| {
             // The log stores the time of each token.
-            let tokens = if algorithm == Algorithm::SlidingWindowLog { tokens % 1_000 + 1 } else { tokens };
+            let tokens = if algorithm == Algorithm::SlidingWindowLog {
+                tokens % 1_000 + 1
+            } else {
+                tokens
+            };
+
             let quota = Quota::new(tokens, Duration::from_micros(micros)).ok()?;
             let quota = match burst {
                 Some(burst) if !algorithm.is_windowed() => quota.with_burst(burst).ok()?,
                 _ => quota,
             };
+
             Limit::new(algorithm, quota).ok()
         },
     );
+
     prop_oneof![
         part.clone(),
         prop::collection::vec(part, 1..4).prop_map(|parts| Limit::all_of(parts).unwrap()),

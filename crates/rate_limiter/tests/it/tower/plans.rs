@@ -17,11 +17,15 @@ fn plan(request: &Request<()>) -> Option<Plan> {
 #[test]
 fn each_customer_has_the_limit_of_their_plan() {
     let (in_memory, _clock) = limiter::<String>(limit("1/h"));
-    let layer = RateLimitLayer::builder(in_memory, user).plan_by(plan).cost(|_: &Request<()>| 1);
+    let layer = RateLimitLayer::builder(in_memory, user)
+        .plan_by(plan)
+        .cost(|_: &Request<()>| 1);
     check(layer.build().unwrap().layer(Mock::default()));
 
     let over_store = OverStore::from(RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h")));
-    let layer = RateLimitLayer::over_store(over_store, user).plan_by(plan).tier_by(|_: &Request<()>| None);
+    let layer = RateLimitLayer::over_store(over_store, user)
+        .plan_by(plan)
+        .tier_by(|_: &Request<()>| None);
     check(layer.build().unwrap().layer(Mock::default()));
 }
 
@@ -39,10 +43,12 @@ fn check(mut service: impl Service<Request<()>, Response = Response<String>, Err
                 let plan = Plan::parse(format!("plan {tokens}"), &format!("{tokens}/h")).unwrap();
                 request.extensions_mut().insert(plan);
             }
+
             let response = call(&mut service, request);
             assert_eq!(text(response.headers(), "ratelimit-policy"), Some(policy));
             allowed += u32::from(response.status() == 201);
         }
+
         assert_eq!(allowed, tokens.unwrap_or(1), "{customer}");
     }
 }

@@ -44,7 +44,10 @@ impl PartialEq for Log {
 
 impl Log {
     pub(crate) fn read(entries: VecDeque<(u64, u32)>) -> State {
-        State::Log(Self { rule: LogState::default(), entries })
+        State::Log(Self {
+            rule: LogState::default(),
+            entries,
+        })
     }
 
     /// Checks that both forms are equal.
@@ -57,9 +60,14 @@ impl Log {
                     None => merged.push((at, u64::from(cost))),
                 }
             }
+
             merged
         };
-        assert_eq!(merged(&mut self.entries.iter().copied()), merged(&mut self.rule.entries()));
+
+        assert_eq!(
+            merged(&mut self.entries.iter().copied()),
+            merged(&mut self.rule.entries())
+        );
     }
 }
 
@@ -95,6 +103,7 @@ impl Own {
     fn new(part: &Part, stored: Option<&State>) -> (Self, bool) {
         let quota = part.quota();
         let period = quota.period().as_micros() as u64;
+
         let own = match (part.algorithm(), stored) {
             (Algorithm::LeakyBucketQueue, Some(State::Bucket(state))) => {
                 Self::Queue(LeakyBucketQueue::new(quota).unwrap(), *state)
@@ -103,7 +112,12 @@ impl Own {
                 Self::Window(FixedWindow::new(quota).unwrap(), *state)
             }
             (Algorithm::SlidingWindowCounter, Some(&State::Counter { end, before, taken })) => {
-                let state = CounterState { end, before, taken, period_log2: 0 };
+                let state = CounterState {
+                    end,
+                    before,
+                    taken,
+                    period_log2: 0,
+                };
                 Self::Counter(SlidingWindowCounter::new(quota).unwrap(), state)
             }
             (Algorithm::SlidingWindowLog, Some(State::Log(log))) => {
@@ -116,16 +130,22 @@ impl Own {
             (algorithm, stored) => {
                 let fresh = match algorithm {
                     Algorithm::FixedWindow => State::Window(WindowState::default()),
-                    Algorithm::SlidingWindowCounter => State::Counter { end: 0, before: 0, taken: 0 },
+                    Algorithm::SlidingWindowCounter => State::Counter {
+                        end: 0,
+                        before: 0,
+                        taken: 0,
+                    },
                     Algorithm::SlidingWindowLog => State::Log(Log::default()),
                     _ => State::Bucket(BucketState::default()),
                 };
+
                 assert!(stored.is_none_or(|stored| {
                     std::mem::discriminant(stored) != std::mem::discriminant(&fresh)
                 }));
                 return (Self::new(part, Some(&fresh)).0, false);
             }
         };
+
         (own, true)
     }
 
@@ -133,9 +153,11 @@ impl Own {
         match self {
             Self::Bucket(_, state) | Self::Queue(_, state) => State::Bucket(*state),
             Self::Window(_, state) => State::Window(*state),
-            Self::Counter(_, state) => {
-                State::Counter { end: state.end, before: state.before, taken: state.taken }
-            }
+            Self::Counter(_, state) => State::Counter {
+                end: state.end,
+                before: state.before,
+                taken: state.taken,
+            },
             Self::Log(_, log, _) => {
                 log.check();
                 State::Log(log.clone())
@@ -155,9 +177,11 @@ impl Own {
         self.mend(now);
         let decision = with_rule!(self, |rule, state| rule.take(state, now, cost));
         assert!(decision.is_allowed());
+
         if let Self::Log(_, log, period) = self {
             log.entries.retain(|(at, _)| at + *period > now);
             let at = log.entries.back().map_or(now, |last| last.0.max(now));
+
             let mut left = cost;
             while left > 0 {
                 let part = left.min(1 << 16);
@@ -167,23 +191,32 @@ impl Own {
         }
     }
 
-    /// Applies the changes of a denial, and returns whether there are any. A state from before the clock was set back is corrected, and a
-    /// long log deletes entries that it would otherwise skip again.
+    /// Applies the changes of a denial, and returns whether there are any. A state from before the clock was
+    /// set back is corrected, and a long log deletes entries that it would otherwise skip again.
     fn deny(&mut self, now: u64, cost: u32) -> bool {
         let old = match self {
             Self::Log(_, log, period) => {
                 let set_back = log.entries.back().is_some_and(|last| last.0 > now + *period);
-                let old = log.entries.iter().take_while(|(at, _)| at + *period <= now).count();
+                let old = log
+                    .entries
+                    .iter()
+                    .take_while(|(at, _)| at + *period <= now)
+                    .count();
                 if set_back { 0 } else { old }
             }
             _ => 0,
         };
+
         self.mend(now);
+
         if old >= PASSED {
             let _ = with_rule!(self, |rule, state| rule.take(state, now, cost));
-            let Self::Log(_, log, _) = self else { unreachable!() };
+            let Self::Log(_, log, _) = self else {
+                unreachable!()
+            };
             log.entries.drain(..old);
         }
+
         old >= PASSED
     }
 
@@ -199,6 +232,7 @@ impl Own {
     /// Applies a refund, and returns whether the state still has to be stored.
     fn refund(&mut self, now: u64, taken_at: u64, cost: u32) -> bool {
         with_rule!(self, |rule, state| rule.refund(state, now, taken_at, cost));
+
         match self {
             Self::Bucket(_, state) | Self::Queue(_, state) => state.whole_at > now,
             Self::Window(..) | Self::Counter(..) => true,
@@ -206,8 +240,10 @@ impl Own {
                 let mut due = if taken_at + *period > now { cost } else { 0 };
                 for (at, held) in &mut log.entries {
                     let given = if *at < taken_at { 0 } else { due.min(*held) };
-                    (due, *held) = (due - given, *held - given);
+                    due -= given;
+                    *held -= given;
                 }
+
                 let changed = due < cost && taken_at + *period > now;
                 log.entries.retain(|(_, held)| *held > 0);
                 !changed || log.entries.back().is_some_and(|last| last.0 + *period > now)
@@ -221,11 +257,18 @@ impl Own {
             Self::Bucket(_, state) | Self::Queue(_, state) => state.whole_at - now,
             Self::Window(_, state) => state.end - now,
             Self::Counter(rule, state) => {
-                let Decision::Allowed { reset_after, .. } =
-                    rule.peek(&CounterState { taken: 0, before: 0, ..*state }, now, 1)
-                else {
+                let Decision::Allowed { reset_after, .. } = rule.peek(
+                    &CounterState {
+                        taken: 0,
+                        before: 0,
+                        ..*state
+                    },
+                    now,
+                    1,
+                ) else {
                     panic!("a window of nothing has room")
                 };
+
                 reset_after.as_micros() as u64
             }
             Self::Log(_, log, period) => log.entries.back().map_or(0, |last| last.0 + *period - now),
@@ -251,7 +294,10 @@ pub(crate) struct Expected {
 
 impl Key {
     pub(crate) fn new() -> Self {
-        Self { limit: Some(LimitState::default()), ..Self::default() }
+        Self {
+            limit: Some(LimitState::default()),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn call(&mut self, limit: &Limit, request: Request, now: u64) -> Expected {
@@ -261,8 +307,13 @@ impl Key {
             Some(Stored::All(states)) if count == states.len() => states.clone(),
             _ => vec![None; count],
         };
-        let (mut own, known): (Vec<_>, Vec<_>) =
-            limit.parts().zip(&before).map(|(part, state)| Own::new(part, state.as_ref())).unzip();
+
+        let (mut own, known): (Vec<_>, Vec<_>) = limit
+            .parts()
+            .zip(&before)
+            .map(|(part, state)| Own::new(part, state.as_ref()))
+            .unzip();
+
         let ask = match request {
             Request::Ask(ask) => ask,
             Request::Refund { cost, taken_at } => {
@@ -273,6 +324,7 @@ impl Key {
                     } else if let Some(state) = &mut self.limit {
                         limit.refund(state, now, taken_at, cost);
                     }
+
                     let mut after = before;
                     for ((own, known), after) in own.iter_mut().zip(known).zip(&mut after) {
                         if known {
@@ -283,14 +335,20 @@ impl Key {
                             }
                         }
                     }
+
                     self.store(after);
                     if count == 1 || self.stored.is_none() {
                         self.fresh_in = None;
                     }
                 }
-                return Expected { answer: None, fresh_in: self.fresh_in };
+
+                return Expected {
+                    answer: None,
+                    fresh_in: self.fresh_in,
+                };
             }
         };
+
         let cost = match ask {
             Ask::Take(cost) | Ask::Peek(cost) => cost,
             Ask::TakeUpTo(most) => {
@@ -301,9 +359,11 @@ impl Key {
                 u32::try_from(available).unwrap_or(u32::MAX).clamp(1, most)
             }
         };
+
         let decisions: Vec<_> = own.iter_mut().map(|own| own.peek(now, cost)).collect();
         let decision = decisions.iter().copied().reduce(strictest).unwrap();
         self.compare(limit, ask, now, cost, decision);
+
         let mut taken = 0;
         match (ask, decision) {
             (Ask::Peek(_), _) | (_, Decision::NeverFits { .. }) => {}
@@ -314,7 +374,8 @@ impl Key {
                 self.store(own.iter().map(|own| Some(own.state())).collect());
             }
             (_, Decision::Denied { .. }) if known.contains(&true) => {
-                let (mut after, mut forgot) = (before.clone(), false);
+                let mut after = before.clone();
+                let mut forgot = false;
                 for (((own, known), after), decision) in
                     own.iter_mut().zip(known).zip(&mut after).zip(decisions)
                 {
@@ -322,11 +383,14 @@ impl Key {
                         if decision.is_allowed() {
                             own.mend(now);
                         } else if own.deny(now, cost) {
-                            (self.limit, forgot) = (None, true);
+                            self.limit = None;
+                            forgot = true;
                         }
+
                         *after = Some(own.state());
                     }
                 }
+
                 if count == 1 && after != before && !forgot {
                     self.fresh_in = Some(own[0].fresh_in(now));
                 }
@@ -334,8 +398,13 @@ impl Key {
             }
             (_, Decision::Denied { .. }) => {}
         }
+
         Expected {
-            answer: Some(Answer { decision: told(decision), taken, at: now }),
+            answer: Some(Answer {
+                decision: told(decision),
+                taken,
+                at: now,
+            }),
             fresh_in: self.fresh_in,
         }
     }
@@ -344,11 +413,14 @@ impl Key {
     fn compare(&mut self, limit: &Limit, ask: Ask, now: u64, cost: u32, decision: Decision) {
         let Some(state) = &mut self.limit else { return };
         assert_eq!(limit.peek(state, now, cost), decision);
+
         if let Ask::Peek(_) = ask {
             return;
         }
+
         let before = state.clone();
         assert_eq!(limit.take(state, now, cost), decision);
+
         if !decision.is_allowed() {
             *state = before;
             if let Decision::Denied { .. } = decision {
@@ -370,26 +442,45 @@ impl Key {
 fn told(decision: Decision) -> Decision {
     let cut = |wait: Duration| wait.min(Duration::from_micros(1 << 53));
     match decision {
-        Decision::Denied { retry_after } => Decision::Denied { retry_after: cut(retry_after) },
-        Decision::Allowed { delay, remaining, reset_after } => {
-            Decision::Allowed { delay: cut(delay), remaining, reset_after: cut(reset_after) }
-        }
+        Decision::Denied { retry_after } => Decision::Denied {
+            retry_after: cut(retry_after),
+        },
+        Decision::Allowed {
+            delay,
+            remaining,
+            reset_after,
+        } => Decision::Allowed {
+            delay: cut(delay),
+            remaining,
+            reset_after: cut(reset_after),
+        },
         never @ Decision::NeverFits { .. } => never,
     }
 }
 
 fn strictest(a: Decision, b: Decision) -> Decision {
     use Decision::{Allowed, Denied, NeverFits};
+
     match (a, b) {
         (NeverFits { burst: a }, NeverFits { burst: b }) => NeverFits { burst: a.min(b) },
         (NeverFits { .. }, _) => a,
         (_, NeverFits { .. }) => b,
-        (Denied { retry_after: a }, Denied { retry_after: b }) => Denied { retry_after: a.max(b) },
+        (Denied { retry_after: a }, Denied { retry_after: b }) => Denied {
+            retry_after: a.max(b),
+        },
         (Denied { .. }, _) => a,
         (_, Denied { .. }) => b,
         (
-            Allowed { delay, remaining, reset_after },
-            Allowed { delay: delay_b, remaining: remaining_b, reset_after: reset_b },
+            Allowed {
+                delay,
+                remaining,
+                reset_after,
+            },
+            Allowed {
+                delay: delay_b,
+                remaining: remaining_b,
+                reset_after: reset_b,
+            },
         ) => Allowed {
             delay: delay.max(delay_b),
             remaining: remaining.min(remaining_b),

@@ -35,9 +35,20 @@ fn limits(period: &str) -> Vec<Limit> {
 }
 
 fn eval(limit: &Limit, key: &str, request: Request) -> Vec<String> {
-    let mut command =
-        vec!["EVAL".to_owned(), Script::of(limit).text().to_owned(), "1".to_owned(), key.to_owned()];
-    command.extend(script::arguments(limit, request, None).unwrap().iter().map(u64::to_string));
+    let mut command = vec![
+        "EVAL".to_owned(),
+        Script::of(limit).text().to_owned(),
+        "1".to_owned(),
+        key.to_owned(),
+    ];
+
+    command.extend(
+        script::arguments(limit, request, None)
+            .unwrap()
+            .iter()
+            .map(u64::to_string),
+    );
+
     command
 }
 
@@ -62,7 +73,10 @@ fn with_time_to_live(server: &mut Server, command: &[String], key: &str) -> io::
     server.push(command);
     server.push(&["PTTL", key]);
     server.push(&["EXEC"]);
-    let Some(Reply::Array(replies)) = server.flush()?.pop() else { panic!("no array") };
+
+    let Some(Reply::Array(replies)) = server.flush()?.pop() else {
+        panic!("no array")
+    };
     Ok((replies[0].integers(), replies[1].integer()))
 }
 
@@ -71,6 +85,7 @@ fn a_key_is_kept_until_it_is_fresh(server: &mut Server) -> io::Result<()> {
     // It takes 82,000 years to fill.
     let slow = "1/30day burst 1000000".parse().unwrap();
     limits.push(Limit::token_bucket(slow).unwrap());
+
     for (n, limit) in limits.iter().enumerate() {
         let key = format!("k{n}");
         let most = limit.parts().map(|part| part.quota().burst()).min().unwrap() as u32;
@@ -80,6 +95,7 @@ fn a_key_is_kept_until_it_is_fresh(server: &mut Server) -> io::Result<()> {
             let Decision::Allowed { reset_after, .. } = script::answer(&reply).unwrap().decision else {
                 panic!("{reply:?}")
             };
+
             let fresh_in = reset_after.as_micros().div_ceil(1_000) as i64;
             if reset_after.as_micros() < 1 << 53 {
                 assert_eq!(kept, fresh_in, "{limit:?}");
@@ -87,31 +103,43 @@ fn a_key_is_kept_until_it_is_fresh(server: &mut Server) -> io::Result<()> {
                 assert!(kept > fresh_in, "{limit:?}");
             }
         }
-        // A bucket gets back everything that was taken. Other algorithms do not know what was taken before the window.
-        let Decision::Denied { .. } = ask(server, limit, &key, Ask::Take(1))? else { panic!("{limit:?}") };
+
+        // A bucket gets back everything that was taken. Other algorithms do not know what was taken before
+        // the window.
+        let Decision::Denied { .. } = ask(server, limit, &key, Ask::Take(1))? else {
+            panic!("{limit:?}")
+        };
     }
-    // A log without entries is deleted. A bucket is kept for a short time, because the inflow since its tokens were taken is deducted from
-    // each of the two refunds.
+
+    // A log without entries is deleted. A bucket is kept for a short time, because the inflow since its
+    // tokens were taken is deducted from each of the two refunds.
     for algorithm in [Algorithm::TokenBucket, Algorithm::SlidingWindowLog] {
         let limit = Limit::new(algorithm, "3/h".parse().unwrap()).unwrap();
-        let reply = server.call(&eval(&limit, "back", Request::Ask(Ask::Take(3))))?.integers();
+        let reply = server
+            .call(&eval(&limit, "back", Request::Ask(Ask::Take(3))))?
+            .integers();
         let taken_at = script::answer(&reply).unwrap().at;
+
         let mut left = 0;
         for cost in [1, 2] {
             assert_eq!(server.call(&["EXISTS", "back"])?.integer(), 1);
             let refund = Request::Refund { cost, taken_at };
             let (reply, kept) = with_time_to_live(server, &eval(&limit, "back", refund), "back")?;
             script::refunded(&reply).unwrap();
+
             // The clock may have been set back since then.
             assert!(kept <= 3_600_000 + SET_BACK, "{kept}");
             left = kept;
         }
+
         if algorithm == Algorithm::SlidingWindowLog {
             assert_eq!(server.call(&["EXISTS", "back"])?.integer(), 0);
         }
+
         assert!(left < SET_BACK, "{left}");
         server.call(&["DEL", "back"])?;
     }
+
     Ok(())
 }
 
@@ -121,28 +149,47 @@ fn a_denial_writes_nothing(server: &mut Server) -> io::Result<()> {
         for _ in 0..3 {
             assert!(ask(server, limit, &key, Ask::Take(1))?.is_allowed());
         }
+
         let written = writes(server)?;
-        for request in
-            [Ask::Take(1), Ask::TakeUpTo(2), Ask::Peek(1), Ask::Take(3), Ask::Take(4), Ask::Peek(9)]
-        {
+        for request in [
+            Ask::Take(1),
+            Ask::TakeUpTo(2),
+            Ask::Peek(1),
+            Ask::Take(3),
+            Ask::Take(4),
+            Ask::Peek(9),
+        ] {
             assert!(!ask(server, limit, &key, request)?.is_allowed());
             assert!(!ask(server, limit, "never asked for", Ask::Take(4))?.is_allowed());
             assert!(ask(server, limit, "never asked for", Ask::Peek(3))?.is_allowed());
         }
+
         let reply = server.call(&eval_many(limit, &[&key, &key]))?;
-        assert!(script::answers(&reply.integers()).unwrap().iter().all(|answer| answer.taken == 0));
+        assert!(
+            script::answers(&reply.integers())
+                .unwrap()
+                .iter()
+                .all(|answer| answer.taken == 0)
+        );
+
         let refund = Request::Refund { cost: 1, taken_at: 1 };
         script::refunded(&server.call(&eval(limit, "never asked for", refund))?.integers()).unwrap();
         assert_eq!(writes(server)?, written, "{limit:?}");
     }
+
     Ok(())
 }
 
 /// The number of changes that would be sent to replicas and the append-only file.
 fn writes(server: &mut Server) -> io::Result<u64> {
-    let Reply::Bytes(info) = server.call(&["INFO", "persistence"])? else { panic!("no text") };
+    let Reply::Bytes(info) = server.call(&["INFO", "persistence"])? else {
+        panic!("no text")
+    };
+
     let info = String::from_utf8(info).unwrap();
-    let line = info.lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
+    let line = info
+        .lines()
+        .find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
     Ok(line.unwrap().trim().parse().unwrap())
 }
 
@@ -151,59 +198,96 @@ fn what_is_not_ours_is_left_alone(server: &mut Server) -> io::Result<()> {
     for (n, limit) in limits("h").iter().enumerate() {
         let key = format!("k{n}");
         ask(server, limit, &key, Ask::Take(1))?;
-        let Reply::Bytes(own) = server.call(&["GET", &key])? else { panic!("no value") };
+
+        let Reply::Bytes(own) = server.call(&["GET", &key])? else {
+            panic!("no value")
+        };
+
         // Truncated values, and one with an unknown letter.
-        let mut damaged: Vec<Vec<u8>> =
-            vec![own[..3.min(own.len() - 1)].to_vec(), own[..own.len() - 9].to_vec()];
+        let mut damaged: Vec<Vec<u8>> = vec![
+            own[..3.min(own.len() - 1)].to_vec(),
+            own[..own.len() - 9].to_vec(),
+        ];
         damaged.push([b"1z", &own[2..]].concat());
+
         if limit.parts().last().unwrap().algorithm() == Algorithm::SlidingWindowLog {
             damaged.push(own[..own.len() - 1].to_vec());
         }
+
         let cases = newer.iter().map(|value| (value.to_vec(), script::NEWER));
         let cases = cases.chain(damaged.into_iter().map(|value| (value, script::DAMAGED)));
         for (value, code) in cases {
             server.call(&[b"SET", key.as_bytes(), &value])?;
+
             for request in [
                 Request::Ask(Ask::Take(1)),
                 Request::Ask(Ask::Peek(1)),
-                Request::Refund { cost: 1, taken_at: 1 << 51 },
+                Request::Refund {
+                    cost: 1,
+                    taken_at: 1 << 51,
+                },
             ] {
                 let reply = server.call(&eval(limit, &key, request))?;
-                assert_eq!(reply.error().split(' ').next(), Some(code), "{value:?} {reply:?} {limit:?}");
+                assert_eq!(
+                    reply.error().split(' ').next(),
+                    Some(code),
+                    "{value:?} {reply:?} {limit:?}"
+                );
+
                 assert_eq!(server.call(&["GET", &key])?, Reply::Bytes(value.clone()));
             }
+
             // The keys before it have their answers, and those after it are untouched.
             let reply = server.call(&eval_many(limit, &["before", "before", &key, "after"]))?;
-            assert_eq!(script::answers(&reply.integers()).unwrap().len(), 2, "{value:?} {limit:?}");
+            assert_eq!(
+                script::answers(&reply.integers()).unwrap().len(),
+                2,
+                "{value:?} {limit:?}"
+            );
+
             assert_eq!(server.call(&["GET", &key])?, Reply::Bytes(value.clone()));
             assert_eq!(server.call(&["EXISTS", "before", "after"])?.integer(), 1);
             server.call(&["DEL", "before"])?;
         }
+
         server.call(&["DEL", &key])?;
         server.call(&["RPUSH", &key, "1"])?;
         let reply = server.call(&eval(limit, &key, Request::Ask(Ask::Take(1))))?;
         assert!(reply.error().starts_with("WRONGTYPE"), "{reply:?}");
+
         let reply = server.call(&eval_many(limit, &[&key]))?;
         assert_eq!(script::answers(&reply.integers()).unwrap(), []);
         assert_eq!(server.call(&["LLEN", &key])?.integer(), 1);
     }
+
     Ok(())
 }
 
 fn the_time_is_the_servers(server: &mut Server) -> io::Result<()> {
     let time = |server: &mut Server| {
-        let Reply::Array(parts) = server.call(&["TIME"])? else { panic!("no time") };
+        let Reply::Array(parts) = server.call(&["TIME"])? else {
+            panic!("no time")
+        };
+
         let number = |part: &Reply| {
-            let Reply::Bytes(digits) = part else { panic!("{part:?}") };
+            let Reply::Bytes(digits) = part else {
+                panic!("{part:?}")
+            };
             String::from_utf8_lossy(digits).parse::<u64>().unwrap()
         };
+
         io::Result::Ok(number(&parts[0]) * 1_000_000 + number(&parts[1]))
     };
+
     for (n, limit) in limits("h").iter().enumerate() {
         let now = time(server)?;
         let reply = server.call(&eval(limit, &format!("k{n}"), Request::Ask(Ask::Take(1))))?;
         let answer = script::answer(&reply.integers()).unwrap();
-        assert!(answer.at.abs_diff(now) < 1_000 * SET_BACK.cast_unsigned(), "at {now}: {answer:?}");
+        assert!(
+            answer.at.abs_diff(now) < 1_000 * SET_BACK.cast_unsigned(),
+            "at {now}: {answer:?}"
+        );
     }
+
     Ok(())
 }

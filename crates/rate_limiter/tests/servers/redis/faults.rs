@@ -33,7 +33,11 @@ pub(crate) async fn run(case: &str, program: &str) -> Outcome {
 }
 
 async fn run_on_one(case: &str, program: &str) -> Outcome {
-    let mut server = RedisServer::builder(program).arg("--appendfsync").arg("always").start()?;
+    let mut server = RedisServer::builder(program)
+        .arg("--appendfsync")
+        .arg("always")
+        .start()?;
+
     match case {
         "a_killed_server_comes_back_with_what_it_persisted" => killed_and_restarted(&mut server).await,
         "a_flushed_script_is_not_noticed" => flushed(&server).await,
@@ -51,11 +55,13 @@ async fn run_on_one(case: &str, program: &str) -> Outcome {
         "decisions_go_on_while_no_server_answers" => {
             let proxy = FaultProxy::start(server.addr())?;
             let url = format!("redis://{}", proxy.addr());
+
             let fault = || {
                 proxy.cut();
                 proxy.accept_only();
                 Ok(())
             };
+
             goes_on(&url, fault, OnStoreError::Local { fraction: 0.5 }).await
         }
         "there_is_no_burst_when_the_server_is_back" => no_burst(&mut server).await,
@@ -75,10 +81,13 @@ async fn killed_and_restarted(server: &mut RedisServer) -> Outcome {
     server.kill()?;
     load.until(|load| load.failed() > 0).await;
     server.restart()?;
+
     let before = load.granted();
     load.until(|load| load.granted() > before + 200).await;
     let Totals { granted, failed, .. } = load.stop().await;
-    // Every write was on disk before its reply, so everything that was granted is taken. Failed requests may be taken as well.
+
+    // Every write was on disk before its reply, so everything that was granted is taken. Failed requests may
+    // be taken as well.
     let taken = taken(&connect(&server.url()).await?, b"loaded", &limit).await?;
     assert!(
         taken + 10 >= granted && taken <= granted + failed + 1,
@@ -92,15 +101,21 @@ async fn flushed(server: &RedisServer) -> Outcome {
     let store = Arc::new(connect(&server.url()).await?);
     let load = Load::start(&store, "loaded", &limit);
     let flusher = backends::Redis::connect(&backends::Config::parse(&server.url())?).await?;
+
     let mut connection = flusher.connection()?;
     for round in 1..=20 {
-        redis::cmd("SCRIPT").arg("FLUSH").query_async::<()>(&mut connection).await?;
+        redis::cmd("SCRIPT")
+            .arg("FLUSH")
+            .query_async::<()>(&mut connection)
+            .await?;
+
         let keys = [&b"a"[..], b"b", b"c"].map(|key| (key, Ask::Take(1)));
         for answer in store.ask_many(&limit, &keys).await {
             assert!(answer?.decision.is_allowed());
         }
         load.until(|load| load.granted() > round * 50).await;
     }
+
     assert_eq!(load.stop().await.failed, 0, "callers noticed");
     Ok(())
 }
@@ -113,55 +128,92 @@ async fn many(server: &RedisServer) -> Outcome {
         .into_iter()
         .map(|decision| Ok(decision?.is_allowed()))
         .collect::<Result<_, backends::Error>>()?;
+
     // Each of a thousand keys was requested five times, in order.
     assert!(allowed[..3_000].iter().all(|allowed| *allowed) && !allowed[3_000..].contains(&true));
-    assert!(limiter.acquire_many(&keys[..2], 0).await.iter().all(Result::is_err));
+
+    assert!(
+        limiter
+            .acquire_many(&keys[..2], 0)
+            .await
+            .iter()
+            .all(Result::is_err)
+    );
+
     // A key that holds something else fails alone, and requests for different costs may be mixed.
     let store = connect(&server.url()).await?;
     server.ask(&["RPUSH", "rl:a list", "1"])?;
-    let asks = [(&b"x"[..], 1), (b"x", 1), (b"a list", 1), (b"x", 1), (b"y", 2), (b"z", 4), (b"x", 1)];
+
+    let asks = [
+        (&b"x"[..], 1),
+        (b"x", 1),
+        (b"a list", 1),
+        (b"x", 1),
+        (b"y", 2),
+        (b"z", 4),
+        (b"x", 1),
+    ];
+
     let asks = asks.map(|(key, cost)| (key, Ask::Take(cost)));
     let answers = store.ask_many(&limit("1/day burst 3"), &asks).await;
-    let taken: Vec<_> =
-        answers.iter().map(|answer| answer.as_ref().ok().map(|answer| answer.taken)).collect();
+    let taken: Vec<_> = answers
+        .iter()
+        .map(|answer| answer.as_ref().ok().map(|answer| answer.taken))
+        .collect();
+
     assert_eq!(taken[..2], [Some(1); 2]);
     assert_eq!(taken[2], None);
     assert_eq!(taken[4..6], [Some(2), Some(0)]);
-    assert_eq!(taken[3].unwrap_or(0) + taken[6].unwrap_or(0), 1, "the last token: {taken:?}");
+
+    assert_eq!(
+        taken[3].unwrap_or(0) + taken[6].unwrap_or(0),
+        1,
+        "the last token: {taken:?}"
+    );
+
     Ok(())
 }
 
-/// Decisions go on while the server is unavailable. `tests/it/fallback.rs` tests their deadline on a paused clock.
+/// Decisions go on while the server is unavailable. `tests/it/fallback.rs` tests their deadline on a paused
+/// clock.
 async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_error: OnStoreError) -> Outcome {
     let limit = limit("1/day burst 100");
     let store = Fallback::builder(on_error).build(connect(url).await?)?;
+
     // On a busy machine, even a healthy server misses the deadline now and then.
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         assert!(Instant::now() < deadline, "the server never answered in time");
         let before = store.stats().decided_here;
         store.ask(b"before", &limit, Ask::Take(1)).await?;
+
         if store.stats().decided_here == before {
             break;
         }
         tokio::task::yield_now().await;
     }
+
     let before = store.stats().decided_here;
     fault()?;
-    let (mut longest, mut allowed) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+
+    let mut allowed = 0;
     for _ in 0..2_000 {
         let start = Instant::now();
         let answer = store.ask(b"during", &limit, Ask::Take(1)).await?;
         longest = longest.max(start.elapsed());
         allowed += u64::from(answer.decision.is_allowed());
     }
+
     let expected = match on_error {
         OnStoreError::Allow => 2_000,
         OnStoreError::Deny => 0,
         OnStoreError::Local { .. } => 50,
     };
+
     assert_eq!(allowed, expected, "{on_error:?}");
     assert!(store.stats().is_down && store.stats().decided_here > before + 1_990);
+
     // No decision waits for the time-out of the connection.
     assert!(longest < Duration::from_secs(1), "{longest:?}");
     Ok(())
@@ -172,10 +224,17 @@ async fn no_burst(server: &mut RedisServer) -> Outcome {
     let store =
         Fallback::builder(OnStoreError::Local { fraction: 0.5 }).build(connect(&server.url()).await?)?;
     server.kill()?;
-    assert_eq!(granted(&store, b"k", &limit).await, 50, "half of it is enforced here");
+
+    assert_eq!(
+        granted(&store, b"k", &limit).await,
+        50,
+        "half of it is enforced here"
+    );
+
     // The server has lost its state, which was empty.
     server.restart()?;
     let deadline = Instant::now() + Duration::from_secs(20);
+
     let mut more = 0;
     while store.stats().is_down {
         assert!(Instant::now() < deadline, "the server was not found again");
@@ -183,6 +242,7 @@ async fn no_burst(server: &mut RedisServer) -> Outcome {
         store.ask(b"other", &limit, Ask::Peek(1)).await?;
         tokio::task::yield_now().await;
     }
+
     more += granted(&store, b"k", &limit).await;
     assert_eq!(more, 0, "what was granted here is not granted again");
     Ok(())

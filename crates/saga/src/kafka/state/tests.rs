@@ -31,20 +31,40 @@ impl History {
     fn new(seed: u64) -> Self {
         let readers = (0..WRITERS).map(State::new).collect();
         let copying = (0..WRITERS).map(|_| None).collect();
-        let (random, known) = (SplitMix64(seed), vec![Sagas::default()]);
-        Self { random, records: Vec::new(), readers, known, copying, whole: Vec::new() }
+        let random = SplitMix64(seed);
+        let known = vec![Sagas::default()];
+
+        Self {
+            random,
+            records: Vec::new(),
+            readers,
+            known,
+            copying,
+            whole: Vec::new(),
+        }
     }
 
     fn write(&mut self, writer: u64, command: &Command<'_>) -> Answer {
         let offset = self.records.len() as u64;
-        let record = command.write(Ticket { writer, number: offset });
+        let record = command.write(Ticket {
+            writer,
+            number: offset,
+        });
+
         let mut all = Answers::new();
         for (reader, number) in self.readers.iter_mut().zip(0..) {
             let mut answers = Answers::new();
             reader.take(offset, &record, &mut answers).unwrap();
-            assert_eq!(answers.len(), usize::from(number == writer), "one writer gets one answer");
+
+            assert_eq!(
+                answers.len(),
+                usize::from(number == writer),
+                "one writer gets one answer"
+            );
+
             all.extend(answers);
         }
+
         self.records.push(record);
         let sagas = self.readers[0].sagas().clone();
         assert!(self.readers.iter().all(|reader| *reader.sagas() == sagas));
@@ -61,24 +81,62 @@ impl History {
         let head = self.readers[0].sagas().get(&saga).map(|kept| kept.head().clone());
         let (epoch, length, until) =
             head.map_or((1, 1, 1), |head| (head.epoch, head.length, head.lease.until));
-        let (epoch, place) = (near(&mut self.random, epoch), near(&mut self.random, length));
+        let epoch = near(&mut self.random, epoch);
+        let place = near(&mut self.random, length);
+
         let at = self.records.len() as u64;
-        let lease = Lease { owner: writer.to_string().into(), until: self.random.below(9) };
-        let text = self.random.below(3).to_string().repeat(self.random.below(60) as usize);
+        let lease = Lease {
+            owner: writer.to_string().into(),
+            until: self.random.below(9),
+        };
+
+        let text = self
+            .random
+            .below(3)
+            .to_string()
+            .repeat(self.random.below(60) as usize);
+
         let record = text.as_bytes();
         match self.random.below(12) {
             0..=2 => {
                 let record = &record[..record.len().min(1)];
-                self.write(writer, &Command::Begin { saga, lease, at, record });
+                self.write(
+                    writer,
+                    &Command::Begin {
+                        saga,
+                        lease,
+                        at,
+                        record,
+                    },
+                );
             }
             3..=6 => {
                 let phase = [Phase::Running, Phase::Parked, Phase::Ended][self.random.below(3) as usize];
                 let record = (self.random.below(4) > 0).then_some(record);
                 let until = (self.random.below(2) > 0).then_some(lease.until);
-                let append = Append { epoch, place, record, phase, until, at };
+
+                let append = Append {
+                    epoch,
+                    place,
+                    record,
+                    phase,
+                    until,
+                    at,
+                };
+
                 self.write(writer, &Command::Append { saga, append });
             }
-            7 => _ = self.write(writer, &Command::Claim { saga, epoch, until, lease }),
+            7 => {
+                _ = self.write(
+                    writer,
+                    &Command::Claim {
+                        saga,
+                        epoch,
+                        until,
+                        lease,
+                    },
+                );
+            }
             8 => _ = self.write(writer, &Command::Cancel { saga }),
             9 => {
                 let sagas = (0..6).map(SagaId::from).collect();
@@ -94,11 +152,25 @@ impl History {
         match self.copying[writer as usize].take() {
             Some(mut copying) => match copying.parts.next() {
                 Some(sagas) => {
-                    self.write(writer, &Command::Part { mark: copying.mark, sagas: &sagas });
+                    self.write(
+                        writer,
+                        &Command::Part {
+                            mark: copying.mark,
+                            sagas: &sagas,
+                        },
+                    );
+
                     self.copying[writer as usize] = Some(copying);
                 }
                 None => {
-                    self.write(writer, &Command::Whole { mark: copying.mark, sagas: copying.count });
+                    self.write(
+                        writer,
+                        &Command::Whole {
+                            mark: copying.mark,
+                            sagas: copying.count,
+                        },
+                    );
+
                     self.whole.push(copying.mark);
                 }
             },
@@ -106,29 +178,45 @@ impl History {
                 let Answer::Marked(mark, kept) = self.write(writer, &Command::Mark) else {
                     panic!("no mark")
                 };
+
                 let parts: Vec<_> = CopyParts::of(&kept, 100).collect();
-                let copying = Copying { mark, count: kept.len() as u64, parts: parts.into_iter() };
+                let copying = Copying {
+                    mark,
+                    count: kept.len() as u64,
+                    parts: parts.into_iter(),
+                };
                 self.copying[writer as usize] = Some(copying).filter(|_| self.random.below(5) > 0);
             }
         }
     }
 
-    /// Reads from the first offset on, and skips to the later ones as if records had been deleted. After every record, the
-    /// reader must have exactly the sagas at the offset that it reports.
+    /// Reads from the first offset on, and skips to the later ones as if records had been deleted. After
+    /// every record, the reader must have exactly the sagas at the offset that it reports.
     fn read_from(&self, begins: &[u64]) -> Progress {
         let mut reader = State::new(WRITERS);
         let mut next = begins[0];
         for (n, begin) in begins.iter().enumerate() {
             next = next.max(*begin);
             // The deletion happens while the reader is between the two.
-            let until = begins.get(n + 1).map_or(self.records.len() as u64, |later| (begin + later) / 2);
+            let until = begins
+                .get(n + 1)
+                .map_or(self.records.len() as u64, |later| (begin + later) / 2);
+
             while next < until {
-                reader.take(next, &self.records[next as usize], &mut Answers::new()).unwrap();
+                reader
+                    .take(next, &self.records[next as usize], &mut Answers::new())
+                    .unwrap();
                 next += 1;
+
                 let applied = reader.progress().applied;
-                assert_eq!(*reader.sagas(), self.known[applied as usize], "at {next}, {begins:?}");
+                assert_eq!(
+                    *reader.sagas(),
+                    self.known[applied as usize],
+                    "at {next}, {begins:?}"
+                );
             }
         }
+
         reader.progress()
     }
 }
@@ -140,8 +228,15 @@ fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
         let mut history = History::new(seed);
         (0..200).for_each(|_| history.step());
         let read = history.records.len() as u64;
-        let all = Progress { read, applied: read, gap: None };
+
+        let all = Progress {
+            read,
+            applied: read,
+            gap: None,
+        };
+
         history.whole.sort_unstable();
+
         for (n, mark) in history.whole.clone().into_iter().enumerate() {
             // A broker that is killed may forget a deletion, and keep some of the older files.
             let earlier = history.random.below(mark + 1);
@@ -149,24 +244,32 @@ fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
             for begins in [&[mark][..], &[earlier], later, &[&[0], later].concat()] {
                 assert_eq!(history.read_from(begins), all, "seed {seed}, from {begins:?}");
             }
+
             begins += 1;
         }
+
         // Without a copy, the reader reports the gap.
         let first = history.whole.last().map_or(1, |mark| mark + 1);
-        let lost = Progress { read, applied: 0, gap: Some(first) };
+        let lost = Progress {
+            read,
+            applied: 0,
+            gap: Some(first),
+        };
         assert_eq!(history.read_from(&[first]), lost, "seed {seed}");
     }
+
     assert!(begins > 100, "only {begins}");
 }
 
-/// Processes of different releases that share a log must come to the same result. If this digest changes, the records need a
-/// new version.
+/// Processes of different releases that share a log must come to the same result. If this digest changes, the
+/// records need a new version.
 #[test]
 fn the_rule_is_the_one_of_the_first_release() {
     let mut digest = 0xcbf2_9ce4_8422_2325_u64;
     for seed in 0..20 {
         let mut history = History::new(seed);
         (0..200).for_each(|_| history.step());
+
         for sagas in history.known {
             let all: Vec<_> = sagas.iter().cloned().collect();
             for byte in CopyParts::of(&all, usize::MAX).flatten() {
@@ -174,6 +277,7 @@ fn the_rule_is_the_one_of_the_first_release() {
             }
         }
     }
+
     assert_eq!(digest, 14_448_866_548_046_920_642);
 }
 
@@ -181,8 +285,13 @@ fn the_rule_is_the_one_of_the_first_release() {
 fn what_comes_again_or_lacks_a_part_is_refused() {
     let mut reader = State::new(9);
     let mut take = |offset, command: &Command<'_>| {
-        reader.take(offset, &command.write(Ticket { writer: 1, number: 1 }), &mut Answers::new())
+        reader.take(
+            offset,
+            &command.write(Ticket { writer: 1, number: 1 }),
+            &mut Answers::new(),
+        )
     };
+
     take(5, &Command::Mark).unwrap();
     assert_eq!(take(5, &Command::Mark), Err(Fault::Anew));
     assert_eq!(take(6, &Command::Whole { mark: 5, sagas: 1 }), Err(DAMAGED));
@@ -191,29 +300,70 @@ fn what_comes_again_or_lacks_a_part_is_refused() {
 /// Obsolete records never take much more space than the sagas.
 #[test]
 fn room_is_made_when_it_is_worth_it() {
-    let (mut state, mut offset) = (State::new(1), 0);
+    let mut state = State::new(1);
+    let mut offset = 0;
     let mut take = |state: &mut State, command: &Command<'_>| {
-        let record = command.write(Ticket { writer: 1, number: offset });
+        let record = command.write(Ticket {
+            writer: 1,
+            number: offset,
+        });
         state.take(offset, &record, &mut Answers::new()).unwrap();
         offset += 1;
         offset - 1
     };
-    let (lease, long) = (Lease { owner: "me".into(), until: 1 }, vec![0; 900_000]);
-    let begin = |n: u64| Command::Begin { saga: n.into(), lease: lease.clone(), at: 1, record: &long };
+
+    let lease = Lease {
+        owner: "me".into(),
+        until: 1,
+    };
+    let long = vec![0; 900_000];
+
+    let begin = |n: u64| Command::Begin {
+        saga: n.into(),
+        lease: lease.clone(),
+        at: 1,
+        record: &long,
+    };
+
     for n in 0..50 {
         take(&mut state, &begin(n));
     }
+
     assert!(!state.is_wasteful(), "all is needed");
+
     for n in 0..50 {
-        let end = Append { epoch: 1, place: 1, record: None, phase: Phase::Ended, until: None, at: 1 };
-        take(&mut state, &Command::Append { saga: n.into(), append: end });
+        let end = Append {
+            epoch: 1,
+            place: 1,
+            record: None,
+            phase: Phase::Ended,
+            until: None,
+            at: 1,
+        };
+
+        take(
+            &mut state,
+            &Command::Append {
+                saga: n.into(),
+                append: end,
+            },
+        );
     }
-    take(&mut state, &Command::Forget { before: 2, sagas: (1..50).map(SagaId::from).collect() });
+
+    take(
+        &mut state,
+        &Command::Forget {
+            before: 2,
+            sagas: (1..50).map(SagaId::from).collect(),
+        },
+    );
+
     assert!(state.is_wasteful());
     let mark = take(&mut state, &Command::Mark);
     assert!(!state.is_wasteful(), "another process makes room");
     take(&mut state, &Command::Whole { mark, sagas: 1 });
     assert!(!state.is_wasteful());
+
     for n in 50..70 {
         take(&mut state, &begin(n));
         take(&mut state, &Command::Mark);

@@ -29,10 +29,18 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// Starts a proxy that cuts off its clients after `requests` statements, not counting prepare requests.
     pub(crate) async fn start(url: &str, requests: i64) -> Result<Self, Failed> {
-        let server = url.trim_start_matches("scylla://").split('/').next().unwrap_or_default().to_owned();
+        let server = url
+            .trim_start_matches("scylla://")
+            .split('/')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let (addr, left) = (listener.local_addr()?, Arc::new(AtomicI64::new(requests)));
+        let addr = listener.local_addr()?;
+        let left = Arc::new(AtomicI64::new(requests));
         let counter = Arc::clone(&left);
+
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 if counter.load(Ordering::SeqCst) >= 0 {
@@ -40,6 +48,7 @@ impl Proxy {
                 }
             }
         });
+
         Ok(Self { addr, left })
     }
 
@@ -60,6 +69,7 @@ async fn serve(client: TcpStream, server: String, left: Arc<AtomicI64>) -> io::R
     let (mut answers, mut gets) = TcpStream::connect(server).await?.into_split();
     let (says, mut said) = mpsc::channel::<Vec<u8>>(16);
     let node = says.clone();
+
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
         let mut part = vec![0; 1 << 16];
@@ -67,24 +77,33 @@ async fn serve(client: TcpStream, server: String, left: Arc<AtomicI64>) -> io::R
             let _ = node.send(part[..length].to_vec()).await;
         }
     });
+
     tasks.spawn(async move {
         while let Some(part) = said.recv().await {
             let _ = hears.write_all(&part).await;
         }
     });
+
     loop {
         // The last four bytes of the header are the length of the frame.
         let mut frame = vec![0; 9];
         asks.read_exact(&mut frame).await?;
-        let length = frame[5..].iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
+        let length = frame[5..]
+            .iter()
+            .fold(0, |length, byte| length << 8 | usize::from(*byte));
+
         frame.resize(9 + length, 0);
         asks.read_exact(&mut frame[9..]).await?;
+
         if WORK.contains(&frame[4]) && left.fetch_sub(1, Ordering::SeqCst) <= 0 {
             return Ok(());
         }
+
         if frame.windows(12).any(|part| part == b"CREATE TABLE") {
             // The error for a missing right, as a response to this request.
-            let refusal = [0x84, 0, frame[2], frame[3], 0, 0, 0, 0, 8, 0, 0, 0x21, 0, 0, 2, b'n', b'o'];
+            let refusal = [
+                0x84, 0, frame[2], frame[3], 0, 0, 0, 0, 8, 0, 0, 0x21, 0, 0, 2, b'n', b'o',
+            ];
             let _ = says.send(refusal.to_vec()).await;
         } else {
             gets.write_all(&frame).await?;

@@ -17,15 +17,24 @@ use crate::{
 const FAR: u64 = 1 << 53;
 
 async fn ids(log: &CqlLog, which: Which) -> Result<Vec<SagaId>> {
-    Ok(log.list(which, None, 100).await?.into_iter().map(|head| head.saga).collect())
+    Ok(log
+        .list(which, None, 100)
+        .await?
+        .into_iter()
+        .map(|head| head.saga)
+        .collect())
 }
 
-/// Runs one in four of all trips with engines, and compares the effects at the participants with the outcomes.
+/// Runs one in four of all trips with engines, and compares the effects at the participants with the
+/// outcomes.
 pub(crate) async fn taken_over(url: String) -> std::result::Result<(), Failed> {
-    let (url, name) = (keyspace::shared(&url).await?, unique("saga"));
-    let (first, other) =
-        (CqlLog::open(connect(&url).await?, &name)?, CqlLog::open(connect(&url).await?, &name)?);
-    let (mut random, mut ends) = (SplitMix64(1), 0);
+    let url = keyspace::shared(&url).await?;
+    let name = unique("saga");
+    let first = CqlLog::open(connect(&url).await?, &name)?;
+    let other = CqlLog::open(connect(&url).await?, &name)?;
+    let mut random = SplitMix64(1);
+
+    let mut ends = 0;
     for shape in 0..SHAPES {
         for (n, trip) in trips(shape).into_iter().enumerate() {
             if random.below(4) == 0 {
@@ -34,11 +43,13 @@ pub(crate) async fn taken_over(url: String) -> std::result::Result<(), Failed> {
             }
         }
     }
+
     assert!(ends > 20, "only {ends} processes ended");
     Ok(())
 }
 
-/// Runs a process that ends after `end` points, and one that takes over. Returns whether the first one ended before its saga.
+/// Runs a process that ends after `end` points, and one that takes over. Returns whether the first one ended
+/// before its saga.
 async fn ends_at(
     dying: &CqlLog,
     other: &CqlLog,
@@ -46,34 +57,56 @@ async fn ends_at(
     trip: Trip,
     end: u64,
 ) -> std::result::Result<bool, Failed> {
-    let (id, participants) = (SagaId::from(format!("{shape}-{n}")), Arc::<InMemory>::default());
+    let id = SagaId::from(format!("{shape}-{n}"));
+    let participants = Arc::<InMemory>::default();
     let about = format!("shape {shape}, {trip:?}, ended after {end}");
+
     let process = |log: &CqlLog, end, is_mended| {
         let fate = Fate::after(end, false);
-        let (participants, log) = (Arc::clone(&participants), log.clone());
-        let world = World { participants, fate: Arc::clone(&fate), log: Arc::new(log.clone()), is_mended };
+        let participants = Arc::clone(&participants);
+        let log = log.clone();
+
+        let world = World {
+            participants,
+            fate: Arc::clone(&fate),
+            log: Arc::new(log.clone()),
+            is_mended,
+        };
         Engine::new(saga(shape), world, Mortal(log, Arc::clone(&fate))).map(|engine| (engine, fate))
     };
+
     let (engine, fate) = process(dying, Some(end), false)?;
     let ended = engine.execute(&id, trip).await;
     assert!(fate.is_over() || ended.is_ok(), "{about}: {ended:?}");
+
     let operator = Operator::new(other.clone());
     process(other, None, false)?.0.take_over().await?;
-    if other.load(&id).await?.is_some_and(|stored| stored.head.phase == Phase::Parked) {
+
+    if other
+        .load(&id)
+        .await?
+        .is_some_and(|stored| stored.head.phase == Phase::Parked)
+    {
         operator.retry(&id).await?;
         process(other, None, true)?.0.take_over().await?;
     }
+
     // The process may have ended before the saga began.
-    let outcome = operator.show(&id).await?.map_or("undone", |history| history.outcome());
+    let outcome = operator
+        .show(&id)
+        .await?
+        .map_or("undone", |history| history.outcome());
     check(id.as_str(), outcome, shape, &participants.effects.lock(), &about);
     Ok(fate.is_over())
 }
 
 pub(crate) async fn recovered(url: String) -> std::result::Result<(), Failed> {
     const COUNT: u64 = 200;
+
     let url = keyspace::shared(&url).await?;
     let log = CqlLog::open(connect(&url).await?, &unique("saga"))?;
     left::leave_and_recover(log.clone(), COUNT).await;
+
     let parked = log.list(Which::Parked, None, usize::MAX).await?.len();
     assert_eq!(log.forget(FAR, usize::MAX).await? + parked, COUNT as usize);
     assert_eq!(log.list(Which::All, None, usize::MAX).await?.len(), parked);
@@ -82,46 +115,108 @@ pub(crate) async fn recovered(url: String) -> std::result::Result<(), Failed> {
     Ok(())
 }
 
-/// Ends a process after each of its requests. If the saga exists then, the next process finds it; otherwise, it finds none.
+/// Ends a process after each of its requests. If the saga exists then, the next process finds it; otherwise,
+/// it finds none.
 pub(crate) async fn died(url: String) -> std::result::Result<(), Failed> {
     let url = keyspace::shared(&url).await?;
     let cql = connect(&url).await?;
+
     for requests in 0.. {
-        let (id, about) = (SagaId::from("a"), format!("died after {requests} requests"));
+        let id = SagaId::from("a");
+        let about = format!("died after {requests} requests");
         let name = unique("saga");
         let log = CqlLog::open(cql.clone(), &name)?;
         let proxy = Proxy::start(&url, requests).await?;
         let lived = live(CqlLog::open(connect(&proxy.url(&url)).await?, &name)?, &id).await;
+
         if !proxy.is_over() {
             lived?;
             assert!(requests > 10, "{requests} are no life");
             break;
         }
+
         let head = log.load(&id).await?.map(|stored| stored.head);
         let listed = if head.is_some() { vec![id.clone()] } else { vec![] };
         assert_eq!(ids(&log, Which::All).await?, listed, "{about}");
+
         let due = log.list(Which::Due(FAR), None, 10).await?;
         let runs = head.into_iter().filter(|head| head.phase == Phase::Running);
         assert_eq!(due, runs.collect::<Vec<_>>(), "{about}");
+
         for head in due {
-            let claimed = log.claim(&head, &Lease { owner: "next".into(), until: 9 }).await?.unwrap().head;
-            let (epoch, place) = (claimed.epoch, claimed.length);
-            log.append(&id, Append { epoch, place, phase: Phase::Ended, ..SECOND }).await?;
+            let claimed = log
+                .claim(
+                    &head,
+                    &Lease {
+                        owner: "next".into(),
+                        until: 9,
+                    },
+                )
+                .await?
+                .unwrap()
+                .head;
+
+            let epoch = claimed.epoch;
+            let place = claimed.length;
+
+            log.append(
+                &id,
+                Append {
+                    epoch,
+                    place,
+                    phase: Phase::Ended,
+                    ..SECOND
+                },
+            )
+            .await?;
         }
+
         assert_eq!(log.forget(FAR, 10).await?, listed.len(), "{about}");
-        assert_eq!((log.load(&id).await?, ids(&log, Which::All).await?), (None, vec![]), "{about}");
+
+        assert_eq!(
+            (log.load(&id).await?, ids(&log, Which::All).await?),
+            (None, vec![]),
+            "{about}"
+        );
     }
+
     Ok(())
 }
 
-const SECOND: Append<'_> =
-    Append { epoch: 1, place: 1, record: Some(b"second"), phase: Phase::Running, until: None, at: 2 };
+const SECOND: Append<'_> = Append {
+    epoch: 1,
+    place: 1,
+    record: Some(b"second"),
+    phase: Phase::Running,
+    until: None,
+    at: 2,
+};
 
 /// Everything that happens to a saga.
 async fn live(log: CqlLog, id: &SagaId) -> Result<()> {
-    log.begin(id, &Lease { owner: "first".into(), until: 5 }, b"first", 1).await?;
+    log.begin(
+        id,
+        &Lease {
+            owner: "first".into(),
+            until: 5,
+        },
+        b"first",
+        1,
+    )
+    .await?;
+
     log.append(id, SECOND).await?;
-    log.append(id, Append { place: 2, phase: Phase::Ended, ..SECOND }).await?;
+
+    log.append(
+        id,
+        Append {
+            place: 2,
+            phase: Phase::Ended,
+            ..SECOND
+        },
+    )
+    .await?;
+
     log.list(Which::Due(FAR), None, 10).await?;
     log.forget(FAR, 10).await?;
     log.close().await
@@ -129,24 +224,44 @@ async fn live(log: CqlLog, id: &SagaId) -> Result<()> {
 
 /// Concurrent workers reuse and forget the same ids. At the end, lists contain exactly the sagas that exist.
 pub(crate) async fn reused(url: String) -> std::result::Result<(), Failed> {
-    let (url, name) = (keyspace::shared(&url).await?, unique("saga"));
+    let url = keyspace::shared(&url).await?;
+    let name = unique("saga");
     let log = CqlLog::open(connect(&url).await?, &name)?;
+
     let mut workers = JoinSet::new();
     for worker in 0..8 {
-        let (log, mut random) = (log.clone(), SplitMix64(worker));
+        let log = log.clone();
+        let mut random = SplitMix64(worker);
         workers.spawn(async move {
             for n in 0..20 {
-                let (id, record) = (SagaId::from(random.below(3)), format!("{worker}-{n}"));
-                let lease = Lease { owner: "me".into(), until: 5 };
+                let id = SagaId::from(random.below(3));
+                let record = format!("{worker}-{n}");
+                let lease = Lease {
+                    owner: "me".into(),
+                    until: 5,
+                };
+
                 // Some concurrent transactions time out: each was applied or not.
                 if log.begin(&id, &lease, record.as_bytes(), 1).await.unwrap_or(true) {
-                    let _ = log.append(&id, Append { place: 1, phase: Phase::Ended, ..SECOND }).await;
+                    let _ = log
+                        .append(
+                            &id,
+                            Append {
+                                place: 1,
+                                phase: Phase::Ended,
+                                ..SECOND
+                            },
+                        )
+                        .await;
                 }
+
                 let _ = log.forget(FAR, 10).await;
             }
         });
     }
+
     workers.join_all().await;
+
     for which in [Which::All, Which::Due(FAR)] {
         let mut there = Vec::new();
         for id in (0..3_u64).map(SagaId::from) {
@@ -154,7 +269,9 @@ pub(crate) async fn reused(url: String) -> std::result::Result<(), Failed> {
             let runs = |phase| which == Which::All || phase == Phase::Running;
             there.extend(stored.filter(|stored| runs(stored.head.phase)).map(|_| id));
         }
+
         assert_eq!(ids(&log, which).await?, there, "{which:?}");
     }
+
     Ok(())
 }

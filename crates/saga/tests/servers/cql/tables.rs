@@ -43,32 +43,53 @@ async fn as_user(url: &str) -> Outcome {
     let log = CqlLog::open(connect(&own).await?, "orders")?;
     let refused = log.health().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Config, "{refused}");
+
     let session = connect(url).await?.session()?;
     for statement in TABLES.into_iter().chain(ROWS) {
         session.query_unpaged(statement, ()).await?;
     }
+
     log.health().await?;
     let parked = log.list(Which::Parked, None, 10).await?;
-    let (head, lease) = (&parked[0], Lease { owner: "me".into(), until: 5 });
-    assert_eq!((head.phase, head.epoch, head.length, head.changed), (Phase::Parked, 3, 2, 4));
+    let head = &parked[0];
+    let lease = Lease {
+        owner: "me".into(),
+        until: 5,
+    };
+
+    assert_eq!(
+        (head.phase, head.epoch, head.length, head.changed),
+        (Phase::Parked, 3, 2, 4)
+    );
     assert!(head.is_cancelled && head.lease == lease);
     assert_eq!(log.claim(head, &lease).await?.unwrap().records, [[1], [2]]);
     assert!(log.begin(&"two".into(), &lease, b"first", 1).await?);
     Ok(())
 }
 
-/// If a process ends before its saga begins, the entry stays for a day, because it looks like that of a saga that begins now.
+/// If a process ends before its saga begins, the entry stays for a day, because it looks like that of a saga
+/// that begins now.
 pub(crate) async fn stray(url: String) -> Outcome {
-    let (url, name) = (keyspace::shared(&url).await?, unique("saga"));
-    let (log, session) = (CqlLog::open(connect(&url).await?, &name)?, connect(&url).await?.session()?);
-    for (part, entry, written) in
-        [("all", "p", ""), ("open", "p", ""), ("p", "new", ""), ("p", "old", "USING TIMESTAMP 1")]
-    {
+    let url = keyspace::shared(&url).await?;
+    let name = unique("saga");
+    let log = CqlLog::open(connect(&url).await?, &name)?;
+    let session = connect(&url).await?.session()?;
+
+    for (part, entry, written) in [
+        ("all", "p", ""),
+        ("open", "p", ""),
+        ("p", "new", ""),
+        ("p", "old", "USING TIMESTAMP 1"),
+    ] {
         let row = format!("VALUES ('{name}', '{part}', '{entry}', 0, 0) {written}");
         session
-            .query_unpaged(format!("INSERT INTO saga_index1 (log, part, name, entry, ended) {row}"), ())
+            .query_unpaged(
+                format!("INSERT INTO saga_index1 (log, part, name, entry, ended) {row}"),
+                (),
+            )
             .await?;
     }
+
     assert_eq!(log.list(Which::Due(9), None, 10).await?, []);
     let left = format!("SELECT name FROM saga_index1 WHERE log = '{name}' AND part = 'p'");
     let left = session.query_unpaged(left, ()).await?.into_rows_result()?;
@@ -81,10 +102,16 @@ pub(crate) async fn later(url: String) -> Outcome {
     let server = url.trim_start_matches("scylla://").parse()?;
     let proxy = FaultProxy::start(server)?;
     proxy.refuse();
+
     let own = own.replace(&url, &format!("scylla://{}", proxy.addr()));
     let cql = Cql::connect_later(&Config::parse(&own)?.request_timeout(Duration::from_secs(30)))?;
-    let (log, lease) = (CqlLog::open(cql, &unique("saga"))?, Lease { owner: "me".into(), until: 5 });
+    let log = CqlLog::open(cql, &unique("saga"))?;
+    let lease = Lease {
+        owner: "me".into(),
+        until: 5,
+    };
     let refused = log.begin(&"a".into(), &lease, b"first", 1).await.unwrap_err();
+
     assert_eq!(refused.kind(), ErrorKind::Unavailable, "{refused}");
     proxy.heal();
     let is_there = || tokio::runtime::Handle::current().block_on(log.health()).is_ok();
@@ -96,8 +123,13 @@ pub(crate) async fn later(url: String) -> Outcome {
 pub(crate) async fn refused(url: String) -> Outcome {
     let cql = connect(&url).await?;
     for name in ["", "a b", "a'b", &"x".repeat(201)] {
-        assert_eq!(CqlLog::open(cql.clone(), name).unwrap_err().kind(), ErrorKind::Invalid, "{name}");
+        assert_eq!(
+            CqlLog::open(cql.clone(), name).unwrap_err().kind(),
+            ErrorKind::Invalid,
+            "{name}"
+        );
     }
+
     // Without a keyspace, the tables cannot be created.
     let log = CqlLog::open(cql, "orders")?;
     let refused = log.health().await.unwrap_err();

@@ -52,6 +52,7 @@ async fn undo(_: &mut u64, call: &Call<PathBuf>) -> StepResult {
 pub(crate) fn child() -> Option<ExitCode> {
     let task = env::var(TASK).ok()?;
     let [url, name, folder] = task.lines().collect::<Vec<_>>().try_into().unwrap();
+
     Runtime::new().unwrap().block_on(async {
         let process = process(Path::new(folder), open(url, name).await.unwrap()).unwrap();
         let mut sagas = JoinSet::new();
@@ -63,32 +64,54 @@ pub(crate) fn child() -> Option<ExitCode> {
             }
         }
     });
+
     Some(ExitCode::SUCCESS)
 }
 
 pub(crate) async fn finished(url: String) -> Result<(), Failed> {
-    let (scratch, name) = (Scratch::new()?, testkit::unique("saga"));
+    let scratch = Scratch::new()?;
+    let name = testkit::unique("saga");
     let task = format!("{url}\n{name}\n{}", scratch.path().display());
     let mut child = Command::new(env::current_exe()?).env(TASK, task).spawn()?;
     let files = || fs::read_dir(scratch.path()).map_or(0, Iterator::count);
+
     block_in_place(|| {
         eventually(Duration::from_secs(60), "sagas of the child", || files() > 100);
         child.kill()?;
         child.wait()
     })?;
+
     let log = open(&url, &name).await?;
-    let Recovered { completed, undone, failed, .. } =
-        process(scratch.path(), log.clone())?.take_over().await?;
-    assert!((1..=AT_ONCE as u64).contains(&(completed + undone)) && failed == 0, "{completed}, {undone}");
-    let (operator, mut expected) = (Operator::new(log.clone()), 0);
+    let Recovered {
+        completed,
+        undone,
+        failed,
+        ..
+    } = process(scratch.path(), log.clone())?.take_over().await?;
+
+    assert!(
+        (1..=AT_ONCE as u64).contains(&(completed + undone)) && failed == 0,
+        "{completed}, {undone}"
+    );
+
+    let operator = Operator::new(log.clone());
+    let mut expected = 0;
     for head in log.list(Which::All, None, usize::MAX).await? {
         let is_refused = head.saga.as_str().parse::<u64>()?.is_multiple_of(3);
         let outcome = operator.show(&head.saga).await?.ok_or("it was listed")?.outcome();
-        assert_eq!(outcome, if is_refused { "undone" } else { "completed" }, "{}", head.saga);
+
+        assert_eq!(
+            outcome,
+            if is_refused { "undone" } else { "completed" },
+            "{}",
+            head.saga
+        );
+
         let done = STEPS.map(|step| scratch.path().join(format!("{}.{step}", head.saga)).exists());
         assert_eq!(done, [!is_refused; 3], "{}", head.saga);
         expected += if is_refused { 0 } else { 3 };
     }
+
     assert_eq!(files(), expected, "whatever was begun is in the log");
     Ok(log.remove().await?)
 }

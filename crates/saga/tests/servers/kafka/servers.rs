@@ -15,8 +15,8 @@ use super::{
     topics::{all, create, first_offset},
 };
 
-/// By default, a killed broker can return only after 9 s, and files are deleted after 5 min. Resources without access rules are
-/// open to all users.
+/// By default, a killed broker can return only after 9 s, and files are deleted after 5 min. Resources
+/// without access rules are open to all users.
 const SETTINGS: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                         allow.everyone.if.no.acl.found=true\n\
                         broker.session.timeout.ms=1000\nbroker.heartbeat.interval.ms=200\n\
@@ -27,29 +27,42 @@ pub(crate) async fn killed(jars: String) -> Result<(), Failed> {
     let mut broker = block_in_place(|| KafkaServer::start(&jars, SETTINGS, &[]))?;
     let url = format!("kafka://{}?timeout=10s", broker.addr());
     narrow(&url, &broker).await?;
+
     let (trips, begin) = compacted(&url, &mut broker).await?;
     let log = open(&url, "orders").await?;
     let (acknowledged, mut heard) = mpsc::channel(1_000);
+
     let mut sagas = JoinSet::new();
     for n in 0..32_u64 {
-        let (log, acknowledged) = (log.clone(), acknowledged.clone());
+        let log = log.clone();
+        let acknowledged = acknowledged.clone();
+
         sagas.spawn(async move {
-            let (id, lease) = (SagaId::from(n), Lease { owner: "me".into(), until: 9 });
+            let id = SagaId::from(n);
+            let lease = Lease {
+                owner: "me".into(),
+                until: 9,
+            };
+
             let mut length = u64::from(log.begin(&id, &lease, b"0", 1).await.unwrap());
             while append(&log, &id, length).await.is_ok() {
                 length += 1;
                 acknowledged.send(()).await.unwrap();
             }
+
             (id, length)
         });
     }
+
     drop(acknowledged);
     for _ in 0..500 {
         heard.recv().await.unwrap();
     }
+
     block_in_place(|| broker.server().kill())?;
     while heard.recv().await.is_some() {}
     block_in_place(|| broker.server().restart())?;
+
     let other = open(&url, "orders").await?;
     while let Some(saga) = sagas.join_next().await {
         let (id, length) = saga?;
@@ -59,8 +72,12 @@ pub(crate) async fn killed(jars: String) -> Result<(), Failed> {
         assert_eq!(log.load(&id).await?.unwrap().records, expected);
         assert_eq!(other.load(&id).await?.unwrap().records, expected);
     }
+
     let now = first_offset(&url, "trips").await?;
-    assert!(0 < now && now < begin, "the broker did not forget the deletion: {now}, {begin}");
+    assert!(
+        0 < now && now < begin,
+        "the broker did not forget the deletion: {now}, {begin}"
+    );
     assert_eq!(all(&open(&url, "trips").await?).await?, trips);
     Ok(())
 }
@@ -69,8 +86,11 @@ pub(crate) async fn killed(jars: String) -> Result<(), Failed> {
 async fn narrow(url: &str, broker: &KafkaServer) -> Result<(), Failed> {
     let log = open(url, "narrow").await?;
     block_in_place(|| {
-        broker.allow_writing("saga.narrow").and_then(|()| broker.allow_reading("saga.narrow"))
+        broker
+            .allow_writing("saga.narrow")
+            .and_then(|()| broker.allow_reading("saga.narrow"))
     })?;
+
     // The broker applies each rule after a moment.
     let until = Instant::now() + Duration::from_secs(60);
     let refused = loop {
@@ -79,36 +99,80 @@ async fn narrow(url: &str, broker: &KafkaServer) -> Result<(), Failed> {
             Err(refused) => break refused,
         }
     };
+
     assert_eq!(refused.kind(), ErrorKind::Config, "{refused}");
+
     let log = loop {
         match open(url, "narrow").await {
             Ok(log) => break log,
             Err(error) => assert!(Instant::now() < until, "{error:?}"),
         }
     };
-    let (id, lease) = (SagaId::from("left"), Lease { owner: "me".into(), until: 9 });
+
+    let id = SagaId::from("left");
+    let lease = Lease {
+        owner: "me".into(),
+        until: 9,
+    };
+
     assert!(log.begin(&id, &lease, b"0", 1).await?);
-    let end = Append { epoch: 1, place: 1, record: Some(b"1"), phase: Phase::Ended, until: None, at: 2 };
+
+    let end = Append {
+        epoch: 1,
+        place: 1,
+        record: Some(b"1"),
+        phase: Phase::Ended,
+        until: None,
+        at: 2,
+    };
+
     log.append(&id, end).await?;
     assert_eq!(all(&open(url, "narrow").await?).await?, all(&log).await?);
     assert_eq!(log.forget(9, 10).await?, 1);
     Ok(log.close().await?)
 }
 
-/// Creates a log of which the broker has deleted the first file, but has not yet stored the new start offset. Returns its sagas
-/// and its first offset.
+/// Creates a log of which the broker has deleted the first file, but has not yet stored the new start offset.
+/// Returns its sagas and its first offset.
 async fn compacted(url: &str, broker: &mut KafkaServer) -> Result<(Vec<Stored>, i64), Failed> {
-    create(url, "trips", 1, &[("segment.bytes", "1048576"), ("max.message.bytes", "1200000")]).await?;
+    create(
+        url,
+        "trips",
+        1,
+        &[("segment.bytes", "1048576"), ("max.message.bytes", "1200000")],
+    )
+    .await?;
+
     let log = open(url, "trips").await?;
-    let file = broker.server().log().with_file_name("data/log/saga.trips-0/00000000000000000000.log");
+    let file = broker
+        .server()
+        .log()
+        .with_file_name("data/log/saga.trips-0/00000000000000000000.log");
+
     assert!(file.exists(), "{}", file.display());
+
     for n in 0..50_u64 {
-        let (id, lease) = (SagaId::from(n), Lease { owner: "me".into(), until: 9 });
+        let id = SagaId::from(n);
+        let lease = Lease {
+            owner: "me".into(),
+            until: 9,
+        };
+
         log.begin(&id, &lease, &vec![b'1'; 50_000], 1).await?;
         let phase = if n < 40 { Phase::Ended } else { Phase::Running };
-        let append = Append { epoch: 1, place: 1, record: Some(b"2"), phase, until: None, at: 2 };
+
+        let append = Append {
+            epoch: 1,
+            place: 1,
+            record: Some(b"2"),
+            phase,
+            until: None,
+            at: 2,
+        };
+
         log.append(&id, append).await?;
     }
+
     assert_eq!(log.forget(9, 100).await?, 40);
     log.compact().await?;
     block_in_place(|| eventually(Duration::from_secs(60), "the end of the file", || !file.exists()));
@@ -117,6 +181,14 @@ async fn compacted(url: &str, broker: &mut KafkaServer) -> Result<(Vec<Stored>, 
 
 async fn append(log: &impl SagaLog, id: &SagaId, place: u64) -> saga::Result<bool> {
     let record = place.to_string().into_bytes();
-    let append = Append { epoch: 1, place, record: Some(&record), phase: Phase::Running, until: None, at: 2 };
+    let append = Append {
+        epoch: 1,
+        place,
+        record: Some(&record),
+        phase: Phase::Running,
+        until: None,
+        at: 2,
+    };
+
     log.append(id, append).await
 }

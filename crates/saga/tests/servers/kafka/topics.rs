@@ -21,37 +21,78 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) async fn compacted(url: String) -> Result<(), Failed> {
     let name = testkit::unique("saga");
     let log = open(&url, &name).await?;
-    let lease = |until| Lease { owner: "me".into(), until };
-    let (longest, too_long) = (vec![7; 1_100_000], vec![7; 1_100_001]);
-    assert_eq!(log.begin(&"a".into(), &lease(1), &too_long, 1).await.unwrap_err().kind(), ErrorKind::Invalid);
+
+    let lease = |until| Lease {
+        owner: "me".into(),
+        until,
+    };
+
+    let longest = vec![7; 1_100_000];
+    let too_long = vec![7; 1_100_001];
+
+    assert_eq!(
+        log.begin(&"a".into(), &lease(1), &too_long, 1)
+            .await
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Invalid
+    );
+
     assert!(log.begin(&"a".into(), &lease(1), &longest, 1).await?);
+
     for round in 0..3_u64 {
         for n in 0..40_u64 {
             let id = SagaId::from(100 * round + n);
             assert!(log.begin(&id, &lease(n), &vec![n as u8; 20_000], round).await?);
+
             let phase = [Phase::Running, Phase::Parked, Phase::Ended, Phase::Ended][n as usize % 4];
-            let append = Append { epoch: 1, place: 1, record: Some(b"2nd"), phase, until: None, at: n };
+            let append = Append {
+                epoch: 1,
+                place: 1,
+                record: Some(b"2nd"),
+                phase,
+                until: None,
+                at: n,
+            };
+
             log.append(&id, append).await?;
         }
+
         assert_eq!(log.forget(20, 100).await?, 10);
         // Another record is written during the compaction.
-        let (late, until) = (format!("late {round}").into(), lease(9));
+        let late = format!("late {round}").into();
+        let until = lease(9);
         let (compacted, begun) = tokio::join!(log.compact(), log.begin(&late, &until, b"1st", 1));
         compacted?;
         assert!(begun?);
         assert!(first_offset(&url, &name).await? > 0, "nothing was deleted");
+
         let other = open(&url, &name).await?;
         assert_eq!(all(&other).await?, all(&log).await?);
+
         // A process that starts from the copy applies the same rules.
         let running = SagaId::from(100 * round);
         assert!(!other.begin(&running, &lease(1), b"another", 1).await?);
+
         let head = other.load(&running).await?.unwrap().head;
         assert_eq!(other.claim(&head, &lease(99)).await?.unwrap().head.epoch, 2);
-        let late =
-            Append { epoch: 1, place: 2, record: Some(b"3rd"), phase: Phase::Running, until: None, at: 9 };
-        assert_eq!(log.append(&running, late).await.unwrap_err().kind(), ErrorKind::Conflict);
+
+        let late = Append {
+            epoch: 1,
+            place: 2,
+            record: Some(b"3rd"),
+            phase: Phase::Running,
+            until: None,
+            at: 9,
+        };
+
+        assert_eq!(
+            log.append(&running, late).await.unwrap_err().kind(),
+            ErrorKind::Conflict
+        );
         assert_eq!(all(&other).await?, all(&log).await?);
     }
+
     Ok(log.remove().await?)
 }
 
@@ -74,7 +115,10 @@ pub(crate) async fn create(
     let options = AdminOptions::new().operation_timeout(Some(PATIENCE));
     let topic = format!("saga.{name}");
     let keeps = NewTopic::new(&topic, partitions, TopicReplication::Fixed(-1)).set("retention.ms", "-1");
-    let new = settings.iter().fold(keeps, |new, (key, value)| new.set(key, value));
+    let new = settings
+        .iter()
+        .fold(keeps, |new, (key, value)| new.set(key, value));
+
     for made in admin.create_topics([&new], &options).await? {
         made.map_err(|(topic, code)| format!("{topic}: {code}"))?;
     }
@@ -82,7 +126,8 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn first_offset(url: &str, name: &str) -> Result<i64, Failed> {
-    let (producer, topic) = (connect(url).await?.producer()?, format!("saga.{name}"));
+    let producer = connect(url).await?.producer()?;
+    let topic = format!("saga.{name}");
     let ask = move || producer.client().fetch_watermarks(&topic, 0, PATIENCE);
     Ok(tokio::task::spawn_blocking(ask).await??.0)
 }
@@ -90,25 +135,43 @@ pub(crate) async fn first_offset(url: &str, name: &str) -> Result<i64, Failed> {
 /// Records of another origin or of a later release make the log unusable, and the error names the record.
 pub(crate) async fn damaged(url: String) -> Result<(), Failed> {
     for (record, kind, text) in [
-        (&b"\x02 of a later release"[..], ErrorKind::Unsupported, "format 2"),
+        (
+            &b"\x02 of a later release"[..],
+            ErrorKind::Unsupported,
+            "format 2",
+        ),
         (b"{\"order\": 7}", ErrorKind::Corrupt, "is damaged"),
         (b"", ErrorKind::Corrupt, "is damaged"),
         (b"\x01 cut off", ErrorKind::Corrupt, "is damaged"),
     ] {
         let name = testkit::unique("saga");
-        let (log, topic) = (open(&url, &name).await?, format!("saga.{name}"));
+        let log = open(&url, &name).await?;
+        let topic = format!("saga.{name}");
         let producer = connect(&url).await?.producer()?;
-        let sent = FutureRecord::<[u8], [u8]>::to(&topic).partition(0).payload(record);
+        let sent = FutureRecord::<[u8], [u8]>::to(&topic)
+            .partition(0)
+            .payload(record);
+
         producer.send(sent, PATIENCE).await.map_err(|(error, _)| error)?;
         let again = KafkaLog::open(connect(&url).await?, &name).await;
-        let errors =
-            [log.health().await.unwrap_err(), log.load(&"a".into()).await.unwrap_err(), again.unwrap_err()];
+
+        let errors = [
+            log.health().await.unwrap_err(),
+            log.load(&"a".into()).await.unwrap_err(),
+            again.unwrap_err(),
+        ];
+
         for error in errors {
-            assert!(error.kind() == kind && error.to_string().contains(text), "{error}");
+            assert!(
+                error.kind() == kind && error.to_string().contains(text),
+                "{error}"
+            );
             assert!(error.to_string().contains("record 0 of the topic"), "{error}");
         }
+
         log.remove().await?;
     }
+
     Ok(())
 }
 
@@ -117,18 +180,33 @@ pub(crate) async fn foreign(url: String) -> Result<(), Failed> {
     let kafka = connect(&url).await?;
     let admin: AdminClient<DefaultClientContext> = kafka.client_config().create()?;
     let room = ("max.message.bytes", "1200000");
+
     for (partitions, settings, text) in [
         (3, &[room][..], "has 3 partitions"),
         (1, &[("retention.ms", "1000000"), room], "retention.ms to -1"),
-        (1, &[("cleanup.policy", "compact"), room], "cleanup.policy to delete"),
-        (1, &[("max.message.bytes", "1000000")], "max.message.bytes to 1200000"),
+        (
+            1,
+            &[("cleanup.policy", "compact"), room],
+            "cleanup.policy to delete",
+        ),
+        (
+            1,
+            &[("max.message.bytes", "1000000")],
+            "max.message.bytes to 1200000",
+        ),
     ] {
         let name = testkit::unique("saga");
         create(&url, &name, partitions, settings).await?;
         let refused = KafkaLog::open(kafka.clone(), &name).await.unwrap_err();
-        assert!(refused.kind() == ErrorKind::Config && refused.to_string().contains(text), "{refused}");
-        admin.delete_topics(&[&format!("saga.{name}")], &AdminOptions::new()).await?;
+        assert!(
+            refused.kind() == ErrorKind::Config && refused.to_string().contains(text),
+            "{refused}"
+        );
+        admin
+            .delete_topics(&[&format!("saga.{name}")], &AdminOptions::new())
+            .await?;
     }
+
     for name in ["", "a b", "a:b", "a/b"] {
         let refused = KafkaLog::open(kafka.clone(), name).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
@@ -142,30 +220,65 @@ pub(crate) async fn gone(url: String) -> Result<(), Failed> {
     let admin: AdminClient<DefaultClientContext> = kafka.client_config().create()?;
     let options = AdminOptions::new().operation_timeout(Some(PATIENCE));
     let name = testkit::unique("saga");
-    let (log, topic) = (open(&url, &name).await?, format!("saga.{name}"));
-    let begin = async |n: u64| log.begin(&n.into(), &Lease { owner: "me".into(), until: 9 }, b"1st", 1).await;
+    let log = open(&url, &name).await?;
+    let topic = format!("saga.{name}");
+
+    let begin = async |n: u64| {
+        log.begin(
+            &n.into(),
+            &Lease {
+                owner: "me".into(),
+                until: 9,
+            },
+            b"1st",
+            1,
+        )
+        .await
+    };
+
     for n in 0..40 {
         begin(n).await?;
     }
-    for (before, text) in [(Offset::Offset(1), "the records before 1"), (Offset::End, "all records")] {
+
+    for (before, text) in [
+        (Offset::Offset(1), "the records before 1"),
+        (Offset::End, "all records"),
+    ] {
         let mut records = TopicPartitionList::new();
         records.add_partition_offset(&topic, 0, before)?;
         admin.delete_records(&records, &options).await?;
+
         let refused = KafkaLog::open(kafka.clone(), &name).await.unwrap_err();
-        assert!(refused.kind() == ErrorKind::Corrupt && refused.to_string().contains(text), "{refused}");
+        assert!(
+            refused.kind() == ErrorKind::Corrupt && refused.to_string().contains(text),
+            "{refused}"
+        );
+
         assert_eq!(
             log.list(Which::All, None, 100).await?.len(),
             40,
             "a process that has read them keeps them"
         );
     }
+
     admin.delete_topics(&[&topic], &options).await?;
     let until = Instant::now() + PATIENCE;
-    while kafka.topics("test", vec![topic.clone()]).await?.remove(0)?.is_some() {
+
+    while kafka
+        .topics("test", vec![topic.clone()])
+        .await?
+        .remove(0)?
+        .is_some()
+    {
         assert!(Instant::now() < until, "the topic is still there");
     }
+
     let refused = log.health().await.unwrap_err();
-    assert!(refused.to_string().contains("the topic or partition is unknown"), "{refused}");
+    assert!(
+        refused.to_string().contains("the topic or partition is unknown"),
+        "{refused}"
+    );
+
     let another = open(&url, &name).await?;
     let refused = log.health().await.unwrap_err();
     assert!(refused.to_string().contains("created again"), "{refused}");

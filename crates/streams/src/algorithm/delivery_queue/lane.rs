@@ -1,4 +1,5 @@
-//! Keeps the entries of one key in order. An entry is delivered *early* if an earlier entry of its key is still in progress.
+//! Keeps the entries of one key in order. An entry is delivered *early* if an earlier entry of its key is
+//! still in progress.
 
 use std::collections::VecDeque;
 
@@ -26,7 +27,10 @@ type Items = VecDeque<QueuedEntry>;
 impl Lane {
     /// The lane of a key whose first entry is in progress.
     pub(super) fn new() -> Self {
-        Self { in_progress: 1, ..Self::default() }
+        Self {
+            in_progress: 1,
+            ..Self::default()
+        }
     }
 
     /// Whether another entry may be delivered early.
@@ -41,6 +45,7 @@ impl Lane {
         if !self.has_room(max_in_progress) {
             return None;
         }
+
         self.in_progress += 1;
         self.waiting.pop()
     }

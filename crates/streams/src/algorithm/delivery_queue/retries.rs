@@ -1,4 +1,5 @@
-//! Entries on their way to another attempt: they wait for their time, then for the attempt to be stored, then for a handler.
+//! Entries on their way to another attempt: they wait for their time, then for the attempt to be stored, then
+//! for a handler.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,18 +20,22 @@ pub(super) struct Retries {
     paused: BTreeMap<(Time, u64), QueuedEntry>,
     arrivals: u64,
     due: VecDeque<QueuedEntry>,
-    /// Due entries that another crash would end. One of them is in progress at a time, so that a crash ends no other.
+    /// Due entries that another crash would end. One of them is in progress at a time, so that a crash ends
+    /// no other.
     last_chances: VecDeque<QueuedEntry>,
     is_last_chance_in_progress: bool,
-    /// Whether a handler is free for the next of them. If one was stored while all are busy, a crash would end it without a call.
+    /// Whether a handler is free for the next of them. If one was stored while all are busy, a crash would
+    /// end it without a call.
     has_taker: bool,
-    /// Entries whose next attempt is being stored. It is stored before it starts, because the entry may crash its consumer.
+    /// Entries whose next attempt is being stored. It is stored before it starts, because the entry may crash
+    /// its consumer.
     starting: VecDeque<QueuedEntry>,
     /// Entries whose next attempt is stored.
     ready: VecDeque<QueuedEntry>,
     /// How many attempts are stored at once. It grows with each success.
     batch: usize,
-    /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always due would starve them.
+    /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always
+    /// due would starve them.
     new_turns: usize,
 }
 
@@ -88,10 +93,16 @@ impl Retries {
         self.due.len() + self.last_chances.len() + self.starting.len() + self.ready.len()
     }
 
-    /// A batch starts when handlers have taken the previous one. This limits the attempts that a crash counts although no handler got them.
+    /// A batch starts when handlers have taken the previous one. This limits the attempts that a crash counts
+    /// although no handler got them.
     pub(super) fn can_start(&self) -> bool {
         let has_turn = !self.due.is_empty() && self.new_turns == 0;
-        let has_batch = if self.is_last_chance_next() { self.has_taker } else { has_turn };
+        let has_batch = if self.is_last_chance_next() {
+            self.has_taker
+        } else {
+            has_turn
+        };
+
         has_batch && self.starting.is_empty() && self.ready.is_empty()
     }
 
@@ -108,7 +119,10 @@ impl Retries {
     /// Whether free handlers have to wait for a last chance that is being stored.
     pub(super) fn reserves_takers(&self) -> bool {
         self.has_taker && self.is_last_chance_next()
-            || self.starting.front().is_some_and(|item| item.attempts.is_last_chance(&self.policy))
+            || self
+                .starting
+                .front()
+                .is_some_and(|item| item.attempts.is_last_chance(&self.policy))
     }
 
     fn is_last_chance_next(&self) -> bool {
@@ -124,9 +138,11 @@ impl Retries {
                 self.is_last_chance_in_progress = true;
                 self.starting.push_back(item);
             }
+
             let count = self.batch.min(self.due.len());
             self.starting.extend(self.due.drain(..count));
         }
+
         &self.starting
     }
 
@@ -173,8 +189,9 @@ impl Retries {
         started.extend(extract(&mut self.starting, &is_removed));
         started.iter().for_each(|item| self.ended(item));
 
-        let (paused, kept): (BTreeMap<_, _>, _) =
-            mem::take(&mut self.paused).into_iter().partition(|(_, item)| is_removed(item));
+        let (paused, kept): (BTreeMap<_, _>, _) = mem::take(&mut self.paused)
+            .into_iter()
+            .partition(|(_, item)| is_removed(item));
         self.paused = kept;
 
         let mut others = extract(&mut self.due, &is_removed);

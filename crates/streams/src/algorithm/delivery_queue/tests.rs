@@ -7,10 +7,15 @@ fn queue(attempts: u32) -> DeliveryQueue {
     let rules = Rules {
         ready: 100,
         held: 1_000,
-        retry: RetryPolicy { max_attempts: attempts, first_pause: 10 * MILLI, max_pause: 50 * MILLI },
+        retry: RetryPolicy {
+            max_attempts: attempts,
+            first_pause: 10 * MILLI,
+            max_pause: 50 * MILLI,
+        },
         handling: HANDLING,
         together: 1,
     };
+
     let mut queue = DeliveryQueue::new(rules);
     queue.keep(&[0, 1]);
     queue
@@ -18,7 +23,11 @@ fn queue(attempts: u32) -> DeliveryQueue {
 
 fn push(queue: &mut DeliveryQueue, key: &str, number: u64, tries: u32) {
     let record = Record::new(number.to_string()).with_key(key.to_owned());
-    queue.push(Place::numbered(0, number), record, Attempts::from_deliveries(tries));
+    queue.push(
+        Place::numbered(0, number),
+        record,
+        Attempts::from_deliveries(tries),
+    );
 }
 
 fn at(millis: u32) -> Time {
@@ -26,7 +35,14 @@ fn at(millis: u32) -> Time {
 }
 
 fn take(queue: &mut DeliveryQueue, now: Time, most: usize) -> Vec<Delivery> {
-    queue.take(now, most, TakeMode { handling: HANDLING, is_in_order: true })
+    queue.take(
+        now,
+        most,
+        TakeMode {
+            handling: HANDLING,
+            is_in_order: true,
+        },
+    )
 }
 
 fn numbers(taken: &[Delivery]) -> Vec<u64> {
@@ -39,43 +55,65 @@ fn one_of_each_key_is_out_and_keys_take_turns() {
     [("a", 1), ("a", 2), ("a", 3), ("b", 4), ("", 5), ("", 6)]
         .into_iter()
         .for_each(|(key, number)| push(&mut queue, key, number, 0));
+
     let first = take(&mut queue, at(0), 10);
     assert_eq!(numbers(&first), [1, 4, 5, 6]);
     push(&mut queue, "c", 7, 0);
     assert!(queue.ack(first[0].ticket) && !queue.ack(first[0].ticket));
+
     let next = take(&mut queue, at(0), 10);
     assert_eq!(numbers(&next), [7, 2]);
-    assert_eq!((queue.take_done(), queue.unsettled()), (vec![Place::numbered(0, 1)], 1));
+    assert_eq!(
+        (queue.take_done(), queue.unsettled()),
+        (vec![Place::numbered(0, 1)], 1)
+    );
 }
 
 #[test]
 fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
     let mut queue = queue(3);
-    [("a", 1), ("a", 2), ("b", 3)].into_iter().for_each(|(key, number)| push(&mut queue, key, number, 0));
-    let (mut now, mut pauses) = (0, Vec::new());
+    [("a", 1), ("a", 2), ("b", 3)]
+        .into_iter()
+        .for_each(|(key, number)| push(&mut queue, key, number, 0));
+
+    let mut now = 0;
+    let mut pauses = Vec::new();
     for attempt in 1..=3 {
         let taken = take(&mut queue, at(now), 10);
-        let poison = taken.iter().find(|delivery| delivery.place.position.1 == 1).unwrap();
+        let poison = taken
+            .iter()
+            .find(|delivery| delivery.place.position.1 == 1)
+            .unwrap();
+
         assert_eq!(poison.attempt(), attempt);
         taken
             .iter()
             .filter(|other| other.ticket != poison.ticket)
             .for_each(|other| _ = queue.ack(other.ticket));
-        assert_eq!(queue.fail(poison.ticket, at(now), Outcome::Failed, "no"), Some(attempt == 3));
+        assert_eq!(
+            queue.fail(poison.ticket, at(now), Outcome::Failed, "no"),
+            Some(attempt == 3)
+        );
+
         if attempt < 3 {
             let before = now;
             while queue.start_retries().is_empty() {
                 now += 1;
                 queue.tick(at(now));
             }
+
             assert_eq!(queue.start_retries(), [(Place::numbered(0, 1), attempt + 1)]);
             pauses.push(now - before);
             assert!(!queue.is_ready());
             queue.retries_stored();
         }
     }
+
     assert_eq!(pauses, [10, 20]);
-    assert!(take(&mut queue, at(now), 10).is_empty(), "the next of its key waits until it is buried");
+    assert!(
+        take(&mut queue, at(now), 10).is_empty(),
+        "the next of its key waits until it is buried"
+    );
     assert_eq!((queue.dead()[0].attempts(), &*queue.dead()[0].reason), (3, "no"));
     queue.settle_dead(&[true]);
     assert_eq!(numbers(&take(&mut queue, at(now), 10)), [2]);
@@ -86,6 +124,7 @@ fn a_handler_that_exceeds_its_time_loses_the_entry_unless_it_extends_it() {
     let mut queue = queue(0);
     push(&mut queue, "a", 1, 0);
     push(&mut queue, "b", 2, 0);
+
     let taken = [take(&mut queue, at(0), 1), take(&mut queue, at(0), 1)].concat();
     assert!(queue.extend(taken[1].ticket, at(900)));
     assert_eq!((queue.tick(at(999)), queue.tick(at(1_124))), (0, 1));
@@ -104,18 +143,37 @@ fn each_of_those_that_are_taken_together_has_the_whole_time_in_any_order() {
     for (together, is_backwards) in [(1, false), (1, true), (50, false)] {
         let mut queue = queue(5);
         queue.rules.together = together;
+
         // Entries of one key are handled in turn, also if several calls have taken them.
-        let (key, batches) = if together > 1 { (1, [30, 20]) } else { (u64::MAX, [50, 0]) };
+        let (key, batches) = if together > 1 {
+            (1, [30, 20])
+        } else {
+            (u64::MAX, [50, 0])
+        };
+
         (0..50).for_each(|number| push(&mut queue, &(number % key).to_string(), number, 0));
-        let mut taken: Vec<_> =
-            batches.into_iter().flat_map(|batch| take(&mut queue, at(0), batch)).collect();
+        let mut taken: Vec<_> = batches
+            .into_iter()
+            .flat_map(|batch| take(&mut queue, at(0), batch))
+            .collect();
+
         if is_backwards {
             taken.reverse();
         }
+
         for (number, delivery) in (0..).zip(&taken) {
-            assert_eq!(tick_until(&mut queue, number * 900, number * 900 + 900), 0, "{number}");
-            assert!(queue.ack(delivery.ticket), "{number} of {together} {is_backwards}");
+            assert_eq!(
+                tick_until(&mut queue, number * 900, number * 900 + 900),
+                0,
+                "{number}"
+            );
+
+            assert!(
+                queue.ack(delivery.ticket),
+                "{number} of {together} {is_backwards}"
+            );
         }
+
         assert_eq!((taken.len(), queue.held), (50, 0), "nothing came again");
     }
 }
@@ -140,8 +198,12 @@ fn those_that_were_dropped_unanswered_come_again_at_once_and_one_of_them_counts(
     queue.ack(taken[0].ticket);
     drop(taken);
     assert_eq!(tick_until(&mut queue, 0, 1_500), 1);
-    let again: Vec<_> =
-        queue.start_retries().into_iter().map(|(place, tries)| (place.position.1, tries)).collect();
+
+    let again: Vec<_> = queue
+        .start_retries()
+        .into_iter()
+        .map(|(place, tries)| (place.position.1, tries))
+        .collect();
     assert_eq!(again, [(2, 1), (3, 1), (1, 2)]);
 }
 
@@ -165,9 +227,13 @@ fn those_with_a_last_chance_have_it_alone() {
     push(&mut queue, "y", 4, 5);
     assert_eq!(queue.dead().len(), 1, "its consumer has died five times");
     assert!(take(&mut queue, at(0), 10).is_empty());
-    assert_eq!(queue.start_retries(), [(Place::numbered(0, 0), 5), (Place::numbered(0, 3), 2)]);
+    assert_eq!(
+        queue.start_retries(),
+        [(Place::numbered(0, 0), 5), (Place::numbered(0, 3), 2)]
+    );
     queue.retries_stored();
     assert!(queue.start_retries().is_empty());
+
     let taken = take(&mut queue, at(0), 10);
     queue.ack(taken[0].ticket);
     assert!(take(&mut queue, at(0), 10).is_empty());
@@ -183,7 +249,10 @@ fn a_last_chance_is_stored_only_for_a_free_handler() {
 
     assert!(take(&mut queue, at(0), 1).is_empty() && !queue.is_ready());
     assert_eq!(queue.start_retries(), [(Place::numbered(0, 0), 2)]);
-    assert!(take(&mut queue, at(0), 1).is_empty(), "the handler has to stay free");
+    assert!(
+        take(&mut queue, at(0), 1).is_empty(),
+        "the handler has to stay free"
+    );
 
     queue.retries_stored();
     assert_eq!(numbers(&take(&mut queue, at(0), 2)), [0, 1]);
@@ -195,12 +264,21 @@ fn what_is_taken_away_is_dropped_and_what_is_out_is_waited_for() {
     (0..4).for_each(|number| push(&mut queue, "a", number, 0));
     let record = Record::new("").with_key("b");
     queue.push(Place::numbered(1, 9), record, Attempts::default());
+
     let taken = take(&mut queue, at(0), 1);
     assert_eq!(queue.keep(&[1]), 3);
     assert!(!queue.is_free(0) && queue.is_free(1) && !queue.is_idle());
     assert!(queue.ack(taken[0].ticket) && queue.is_idle() && !queue.is_free(0));
     assert!(queue.take_done().len() == 1 && queue.is_free(0));
-    assert_eq!((numbers(&take(&mut queue, at(0), 9)), queue.held, queue.lanes.len()), (vec![9], 1, 1));
+
+    assert_eq!(
+        (
+            numbers(&take(&mut queue, at(0), 9)),
+            queue.held,
+            queue.lanes.len()
+        ),
+        (vec![9], 1, 1)
+    );
 }
 
 #[test]
@@ -221,10 +299,19 @@ fn a_stop_takes_back_the_attempts_that_no_handler_got() {
     queue.start_retries();
     queue.take_changes();
     queue.retries_stored();
+
     let _held = take(&mut queue, at(0), 1);
     queue.keep(&[]);
     assert!(queue.interrupt(|_| true));
-    assert_eq!(queue.take_changes().values().map(Attempts::count).collect::<Vec<_>>(), [2, 1]);
+
+    assert_eq!(
+        queue
+            .take_changes()
+            .values()
+            .map(Attempts::count)
+            .collect::<Vec<_>>(),
+        [2, 1]
+    );
 }
 
 #[test]
@@ -233,8 +320,10 @@ fn room_is_asked_for_in_large_batches() {
     assert_eq!(queue.room(), 100);
     (0..80).for_each(|number| push(&mut queue, "", number, 0));
     assert_eq!(queue.room(), 0);
+
     let _ = take(&mut queue, at(0), 10);
     assert_eq!(queue.room(), 30);
+
     // There can be many entries behind one key.
     (0..915).for_each(|number| push(&mut queue, "a", number, 0));
     assert_eq!(queue.room(), 0);
@@ -258,7 +347,13 @@ fn a_key_that_is_alone_has_several_out_and_no_more_than_others_have() {
     push(&mut queue, "b", 20, 0);
     push(&mut queue, "b", 21, 0);
     push(&mut queue, "b", 22, 0);
-    assert_eq!(numbers(&take(&mut queue, at(0), 1)), [20], "a key without records in flight comes first");
+
+    assert_eq!(
+        numbers(&take(&mut queue, at(0), 1)),
+        [20],
+        "a key without records in flight comes first"
+    );
+
     queue.ack(first[1].ticket);
     assert_eq!(numbers(&take(&mut queue, at(0), 9)), [4, 5, 21, 22]);
 }
@@ -268,22 +363,33 @@ fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
     let mut queue = run(8, 0..6);
     let first = take(&mut queue, at(0), 5);
     assert_eq!(numbers(&first), [0, 1, 2, 3, 4]);
-    assert_eq!(queue.fail(first[2].ticket, at(0), Outcome::Failed, "no"), Some(false));
+    assert_eq!(
+        queue.fail(first[2].ticket, at(0), Outcome::Failed, "no"),
+        Some(false)
+    );
     assert!(!queue.extend(first[3].ticket, at(0)) && !queue.ack(first[4].ticket));
+
     // The earlier entries are not handled yet, and one of them fails as well.
     assert!(queue.ack(first[0].ticket) && take(&mut queue, at(0), 9).is_empty());
-    assert_eq!(queue.fail(first[1].ticket, at(5), Outcome::Failed, "no"), Some(false));
-    let (mut now, mut order) = (5, Vec::new());
+    assert_eq!(
+        queue.fail(first[1].ticket, at(5), Outcome::Failed, "no"),
+        Some(false)
+    );
+
+    let mut now = 5;
+    let mut order = Vec::new();
     while order.len() < 5 {
         now += 1;
         queue.tick(at(now));
         queue.start_retries();
         queue.retries_stored();
+
         for delivery in take(&mut queue, at(now), 9) {
             order.push((delivery.place.position.1, delivery.attempt()));
             queue.ack(delivery.ticket);
         }
     }
+
     assert_eq!(order, [(1, 2), (2, 2), (3, 1), (4, 1), (5, 1)]);
     assert_eq!((queue.held, queue.lanes.len(), queue.unsettled()), (0, 0, 6));
 }
@@ -292,17 +398,25 @@ fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
 fn keys_that_may_go_on_are_not_collected_for_ever() {
     let mut queue = queue(0);
     queue.rules.together = 2;
+
     for number in 0..10_000 {
         let key = (number % 7).to_string();
         push(&mut queue, &key, 2 * number, 0);
         push(&mut queue, &key, 2 * number + 1, 0);
         push(&mut queue, "", 3 * number, 0);
+
         // As many as are ready, so that none has to follow early.
         let ready = queue.ready.len();
-        take(&mut queue, at(0), ready).iter().for_each(|delivery| _ = queue.ack(delivery.ticket));
+        take(&mut queue, at(0), ready)
+            .iter()
+            .for_each(|delivery| _ = queue.ack(delivery.ticket));
+
         let ready = queue.ready.len();
-        take(&mut queue, at(0), ready).iter().for_each(|delivery| _ = queue.ack(delivery.ticket));
+        take(&mut queue, at(0), ready)
+            .iter()
+            .for_each(|delivery| _ = queue.ack(delivery.ticket));
         assert!(queue.open.len() <= 64 + 2 * 7, "{}", queue.open.len());
     }
+
     assert_eq!(queue.held, 0);
 }

@@ -1,7 +1,9 @@
-//! The part of the stored progress that release 0.1.0 does not have: attempts with their times, and done entries beyond its bitmap.
+//! The part of the stored progress that release 0.1.0 does not have: attempts with their times, and done
+//! entries beyond its bitmap.
 //!
-//! It is a sequence of LEB128 numbers: the version; whether a consumer was at work; the end of the delivered entries; the runs of done
-//! entries; the unit of due times; and the runs of entries with equal attempts. A run begins with its distance from the previous one.
+//! It is a sequence of LEB128 numbers: the version; whether a consumer was at work; the end of the delivered
+//! entries; the runs of done entries; the unit of due times; and the runs of entries with equal attempts. A
+//! run begins with its distance from the previous one.
 
 use super::Progress;
 use crate::algorithm::attempts::{Attempts, Status, from_millis};
@@ -9,7 +11,8 @@ use crate::algorithm::attempts::{Attempts, Status, from_millis};
 const VERSION: u64 = 1;
 /// The most bytes of everything but the runs.
 const HEADER: usize = 32;
-/// Units of due times in milliseconds. With a larger one, more neighbours have equal attempts and share a run.
+/// Units of due times in milliseconds. With a larger one, more neighbours have equal attempts and share a
+/// run.
 const UNITS: [u64; 3] = [1, 1_000, 60_000];
 /// Limits on what is stored, so that damaged data cannot take all memory when it is read.
 const MAX_SPAN: u64 = 1 << 30;
@@ -26,7 +29,8 @@ struct AttemptRun {
 }
 
 impl Progress {
-    /// Encodes the attempts, and the done entries from word `first_word` on, in at most `max_bytes`. What does not fit is left out.
+    /// Encodes the attempts, and the done entries from word `first_word` on, in at most `max_bytes`. What
+    /// does not fit is left out.
     pub(super) fn encode_extension(&self, first_word: usize, max_bytes: usize) -> Vec<u8> {
         let room = max_bytes.saturating_sub(HEADER);
         let mut done = self.done_runs(first_word, usize::MAX);
@@ -48,12 +52,14 @@ impl Progress {
         bytes
     }
 
-    /// Adds what [`encode_extension`](Self::encode_extension) returned, and tells whether a consumer was at work. `None` for anything else.
+    /// Adds what [`encode_extension`](Self::encode_extension) returned, and tells whether a consumer was at
+    /// work. `None` for anything else.
     pub(super) fn decode_extension(&mut self, base: u64, mut bytes: &[u8]) -> Option<bool> {
         let bytes = &mut bytes;
         if get(bytes)? != VERSION {
             return None;
         }
+
         let was_at_work = get(bytes)? == 1;
         self.known = base.checked_add(get(bytes)?)?;
 
@@ -65,6 +71,7 @@ impl Progress {
 
         let unit = get(bytes)?;
         let mut end = base;
+
         let mut due = 0_u64;
         for _ in 0..get(bytes)? {
             let run = get_run(bytes, base, &mut end)?;
@@ -72,14 +79,22 @@ impl Progress {
             let packed = get(bytes)?;
             let failures = u32::try_from(packed >> 3).ok()?;
             let status = Status::from_number(packed & 7)?;
+
             due = due.wrapping_add_signed(from_zigzag(get(bytes)?));
 
             if self.attempts.len() as u64 + (run.end - run.start) > 2 * MAX_ATTEMPTS as u64 {
                 return None;
             }
-            let attempts = Attempts { count, failures, status, due: from_millis(due.saturating_mul(unit)) };
+
+            let attempts = Attempts {
+                count,
+                failures,
+                status,
+                due: from_millis(due.saturating_mul(unit)),
+            };
             run.for_each(|number| self.set_attempts(number, attempts));
         }
+
         Some(was_at_work)
     }
 
@@ -102,6 +117,7 @@ impl Progress {
                 }
             }
         }
+
         runs
     }
 
@@ -117,23 +133,36 @@ impl Progress {
             }
         }
 
-        // Attempts without an answer are kept first: without them, a record could crash its consumers for ever.
+        // Attempts without an answer are kept first: without them, a record could crash its consumers for
+        // ever.
         runs.sort_by_key(|run| run.attempts.status == Status::Waiting);
+
         while !runs.is_empty() && bytes.len() > max_bytes {
             runs.truncate((runs.len() * 7 / 8).min(max_bytes));
             let mut kept = runs.clone();
             kept.sort_unstable_by_key(|run| run.first);
             bytes = encode_attempt_runs(self.base, UNITS[UNITS.len() - 1], &kept);
         }
+
         bytes
     }
 
     fn attempt_runs(&self, unit: u64) -> Vec<AttemptRun> {
-        let stored = self.attempts.range(self.base..self.base.saturating_add(MAX_SPAN)).take(MAX_ATTEMPTS);
+        let stored = self
+            .attempts
+            .range(self.base..self.base.saturating_add(MAX_SPAN))
+            .take(MAX_ATTEMPTS);
+
         let mut runs: Vec<AttemptRun> = Vec::new();
 
         for (&first, &attempts) in stored {
-            let next = AttemptRun { first, length: 1, attempts, due: attempts.due_millis().div_ceil(unit) };
+            let next = AttemptRun {
+                first,
+                length: 1,
+                attempts,
+                due: attempts.due_millis().div_ceil(unit),
+            };
+
             match runs.last_mut() {
                 Some(run) if run.first + run.length == first && run.fields() == next.fields() => {
                     run.length += 1;
@@ -141,13 +170,19 @@ impl Progress {
                 _ => runs.push(next),
             }
         }
+
         runs
     }
 }
 
 impl AttemptRun {
     fn fields(&self) -> (u32, u32, Status, u64) {
-        (self.attempts.count, self.attempts.failures, self.attempts.status, self.due)
+        (
+            self.attempts.count,
+            self.attempts.failures,
+            self.attempts.status,
+            self.due,
+        )
     }
 }
 
@@ -161,6 +196,7 @@ fn encode_done(base: u64, runs: &[(u64, u64)]) -> Vec<u8> {
         put(&mut bytes, end - start);
         previous_end = end;
     }
+
     bytes
 }
 
@@ -175,11 +211,18 @@ fn encode_attempt_runs(base: u64, unit: u64, runs: &[AttemptRun]) -> Vec<u8> {
         put(&mut bytes, run.first - previous_end);
         put(&mut bytes, run.length);
         put(&mut bytes, run.attempts.count.into());
-        put(&mut bytes, u64::from(run.attempts.failures) << 3 | run.attempts.status as u64);
-        put(&mut bytes, to_zigzag(run.due.wrapping_sub(previous_due).cast_signed()));
+        put(
+            &mut bytes,
+            u64::from(run.attempts.failures) << 3 | run.attempts.status as u64,
+        );
+        put(
+            &mut bytes,
+            to_zigzag(run.due.wrapping_sub(previous_due).cast_signed()),
+        );
         previous_end = run.first + run.length;
         previous_due = run.due;
     }
+
     bytes
 }
 
@@ -208,6 +251,7 @@ fn get(bytes: &mut &[u8]) -> Option<u64> {
             return Some(number);
         }
     }
+
     None
 }
 

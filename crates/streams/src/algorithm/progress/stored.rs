@@ -1,7 +1,8 @@
 //! The stored form of progress, for partitions whose numbers may have gaps.
 //!
-//! It has a header, a bitmap of done entries, and runs of 16 bytes: the first entry, the length, and the number of deliveries. Release 0.1.0
-//! reads that much, and ignores runs of length 0. The other 12 bytes of such runs carry the [extension](super::extension).
+//! It has a header, a bitmap of done entries, and runs of 16 bytes: the first entry, the length, and the
+//! number of deliveries. Release 0.1.0 reads that much, and ignores runs of length 0. The other 12 bytes of
+//! such runs carry the [extension](super::extension).
 
 use super::Progress;
 use crate::algorithm::attempts::Attempts;
@@ -20,6 +21,7 @@ impl Progress {
         if from >= to {
             return;
         }
+
         let done: u64 = self.words.iter().map(|word| u64::from(word.count_ones())).sum();
         // No entry after the lowest open one is done.
         if self.low() >= from && done == self.low() - self.base {
@@ -38,13 +40,14 @@ impl Progress {
         self.known = self.known.max(start);
     }
 
-    /// Whether the stored form says that no consumer is at work, so that a crash would make no further entry a suspect.
+    /// Whether the stored form says that no consumer is at work, so that a crash would make no further entry
+    /// a suspect.
     pub(crate) fn is_idle(&self) -> bool {
         !self.is_attended && self.known <= self.low().max(self.suspects)
     }
 
-    /// Makes the stored form say that a consumer is at work until it [gives back](Self::give_back) the partition. This saves a write each
-    /// time it fetches entries after a rest.
+    /// Makes the stored form say that a consumer is at work until it [gives back](Self::give_back) the
+    /// partition. This saves a write each time it fetches entries after a rest.
     #[cfg(any(test, feature = "disk", feature = "kafka"))]
     pub(crate) fn attend(&mut self) {
         self.is_attended = true;
@@ -67,8 +70,8 @@ impl Progress {
         self.encode_parts(MAX_WORDS, MAX_RUNS, usize::MAX)
     }
 
-    /// The same in at most `max_bytes`, which is 1,024 or more. Done entries that do not fit are delivered again, and attempts that do not
-    /// fit start anew.
+    /// The same in at most `max_bytes`, which is 1,024 or more. Done entries that do not fit are delivered
+    /// again, and attempts that do not fit start anew.
     #[cfg(any(test, feature = "kafka"))]
     pub(crate) fn encode_within(&self, max_bytes: usize) -> Vec<u8> {
         let whole = self.encode();
@@ -88,12 +91,17 @@ impl Progress {
         let mut bytes = vec![VERSION, u8::from(is_clean)];
         bytes.extend(self.base.to_be_bytes());
         bytes.push(words as u8);
-        self.words.iter().take(words).for_each(|word| bytes.extend(word.to_be_bytes()));
+        self.words
+            .iter()
+            .take(words)
+            .for_each(|word| bytes.extend(word.to_be_bytes()));
+
         for (first, length, count) in self.delivery_runs(max_runs) {
             bytes.extend(first.to_be_bytes());
             bytes.extend(length.to_be_bytes());
             bytes.extend(count.to_be_bytes());
         }
+
         if is_clean && words == self.words.len() && self.attempts.is_empty() {
             return bytes;
         }
@@ -106,6 +114,7 @@ impl Progress {
             bytes.extend(0_u32.to_be_bytes());
             bytes.extend(&padded[8..]);
         }
+
         bytes
     }
 
@@ -124,21 +133,32 @@ impl Progress {
                 break;
             }
         }
+
         runs
     }
 
-    /// Reads what [`encode`](Self::encode) returned, in this release or an earlier one; `None` for anything else.
+    /// Reads what [`encode`](Self::encode) returned, in this release or an earlier one; `None` for anything
+    /// else.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let ([VERSION, is_clean], rest) = bytes.split_first_chunk()? else { return None };
+        let ([VERSION, is_clean], rest) = bytes.split_first_chunk()? else {
+            return None;
+        };
+
         let (base, rest) = rest.split_first_chunk()?;
         let (&words, rest) = rest.split_first()?;
         let (words, runs) = rest.split_at_checked(usize::from(words) * 8)?;
+
         let base = u64::from_be_bytes(*base);
         if base % 64 != 0 || base > i64::MAX.cast_unsigned() || runs.len() % RUN_BYTES != 0 {
             return None;
         }
 
-        let mut progress = Self { base, words: words.chunks(8).map(big_endian).collect(), ..Self::default() };
+        let mut progress = Self {
+            base,
+            words: words.chunks(8).map(big_endian).collect(),
+            ..Self::default()
+        };
+
         progress.drop_full_words();
         let mut extension = Vec::new();
         for run in runs.chunks(RUN_BYTES) {
@@ -148,6 +168,7 @@ impl Progress {
                 extension.extend(&run[..8]);
                 extension.extend(&run[12..]);
             }
+
             let attempts = Attempts::from_deliveries(big_endian(&run[12..]) as u32);
             let end = first.checked_add(length.min(SUSPECTS))?;
             (first..end).for_each(|number| progress.set_attempts(number, attempts));
@@ -158,15 +179,19 @@ impl Progress {
         } else {
             progress.decode_extension(base, &extension)?
         };
+
         progress.known = progress.known.max(progress.low());
         if was_at_work {
             progress.known = progress.known.saturating_add(SUSPECTS);
         }
+
         progress.take_over();
         Some(progress)
     }
 }
 
 fn big_endian(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    bytes
+        .iter()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

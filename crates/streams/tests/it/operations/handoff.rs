@@ -24,8 +24,13 @@ fn restarts_and_outages_lose_no_message_and_keep_order() -> Result<(), Failed> {
         faults: vec![Fault::LostReplies, Fault::Restart],
         ..Profile::new(Time::Paused)
     };
-    Histories::new(profile, 60)
-        .run(async |history| Ok(Sender { hints: Memory::new("hints"), is_impatient: history.has_faults() }))
+
+    Histories::new(profile, 60).run(async |history| {
+        Ok(Sender {
+            hints: Memory::new("hints"),
+            is_impatient: history.has_faults(),
+        })
+    })
 }
 
 struct Sender {
@@ -38,11 +43,17 @@ impl Service for Sender {
     type Instance = Handoff<Receiver>;
 
     fn guarantees(&self) -> Guarantees {
-        Guarantees { is_ordered: true, ..Guarantees::default() }
+        Guarantees {
+            is_ordered: true,
+            ..Guarantees::default()
+        }
     }
 
     async fn start(&mut self, process: Process) -> Result<Self::Instance, Failed> {
-        let hints = Remote { inner: self.hints.clone(), process: process.clone() };
+        let hints = Remote {
+            inner: self.hints.clone(),
+            process: process.clone(),
+        };
         Ok(Handoff::builder().build(Receiver(process), hints).await?)
     }
 
@@ -53,21 +64,35 @@ impl Service for Sender {
     async fn append(&mut self, handoff: Option<&Self::Instance>, items: &[Item]) -> Vec<Receipt> {
         let mut receipts = Vec::new();
         for item in items {
-            let limit = Duration::from_millis(if self.is_impatient && item.id % 5 == 0 { 3 } else { 60_000 });
+            let limit = Duration::from_millis(if self.is_impatient && item.id % 5 == 0 {
+                3
+            } else {
+                60_000
+            });
+
             receipts.push(match timeout(limit, handoff.unwrap().send(record(item))).await {
                 Ok(Ok(_)) => Receipt::Accepted,
                 Err(_) => Receipt::Ambiguous,
                 Ok(Err(error)) => {
-                    assert_eq!(error.backend(), REMOTE, "only the outage may refuse a message: {error}");
+                    assert_eq!(
+                        error.backend(),
+                        REMOTE,
+                        "only the outage may refuse a message: {error}"
+                    );
                     Receipt::Ambiguous
                 }
             });
         }
+
         receipts
     }
 
     async fn check_idle(&mut self, handoff: &Self::Instance) -> Result<(), Failed> {
-        match (self.hints.waiting("handoff").await?, handoff.waiting(), handoff.stats().bytes) {
+        match (
+            self.hints.waiting("handoff").await?,
+            handoff.waiting(),
+            handoff.stats().bytes,
+        ) {
             (0, 0, 0) => Ok(()),
             (stored, counted, bytes) => {
                 Err(format!("{stored} hints are stored, and {counted} of {bytes} bytes are counted").into())
@@ -114,11 +139,17 @@ impl Stream for Remote<Memory> {
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         let inner = self.inner.join(group, lease).await?;
-        Ok(Box::new(Remote { inner, process: self.process.clone() }))
+        Ok(Box::new(Remote {
+            inner,
+            process: self.process.clone(),
+        }))
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
-        self.process.request(self.inner.waiting(group)).await.map_err(error)?
+        self.process
+            .request(self.inner.waiting(group))
+            .await
+            .map_err(error)?
     }
 
     async fn health(&self) -> Result<()> {
@@ -132,7 +163,12 @@ impl Stream for Remote<Memory> {
 
 impl Member for Remote<Box<dyn Member>> {
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Hold>> {
-        Box::pin(async { self.process.request(self.inner.beat(given_up)).await.map_err(error)? })
+        Box::pin(async {
+            self.process
+                .request(self.inner.beat(given_up))
+                .await
+                .map_err(error)?
+        })
     }
 
     fn exchange<'a>(&'a mut self, ask: &'a Ask) -> BoxFuture<'a, Result<Fetched>> {

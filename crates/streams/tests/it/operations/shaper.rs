@@ -15,8 +15,15 @@ use super::{id, record};
 
 #[test]
 fn stops_and_kills_keep_order_and_rate() -> Result<(), Failed> {
-    let profile = Profile { failures: false, max_latency: Duration::ZERO, ..Profile::new(Time::Real) };
-    Histories::new(profile, 3).concurrency(12).run(async |history| Ok(Shapers::new(history)))
+    let profile = Profile {
+        failures: false,
+        max_latency: Duration::ZERO,
+        ..Profile::new(Time::Real)
+    };
+
+    Histories::new(profile, 3)
+        .concurrency(12)
+        .run(async |history| Ok(Shapers::new(history)))
 }
 
 struct Shapers {
@@ -32,7 +39,9 @@ impl Shapers {
         let mut random = history.random();
         Self {
             stream: Memory::new("mails"),
-            options: Options::new().together(random.of(&[1, 8])).drain(Duration::from_secs(30)),
+            options: Options::new()
+                .together(random.of(&[1, 8]))
+                .drain(Duration::from_secs(30)),
             permits: LocalPermits::default(),
             interval: Duration::from_millis(random.of(&[2, 10, 25])),
             departures: Arc::default(),
@@ -44,7 +53,11 @@ impl Service for Shapers {
     type Instance = Shaper;
 
     fn guarantees(&self) -> Guarantees {
-        Guarantees { is_ordered: true, is_durable: true, ..Guarantees::default() }
+        Guarantees {
+            is_ordered: true,
+            is_durable: true,
+            ..Guarantees::default()
+        }
     }
 
     async fn start(&mut self, process: Process) -> Result<Shaper, Failed> {
@@ -55,7 +68,12 @@ impl Service for Shapers {
         };
 
         let consumer = Consumer::join(&self.stream, "sender", self.options.clone()).await?;
-        Ok(Shaper::start(consumer, self.permits.clone(), self.interval, sink)?)
+        Ok(Shaper::start(
+            consumer,
+            self.permits.clone(),
+            self.interval,
+            sink,
+        )?)
     }
 
     async fn stop(&mut self, shaper: Shaper) -> Result<(), Failed> {
@@ -68,7 +86,10 @@ impl Service for Shapers {
 
     async fn append(&mut self, _: Option<&Shaper>, items: &[Item]) -> Vec<Receipt> {
         let results = self.stream.append(items.iter().map(record).collect()).await;
-        results.into_iter().map(|result| result.map(|_| Receipt::Accepted).unwrap()).collect()
+        results
+            .into_iter()
+            .map(|result| result.map(|_| Receipt::Accepted).unwrap())
+            .collect()
     }
 
     async fn check_idle(&mut self, _: &Shaper) -> Result<(), Failed> {

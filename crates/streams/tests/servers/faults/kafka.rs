@@ -22,15 +22,27 @@ use super::Case;
 
 /// Cases for a shared broker.
 pub(crate) const CASES: [Case; 3] = [
-    ("records_that_are_deleted_before_they_are_read_are_counted", |url| Box::pin(deleted(url))),
-    ("records_are_refused_for_themselves_alone", |url| Box::pin(large(url))),
-    ("a_group_beyond_the_end_goes_on_with_what_comes", |url| Box::pin(beyond(url))),
+    (
+        "records_that_are_deleted_before_they_are_read_are_counted",
+        |url| Box::pin(deleted(url)),
+    ),
+    ("records_are_refused_for_themselves_alone", |url| {
+        Box::pin(large(url))
+    }),
+    ("a_group_beyond_the_end_goes_on_with_what_comes", |url| {
+        Box::pin(beyond(url))
+    }),
 ];
 
 /// Cases that start their own broker.
 pub(crate) const OWN: [Case; 2] = [
-    ("records_in_place_of_lost_ones_are_handled", |program| Box::pin(replaced(program))),
-    ("a_rebalance_before_the_right_to_read_skips_no_record", |program| Box::pin(forbidden(program))),
+    ("records_in_place_of_lost_ones_are_handled", |program| {
+        Box::pin(replaced(program))
+    }),
+    (
+        "a_rebalance_before_the_right_to_read_skips_no_record",
+        |program| Box::pin(forbidden(program)),
+    ),
 ];
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -57,13 +69,16 @@ async fn append(stream: &KafkaStream, numbers: std::ops::Range<u64>) -> Result<(
 async fn handle(consumer: &Consumer, count: usize) -> Result<Vec<u64>, Failed> {
     let mut handled = Vec::new();
     while handled.len() < count {
-        let taken =
-            timeout(PATIENCE, consumer.take(count)).await.map_err(|_| format!("only {handled:?}"))??;
+        let taken = timeout(PATIENCE, consumer.take(count))
+            .await
+            .map_err(|_| format!("only {handled:?}"))??;
         consumer.ack_all(&taken);
+
         for delivery in taken {
             handled.push(str::from_utf8(delivery.payload())?.parse()?);
         }
     }
+
     Ok(handled)
 }
 
@@ -71,16 +86,25 @@ async fn deleted(url: String) -> Result<(), Failed> {
     let name = testkit::unique("streams");
     let stream = open(&url, &name).await?;
     append(&stream, 0..10).await?;
+
     let consumer = Consumer::join(&stream, GROUP, Options::new()).await?;
     handle(&consumer, 10).await?;
     consumer.close().await?;
 
     append(&stream, 10..110).await?;
     let kafka = Kafka::connect(&Config::parse(&url)?).await?;
-    let (admin, options) = Topic { kafka: &kafka, op: "test", name: &name }.admin()?;
+
+    let (admin, options) = Topic {
+        kafka: &kafka,
+        op: "test",
+        name: &name,
+    }
+    .admin()?;
+
     let mut list = TopicPartitionList::new();
     list.add_partition_offset(&name, 0, Offset::Offset(70))?;
     admin.delete_records(&list, &options).await?;
+
     let consumer = Consumer::join(&stream, GROUP, Options::new()).await?;
     assert_eq!(handle(&consumer, 40).await?, (70..110).collect::<Vec<_>>());
     assert_eq!(consumer.stats().lost, 60);
@@ -91,24 +115,58 @@ async fn deleted(url: String) -> Result<(), Failed> {
 
 /// A topic with a small size limit, and the dead letter of the largest possible record.
 async fn large(url: String) -> Result<(), Failed> {
-    let (name, kafka) = (testkit::unique("streams"), Kafka::connect(&Config::parse(&url)?).await?);
-    let shape = Shape { partitions: 1, replicas: -1, settings: &[("max.message.bytes", "50000")] };
-    Topic { kafka: &kafka, op: "test", name: &name }.open(&shape).await?;
-    let narrow = KafkaStream::builder().linger(Duration::from_millis(100)).open(kafka, &name).await?;
+    let name = testkit::unique("streams");
+    let kafka = Kafka::connect(&Config::parse(&url)?).await?;
+
+    let shape = Shape {
+        partitions: 1,
+        replicas: -1,
+        settings: &[("max.message.bytes", "50000")],
+    };
+
+    Topic {
+        kafka: &kafka,
+        op: "test",
+        name: &name,
+    }
+    .open(&shape)
+    .await?;
+
+    let narrow = KafkaStream::builder()
+        .linger(Duration::from_millis(100))
+        .open(kafka, &name)
+        .await?;
     let mut records = vec![Record::new(vec![b'7'; 10_000]); 20];
     records.insert(9, Record::new(vec![b'7'; 60_000]));
+
     let refused: Vec<_> = narrow.append(records).await.iter().map(Result::is_err).collect();
-    assert_eq!((refused.iter().filter(|is_refused| **is_refused).count(), refused[9]), (1, true));
+    assert_eq!(
+        (
+            refused.iter().filter(|is_refused| **is_refused).count(),
+            refused[9]
+        ),
+        (1, true)
+    );
+
     narrow.remove().await?;
 
-    let (orders, dead) = (open(&url, &name).await?, open(&url, &format!("{name}.dead")).await?);
-    orders.append(vec![Record::new(vec![b'7'; 1_000_000])]).await.remove(0)?;
+    let orders = open(&url, &name).await?;
+    let dead = open(&url, &format!("{name}.dead")).await?;
+    orders
+        .append(vec![Record::new(vec![b'7'; 1_000_000])])
+        .await
+        .remove(0)?;
+
     let options = Options::new().attempts(1).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, GROUP, options).await?;
     let taken = timeout(PATIENCE, consumer.take(1)).await??;
     consumer.fail(&taken[0], &"it cannot be parsed ".repeat(1_000));
+
     let people = Consumer::join(&dead, "people", Options::new()).await?;
-    assert_eq!(timeout(PATIENCE, people.take(1)).await??[0].payload().len(), 1_000_000);
+    assert_eq!(
+        timeout(PATIENCE, people.take(1)).await??[0].payload().len(),
+        1_000_000
+    );
     consumer.close().await?;
     people.abandon();
     orders.remove().await?;
@@ -120,6 +178,7 @@ async fn beyond(url: String) -> Result<(), Failed> {
     let name = testkit::unique("streams");
     let stream = open(&url, &name).await?;
     append(&stream, 0..10).await?;
+
     let kafka = Kafka::connect(&Config::parse(&url)?).await?;
     let mut config = kafka.client_config();
     let group: BaseConsumer = config.set("group.id", format!("{name}.{GROUP}")).create()?;
@@ -133,12 +192,17 @@ async fn beyond(url: String) -> Result<(), Failed> {
         // Until the consumer has found the end.
         append(&stream, next..next + 1).await?;
         next += 1;
+
         if let Ok(taken) = timeout(Duration::from_millis(100), consumer.take(1)).await {
             break taken?.remove(0);
         }
         assert!(next < 600, "nothing came");
     };
-    assert!(str::from_utf8(first.payload())?.parse::<u64>()? >= 10, "an old one came");
+
+    assert!(
+        str::from_utf8(first.payload())?.parse::<u64>()? >= 10,
+        "an old one came"
+    );
     consumer.abandon();
     Ok(stream.remove().await?)
 }
@@ -150,9 +214,11 @@ async fn replaced(jars: String) -> Result<(), Failed> {
     let stream = open(&url, "orders").await?;
     let folder = broker.server().log().with_file_name("data/log/orders-0");
     let log = folder.join("00000000000000000000.log");
+
     append(&stream, 0..5).await?;
     let part = fs::metadata(&log)?.len();
     append(&stream, 5..30).await?;
+
     let consumer = Consumer::join(&stream, GROUP, Options::new()).await?;
     handle(&consumer, 30).await?;
     consumer.close().await?;
@@ -163,13 +229,20 @@ async fn replaced(jars: String) -> Result<(), Failed> {
         remove_all_but(&folder, &log)?;
         broker.server().restart()
     })?;
+
     // The broker has lost the sequence numbers of the producer.
     let stream = open(&url, "orders").await?;
     append(&stream, 100..140).await?;
     let consumer = Consumer::join(&stream, GROUP, Options::new()).await?;
     assert_eq!(handle(&consumer, 40).await?, (100..140).collect::<Vec<_>>());
     consumer.flush().await?;
-    assert!(consumer.stats().troubles > 0, "nothing was told: {:?}", consumer.stats());
+
+    assert!(
+        consumer.stats().troubles > 0,
+        "nothing was told: {:?}",
+        consumer.stats()
+    );
+
     Ok(consumer.close().await?)
 }
 
@@ -183,6 +256,7 @@ async fn forbidden(jars: String) -> Result<(), Failed> {
     let broker = block_in_place(|| KafkaServer::start(&jars, &settings, &[]))?;
     let kafka = Kafka::connect(&Config::parse(&format!("kafka://{}", broker.addr()))?).await?;
     let stream = KafkaStream::builder().partitions(8).open(kafka, "orders").await?;
+
     // From now on, the client may only write to the topic and describe it.
     block_in_place(|| broker.allow_writing("orders"))?;
     // Some partitions get a single record, so no later one shows that it is missing.
@@ -190,12 +264,22 @@ async fn forbidden(jars: String) -> Result<(), Failed> {
 
     let runtime = Handle::current();
     let first = Consumer::join(&stream, GROUP, Options::new().lease(Duration::from_millis(400))).await?;
-    let is_refused =
-        || runtime.block_on(stream.health()).is_err_and(|error| error.kind() == ErrorKind::Config);
+
+    let is_refused = || {
+        runtime
+            .block_on(stream.health())
+            .is_err_and(|error| error.kind() == ErrorKind::Config)
+    };
+
     block_in_place(|| eventually(PATIENCE, "a refusal", is_refused));
 
     let mut second = stream.join(GROUP, PATIENCE).await?;
-    let has_partitions = || runtime.block_on(second.beat(&[])).is_ok_and(|hold| !hold.partitions.is_empty());
+    let has_partitions = || {
+        runtime
+            .block_on(second.beat(&[]))
+            .is_ok_and(|hold| !hold.partitions.is_empty())
+    };
+
     block_in_place(|| eventually(PATIENCE, "a rebalance", has_partitions));
     second.leave().await?;
 
@@ -211,10 +295,15 @@ async fn forbidden(jars: String) -> Result<(), Failed> {
 fn remove_all_but(folder: &Path, log: &Path) -> std::io::Result<()> {
     for file in fs::read_dir(folder)? {
         let path = file?.path();
-        let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
+        let extension = path
+            .extension()
+            .and_then(|extension| extension.to_str())
+            .unwrap_or_default();
+
         if path != log && matches!(extension, "index" | "timeindex" | "snapshot") {
             fs::remove_file(path)?;
         }
     }
+
     Ok(())
 }

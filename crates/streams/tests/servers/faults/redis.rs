@@ -19,13 +19,29 @@ const RIGHTS: &str = "on >secret resetchannels ~{orders* &orders* +ping +hello +
                       +xreadgroup +xack +xclaim +xpending +unlink";
 
 pub(crate) const CASES: [Case; 7] = [
-    ("a_user_with_the_rights_of_a_stream_needs_no_others", |program| Box::pin(narrow(program))),
-    ("records_whose_reply_was_lost_come_before_later_ones", |program| Box::pin(lost_reply(program))),
-    ("what_was_fetched_before_a_long_outage_is_handled_after_it", |program| Box::pin(outage(program))),
-    ("a_server_that_may_evict_records_is_told", |program| Box::pin(evicting(program))),
-    ("consumers_start_and_drain_a_server_that_is_full", |program| Box::pin(full(program))),
-    ("the_script_shares_partitions_as_the_rule_does", |program| Box::pin(shares(program))),
-    ("permits_go_on_after_the_clock_of_the_server_was_set_back", |program| Box::pin(set_back(program))),
+    ("a_user_with_the_rights_of_a_stream_needs_no_others", |program| {
+        Box::pin(narrow(program))
+    }),
+    ("records_whose_reply_was_lost_come_before_later_ones", |program| {
+        Box::pin(lost_reply(program))
+    }),
+    (
+        "what_was_fetched_before_a_long_outage_is_handled_after_it",
+        |program| Box::pin(outage(program)),
+    ),
+    ("a_server_that_may_evict_records_is_told", |program| {
+        Box::pin(evicting(program))
+    }),
+    ("consumers_start_and_drain_a_server_that_is_full", |program| {
+        Box::pin(full(program))
+    }),
+    ("the_script_shares_partitions_as_the_rule_does", |program| {
+        Box::pin(shares(program))
+    }),
+    (
+        "permits_go_on_after_the_clock_of_the_server_was_set_back",
+        |program| Box::pin(set_back(program)),
+    ),
 ];
 
 async fn open(url: &str, timeout: Duration) -> Result<RedisStream, Failed> {
@@ -34,8 +50,16 @@ async fn open(url: &str, timeout: Duration) -> Result<RedisStream, Failed> {
 }
 
 async fn append(stream: &RedisStream, payloads: impl IntoIterator<Item = String>) -> Result<(), Failed> {
-    let records = payloads.into_iter().map(|payload| Record::new(payload).with_key("order-7"));
-    stream.append(records.collect()).await.into_iter().try_for_each(|it| it.map(drop)).map_err(Failed::from)
+    let records = payloads
+        .into_iter()
+        .map(|payload| Record::new(payload).with_key("order-7"));
+
+    stream
+        .append(records.collect())
+        .await
+        .into_iter()
+        .try_for_each(|it| it.map(drop))
+        .map_err(Failed::from)
 }
 
 fn eventually(what: &str, condition: impl FnMut() -> bool) {
@@ -49,68 +73,91 @@ async fn lost_reply(program: String) -> Result<(), Failed> {
     let publisher = open(&server.url(), PATIENCE).await?;
     let stream = open(&format!("redis://{}", proxy.addr()), Duration::from_secs(1)).await?;
     let consumer = Consumer::join(&stream, "billing", Options::new()).await?;
+
     let mut came = Vec::new();
     for round in 0..3 {
         if round == 1 {
             // The next request waits until there is a record for it.
             proxy.delay(Direction::ToServer, PATIENCE);
         }
+
         append(&publisher, [round.to_string()]).await?;
+
         if round == 1 {
             proxy.drop_bytes(Direction::ToClient);
             proxy.delay(Direction::ToServer, Duration::ZERO);
             let pending = || server.ask(&["XPENDING", "{orders:0}:streams1", "billing"]);
             let count = || Some(pending().ok()?.items().first()?.integer()? == 1);
             eventually("the record is given out", || count() == Some(true));
+
             let dropped = proxy.traffic().dropped;
             eventually("the reply is lost", || proxy.traffic().dropped > dropped);
             proxy.heal();
         }
+
         while round != 1 && came.len() <= round {
             for record in tokio::time::timeout(PATIENCE, consumer.take(1)).await?? {
-                came.push((String::from_utf8_lossy(record.payload()).into_owned(), record.attempt()));
+                came.push((
+                    String::from_utf8_lossy(record.payload()).into_owned(),
+                    record.attempt(),
+                ));
                 assert!(consumer.ack(&record));
                 consumer.flush().await?;
             }
         }
     }
-    assert_eq!(came, [("0".to_owned(), 1), ("1".to_owned(), 1), ("2".to_owned(), 1)]);
+
+    assert_eq!(
+        came,
+        [("0".to_owned(), 1), ("1".to_owned(), 1), ("2".to_owned(), 1)]
+    );
     assert_eq!(publisher.waiting("billing").await?, 0);
+
     // A group that was deleted by another program is created again.
     server.ask(&["XGROUP", "DESTROY", "{orders:0}:streams1", "billing"])?;
     append(&publisher, ["3".to_owned()]).await?;
+
     while came.last().is_none_or(|last| last.0 != "3") {
         for record in tokio::time::timeout(PATIENCE, consumer.take(1)).await?? {
-            came.push((String::from_utf8_lossy(record.payload()).into_owned(), record.attempt()));
+            came.push((
+                String::from_utf8_lossy(record.payload()).into_owned(),
+                record.attempt(),
+            ));
             consumer.ack(&record);
         }
     }
+
     Ok(())
 }
 
 /// The server is unavailable for longer than the lease, and no other member takes over.
 async fn outage(program: String) -> Result<(), Failed> {
     const COUNT: usize = 50;
+
     let server = RedisServer::builder(program).start()?;
     let proxy = FaultProxy::start(server.addr())?;
     let stream = open(&format!("redis://{}", proxy.addr()), Duration::from_secs(1)).await?;
     append(&stream, (0..COUNT).map(|number| number.to_string())).await?;
+
     let options = Options::new().lease(Duration::from_millis(500));
     let consumer = Consumer::join(&stream, "billing", options).await?;
     let mut taken = tokio::time::timeout(PATIENCE, consumer.take(1)).await??;
     proxy.refuse();
     proxy.cut();
+
     let troubles = consumer.stats().troubles;
     eventually("the lease ends", || consumer.stats().troubles > troubles + 10);
     assert!(consumer.ack(&taken[0]), "no other consumer has it");
     assert!(consumer.try_take(1).is_empty(), "others may have the rest");
     proxy.heal();
+
     for number in 1..COUNT {
         taken = tokio::time::timeout(PATIENCE, consumer.take(1)).await??;
         let payload = String::from_utf8_lossy(taken[0].payload()).into_owned();
         assert_eq!((payload, taken[0].attempt()), (number.to_string(), 1));
         assert!(consumer.ack(&taken[0]));
     }
+
     consumer.flush().await?;
     assert_eq!(stream.waiting("billing").await?, 0);
     Ok(())
@@ -120,17 +167,33 @@ async fn evicting(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let stream = open(&server.url(), PATIENCE).await?;
     append(&stream, ["paid".to_owned()]).await?;
-    let health = async || stream.health().await.map_err(|error| (error.kind(), error.to_string()));
-    for (limit, policy, is_safe) in
-        [("0", "allkeys-lru", true), ("1gb", "allkeys-lru", false), ("1gb", "volatile-lru", true)]
-    {
+
+    let health = async || {
+        stream
+            .health()
+            .await
+            .map_err(|error| (error.kind(), error.to_string()))
+    };
+
+    for (limit, policy, is_safe) in [
+        ("0", "allkeys-lru", true),
+        ("1gb", "allkeys-lru", false),
+        ("1gb", "volatile-lru", true),
+    ] {
         server.ask(&["CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", policy])?;
         let said = health().await;
         assert_eq!(said.is_ok(), is_safe, "{limit} {policy}: {said:?}");
         assert!(is_safe || said.is_err_and(|it| it.0 == ErrorKind::Config && it.1.contains("noeviction")));
     }
+
     server.ask(&["PEXPIRE", "{orders:0}:streams1", "600000"])?;
-    assert!(health().await.is_err_and(|it| it.1.contains("{orders:0}:streams1 expires")));
+
+    assert!(
+        health()
+            .await
+            .is_err_and(|it| it.1.contains("{orders:0}:streams1 expires"))
+    );
+
     Ok(())
 }
 
@@ -138,22 +201,43 @@ async fn evicting(program: String) -> Result<(), Failed> {
 async fn full(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let publisher = open(&server.url(), PATIENCE).await?;
-    Consumer::join(&publisher, "billing", Options::new()).await?.close().await?;
+    Consumer::join(&publisher, "billing", Options::new())
+        .await?
+        .close()
+        .await?;
     append(&publisher, ["paid", "shipped"].map(str::to_owned)).await?;
-    server.ask(&["CONFIG", "SET", "maxmemory", "1", "maxmemory-policy", "noeviction"])?;
-    let refusal = publisher.append_one(Record::new("more")).await.expect_err("the server is full");
+
+    server.ask(&[
+        "CONFIG",
+        "SET",
+        "maxmemory",
+        "1",
+        "maxmemory-policy",
+        "noeviction",
+    ])?;
+
+    let refusal = publisher
+        .append_one(Record::new("more"))
+        .await
+        .expect_err("the server is full");
     assert_eq!(refusal.kind(), ErrorKind::Overloaded);
 
     let stream = open(&server.url(), PATIENCE).await?;
-    let refusal = Consumer::join(&stream, "new", Options::new()).await.expect_err("the server is full");
+    let refusal = Consumer::join(&stream, "new", Options::new())
+        .await
+        .expect_err("the server is full");
     assert_eq!(refusal.kind(), ErrorKind::Overloaded);
 
     let consumer = Consumer::join(&stream, "billing", Options::new()).await?;
     let first = tokio::time::timeout(PATIENCE, consumer.take(1)).await??.remove(0);
     assert!(consumer.fail(&first, "busy"));
+
     for (payload, attempt) in [("paid", 2), ("shipped", 1)] {
         let next = tokio::time::timeout(PATIENCE, consumer.take(1)).await??.remove(0);
-        assert_eq!((&next.payload()[..], next.attempt()), (payload.as_bytes(), attempt));
+        assert_eq!(
+            (&next.payload()[..], next.attempt()),
+            (payload.as_bytes(), attempt)
+        );
         assert!(consumer.ack(&next));
     }
 
@@ -172,44 +256,68 @@ const FORGET: &str = "redis.call('HDEL', KEYS[1], 'm:' .. ARGV[1])
 
 async fn set_back(program: String) -> Result<(), Failed> {
     const LENGTH: Duration = Duration::from_secs(600);
+
     let server = RedisServer::builder(program).start()?;
     let permits = RedisPermits::new(Redis::connect(&Config::parse(&server.url())?).await?, "mails")?;
     let (start, _) = permits.lease(LENGTH).await?;
+
     // As if the first lease had been granted an hour later than it is now.
     for key in ["{mails}:permits1", "{mails}:permits1:time"] {
         server.ask(&["INCRBY", key, "3600000000"])?;
     }
+
     let apart = permits.lease(LENGTH).await?.0.since(start);
-    assert!(apart.abs_diff(LENGTH) < PATIENCE, "the second stretch begins {apart:?} after the first");
+    assert!(
+        apart.abs_diff(LENGTH) < PATIENCE,
+        "the second stretch begins {apart:?} after the first"
+    );
     Ok(())
 }
 
 /// Members join, leave, fall silent and give up partitions, while the clock advances and is set back.
 async fn shares(program: String) -> Result<(), Failed> {
     const PARTITIONS: u32 = 5;
+
     let server = RedisServer::builder(program).start()?;
     let redis = Redis::connect(&Config::parse(&server.url())?).await?;
     let script = Script::new("beat", include_str!("../../../src/redis/lua/share.lua"));
+
     for seed in 0..20 {
-        let (mut random, mut share, mut now) = (SplitMix64(seed), Share::new(PARTITIONS), 1_000_000_000_u64);
+        let mut random = SplitMix64(seed);
+        let mut share = Share::new(PARTITIONS);
+        let mut now = 1_000_000_000_u64;
         let key = format!("share-{seed}");
-        let (mut given_up, mut since) = (vec![Vec::new(); 4], [0; 4]);
+        let mut given_up = vec![Vec::new(); 4];
+
+        let mut since = [0; 4];
         for step in 0..60 {
-            now = if random.below(20) == 0 { now - 500_000 } else { now + random.below(40) };
+            now = if random.below(20) == 0 {
+                now - 500_000
+            } else {
+                now + random.below(40)
+            };
+
             let member = random.below(4);
             let lease = if random.below(8) == 0 { 0 } else { 50 + 10 * member };
             let given = std::mem::take(&mut given_up[member as usize]);
             let fixed = [now, member, lease, PARTITIONS.into()].map(|number| number.to_string());
+
             if random.below(20) == 0 {
                 server.ask(&["EVAL", FORGET, "1", &key, &member.to_string()])?;
                 share.leave(member);
             }
-            let arguments: Vec<_> = fixed.into_iter().chain(given.iter().map(u32::to_string)).collect();
+
+            let arguments: Vec<_> = fixed
+                .into_iter()
+                .chain(given.iter().map(u32::to_string))
+                .collect();
             let reply: Value = script.run(&redis, &[&key], &arguments).await?;
             let reply = Vec::<u64>::from_redis_value(reply)?;
+
             if !share.has(member) {
                 since[member as usize] = now;
             }
+
             let mut expected = vec![since[member as usize]];
             if lease == 0 {
                 share.leave(member);
@@ -217,18 +325,31 @@ async fn shares(program: String) -> Result<(), Failed> {
             } else {
                 let hold = share.beat(now, member, lease, &given);
                 expected.push(hold.partitions.len() as u64);
-                expected.extend(hold.partitions.iter().chain(&hold.leaving).map(|it| u64::from(*it)));
+
+                expected.extend(
+                    hold.partitions
+                        .iter()
+                        .chain(&hold.leaving)
+                        .map(|it| u64::from(*it)),
+                );
+
                 given_up[member as usize] = hold.leaving;
             }
+
             assert_eq!(reply, expected, "seed {seed}, step {step}");
         }
     }
+
     Ok(())
 }
 
 async fn narrow(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
-    let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(RIGHTS.split_whitespace()).collect();
+    let words: Vec<_> = ["ACL", "SETUSER", "app"]
+        .into_iter()
+        .chain(RIGHTS.split_whitespace())
+        .collect();
+
     server.ask(&words)?;
     let url = format!("redis://app:secret@{}", server.addr());
     let redis = Arc::new(Redis::connect(&Config::parse(&url)?.request_timeout(PATIENCE)).await?);
@@ -236,14 +357,17 @@ async fn narrow(program: String) -> Result<(), Failed> {
     let dead = RedisStream::sized(redis, "orders.dead", 1).await?;
     let options = Options::new().attempts(1).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "billing", options).await?;
+
     for payload in ["good", "bad"] {
         for appended in orders.append(vec![Record::new(payload).with_key(payload)]).await {
             appended?;
         }
     }
+
     orders.health().await?;
     assert_eq!(orders.groups().await?.len(), 1);
     assert!(!orders.remove_group("unknown").await?);
+
     let mut left = 2;
     while left > 0 {
         for delivery in tokio::time::timeout(PATIENCE, consumer.take(2)).await?? {
@@ -255,6 +379,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
             }
         }
     }
+
     let doctor = Consumer::join(&dead, "doctor", Options::new()).await?;
     let letters = tokio::time::timeout(PATIENCE, doctor.take(1)).await??;
     assert_eq!(letters[0].payload(), b"bad".as_slice());

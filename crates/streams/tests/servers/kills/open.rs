@@ -24,7 +24,10 @@ pub(crate) async fn open(backend: Backend, url: &str, name: &str) -> Result<Pair
         Backend::Disk => {
             let disk = backends::Disk::open(url).await?;
             let stream = streams::DiskStream::open(disk.clone(), name).await?;
-            Ok((Arc::new(stream), Arc::new(streams::DiskStream::open(disk, &dead(name)).await?)))
+            Ok((
+                Arc::new(stream),
+                Arc::new(streams::DiskStream::open(disk, &dead(name)).await?),
+            ))
         }
         #[cfg(feature = "redis")]
         Backend::Redis | Backend::Valkey | Backend::RedisCluster => {
@@ -68,6 +71,7 @@ pub(crate) async fn remove(backend: Backend, url: &str, name: &str) -> Result<()
         }
         _ => drop((config(url), name)),
     }
+
     Ok(())
 }
 
@@ -83,8 +87,14 @@ async fn kafka(url: &str, name: &str) -> Result<(streams::KafkaStream, streams::
     let kafka = Arc::new(backends::Kafka::connect(&config(url)?).await?);
     let open = |name: String, partitions| {
         let kafka = Arc::clone(&kafka);
-        async move { streams::KafkaStream::builder().partitions(partitions).open(kafka, &name).await }
+        async move {
+            streams::KafkaStream::builder()
+                .partitions(partitions)
+                .open(kafka, &name)
+                .await
+        }
     };
+
     Ok((open(name.to_owned(), 8).await?, open(dead(name), 2).await?))
 }
 
@@ -95,5 +105,8 @@ async fn postgres(
 ) -> Result<(streams::PostgresStream, streams::PostgresStream), Failed> {
     let postgres = backends::Postgres::connect(&config(url)?).await?;
     let stream = streams::PostgresStream::sized(postgres.clone(), name, 8).await?;
-    Ok((stream, streams::PostgresStream::sized(postgres, &dead(name), 2).await?))
+    Ok((
+        stream,
+        streams::PostgresStream::sized(postgres, &dead(name), 2).await?,
+    ))
 }

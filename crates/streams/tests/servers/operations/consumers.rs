@@ -55,12 +55,14 @@ impl<S: Server> Consumers<S> {
             // A busy machine must end neither a lease nor a call.
             Time::Real => ([10, 100, 300], 5, 30),
         };
+
         let first_pause = Duration::from_millis(random.of(&pauses));
         let max_pause = first_pause * 3;
         let max_attempts = random.of(&[1, 2, 3, 4]);
 
         let dead = Memory::new("dead");
         let dead_letters = Consumer::join(&dead, "test", Options::new()).await?;
+
         let options = Options::new()
             .attempts(max_attempts)
             .pauses(first_pause, max_pause)
@@ -71,6 +73,7 @@ impl<S: Server> Consumers<S> {
             .handling(Duration::from_secs(handling))
             .drain(Duration::from_secs(30))
             .dead_letters(dead);
+
         let guarantees = Guarantees {
             is_ordered: true,
             max_attempts: Some(max_attempts),
@@ -79,7 +82,16 @@ impl<S: Server> Consumers<S> {
             is_durable: true,
         };
 
-        Ok(Self { name, backend, stream, options, guarantees, dead_letters, running: 0, server })
+        Ok(Self {
+            name,
+            backend,
+            stream,
+            options,
+            guarantees,
+            dead_letters,
+            running: 0,
+            server,
+        })
     }
 
     /// The stream as a new process sees it.
@@ -95,6 +107,7 @@ impl<S: Server> Consumers<S> {
             self.stream = Arc::new(Memory::new("closed"));
             self.stream = streams::open(&self.backend, &self.name).await?;
         }
+
         Ok(Arc::clone(&self.stream))
     }
 }
@@ -119,6 +132,7 @@ impl<S: Server> Service for Consumers<S> {
             consumer.abandon();
             Ok(())
         });
+
         self.running += 1;
         Ok(Instance { stop, kill, task })
     }
@@ -132,14 +146,23 @@ impl<S: Server> Service for Consumers<S> {
     async fn kill(&mut self, instance: Instance) {
         self.running -= 1;
         drop(instance.kill);
-        assert!(matches!(instance.task.await, Ok(Ok(()))), "the consumer had ended before it was killed");
+        assert!(
+            matches!(instance.task.await, Ok(Ok(()))),
+            "the consumer had ended before it was killed"
+        );
     }
 
     async fn append(&mut self, _: Option<&Instance>, items: &[Item]) -> Vec<Receipt> {
         let results = Stream::append(&self.stream, items.iter().map(record).collect()).await;
         results
             .iter()
-            .map(|result| if result.is_ok() { Receipt::Accepted } else { Receipt::Ambiguous })
+            .map(|result| {
+                if result.is_ok() {
+                    Receipt::Accepted
+                } else {
+                    Receipt::Ambiguous
+                }
+            })
             .collect()
     }
 
@@ -157,6 +180,7 @@ impl<S: Server> Service for Consumers<S> {
                 return Err(error.into());
             }
         }
+
         Ok(())
     }
 
@@ -164,11 +188,16 @@ impl<S: Server> Service for Consumers<S> {
         let mut letters = Vec::new();
         while let Ok(Ok(taken)) = timeout(Duration::from_millis(1), self.dead_letters.take(100)).await {
             self.dead_letters.ack_all(&taken);
+
             letters.extend(taken.iter().map(|letter| {
                 let attempts = Origin::of(letter.record()).map(|origin| origin.attempts);
-                DeadLetter { id: id(letter), attempts }
+                DeadLetter {
+                    id: id(letter),
+                    attempts,
+                }
             }));
         }
+
         letters
     }
 
@@ -202,15 +231,21 @@ fn record(item: &Item) -> Record {
 }
 
 fn id(delivery: &Delivery) -> usize {
-    String::from_utf8_lossy(delivery.payload()).parse().expect("the payload is a number")
+    String::from_utf8_lossy(delivery.payload())
+        .parse()
+        .expect("the payload is a number")
 }
 
 async fn create(backend: &Backend, name: &str) -> Result<Arc<dyn streams::DynStream>> {
     // Brokers take a while for each partition.
     #[cfg(feature = "kafka")]
     if let Ok(backends::Storage::Kafka(kafka)) = backend.choose("streams", &["kafka"]) {
-        streams::KafkaStream::builder().partitions(4).open(kafka.clone(), name).await?;
+        streams::KafkaStream::builder()
+            .partitions(4)
+            .open(kafka.clone(), name)
+            .await?;
     }
+
     streams::open(backend, name).await
 }
 
@@ -227,15 +262,25 @@ async fn remove(backend: &Backend, name: &str) -> Result<()> {
     match backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])? {
         #[cfg(feature = "redis")]
         backends::Storage::Redis(redis) => {
-            streams::RedisStream::open(redis.clone(), name).await?.remove().await
+            streams::RedisStream::open(redis.clone(), name)
+                .await?
+                .remove()
+                .await
         }
         #[cfg(feature = "kafka")]
         backends::Storage::Kafka(kafka) => {
-            streams::KafkaStream::builder().open(kafka.clone(), name).await?.remove().await
+            streams::KafkaStream::builder()
+                .open(kafka.clone(), name)
+                .await?
+                .remove()
+                .await
         }
         #[cfg(feature = "postgres")]
         backends::Storage::Postgres(postgres) => {
-            streams::PostgresStream::open(postgres.clone(), name).await?.remove().await
+            streams::PostgresStream::open(postgres.clone(), name)
+                .await?
+                .remove()
+                .await
         }
         _ => Ok(()),
     }

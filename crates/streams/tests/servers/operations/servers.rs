@@ -61,13 +61,22 @@ enum ServerProcess {
 impl Proxied {
     pub(super) fn redis(program: &str) -> io::Result<Self> {
         // Otherwise the server may reply before it has written its append-only file.
-        let server = RedisServer::builder(program).arg("--appendfsync").arg("always").start()?;
-        Ok(Self { proxy: FaultProxy::start(server.addr())?, server: ServerProcess::Redis(server) })
+        let server = RedisServer::builder(program)
+            .arg("--appendfsync")
+            .arg("always")
+            .start()?;
+        Ok(Self {
+            proxy: FaultProxy::start(server.addr())?,
+            server: ServerProcess::Redis(server),
+        })
     }
 
     pub(super) fn postgres(program: &str) -> io::Result<Self> {
         let server = start_postgres(program)?;
-        Ok(Self { proxy: FaultProxy::start(server.addr())?, server: ServerProcess::Postgres(server) })
+        Ok(Self {
+            proxy: FaultProxy::start(server.addr())?,
+            server: ServerProcess::Postgres(server),
+        })
     }
 }
 
@@ -98,7 +107,8 @@ impl Server for Proxied {
     }
 }
 
-/// A PostgreSQL primary and its standby, for one failover. The standby has every append, and may lack the latest progress of consumers.
+/// A PostgreSQL primary and its standby, for one failover. The standby has every append, and may lack the
+/// latest progress of consumers.
 pub(super) struct Replicated {
     primary: PostgresServer,
     standby: PostgresStandby,
@@ -147,7 +157,8 @@ impl PrivateKafka {
     }
 }
 
-/// Clients bypass a proxy once a broker has told them its address. A frozen broker executes requests after their clients have given up.
+/// Clients bypass a proxy once a broker has told them its address. A frozen broker executes requests after
+/// their clients have given up.
 impl Server for &PrivateKafka {
     fn url(&self) -> String {
         format!("kafka://{}?timeout=10s", self.broker().addr())

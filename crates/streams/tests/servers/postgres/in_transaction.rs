@@ -1,4 +1,5 @@
-//! Runs the conformance cases with appends in transactions of the caller, at the default isolation level of the URL.
+//! Runs the conformance cases with appends in transactions of the caller, at the default isolation level of
+//! the URL.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,10 +16,19 @@ pub(crate) fn setup() -> Setup<Case> {
         let name = testkit::unique("streams");
         let open = async |name: &str| PostgresStream::sized(postgres.clone(), name, 5).await;
 
-        let stream = InTransaction { postgres: postgres.clone(), stream: open(&name).await? };
+        let stream = InTransaction {
+            postgres: postgres.clone(),
+            stream: open(&name).await?,
+        };
         let other = open(&name).await?;
         let dead = open(&format!("{name}.dead")).await?;
-        case.run(Fixture::new(Arc::new(stream), Arc::new(other), Arc::new(dead.clone()))).await;
+
+        case.run(Fixture::new(
+            Arc::new(stream),
+            Arc::new(other),
+            Arc::new(dead.clone()),
+        ))
+        .await;
 
         open(&name).await?.remove().await?;
         Ok(dead.remove().await?)
@@ -32,17 +42,23 @@ struct InTransaction {
 }
 
 impl InTransaction {
-    /// Returns `None` after a rollback: the cases compare places with those of deliveries, so they must not be pending.
+    /// Returns `None` after a rollback: the cases compare places with those of deliveries, so they must not
+    /// be pending.
     async fn try_append(&self, records: &[Record]) -> Result<Option<Vec<Place>>> {
         let mut connection = self.postgres.connection().await?;
-        let tx = connection.transaction().await.map_err(|error| postgres_error("begin", error))?;
+        let tx = connection
+            .transaction()
+            .await
+            .map_err(|error| postgres_error("begin", error))?;
 
         let places = self.stream.append_in(&tx, records).await?;
         if places.iter().any(Place::is_pending) {
             return Ok(None);
         }
 
-        tx.commit().await.map_err(|error| postgres_error("commit", error))?;
+        tx.commit()
+            .await
+            .map_err(|error| postgres_error("commit", error))?;
         Ok(Some(places))
     }
 }

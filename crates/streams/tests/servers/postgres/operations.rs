@@ -14,15 +14,21 @@ const TRUST: &str = "host all all 127.0.0.1/32 trust";
 pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(program: &str) -> Result<(), Failed> {
     let server = PostgresServer::start(program, &[], TRUST)?;
     let owner = Postgres::connect(&Config::parse(&server.url())?).await?;
-    owner.migrate("streams", &[include_str!("../../../src/postgres/streams1.sql")]).await?;
+    owner
+        .migrate("streams", &[include_str!("../../../src/postgres/streams1.sql")])
+        .await?;
     server.sql(
         "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA patterns TO app;
          GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA patterns TO app",
     )?;
 
     // One connection runs the statements of 0.1.0, before and after the migration.
-    let app =
-        Postgres::connect(&Config::parse(&format!("postgres://app@{}/postgres", server.addr()))?).await?;
+    let app = Postgres::connect(&Config::parse(&format!(
+        "postgres://app@{}/postgres",
+        server.addr()
+    ))?)
+    .await?;
+
     let former = app.connection().await?;
     let append = |first: u64| {
         format!(
@@ -31,6 +37,7 @@ pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(program: &str) ->
             first + 1
         )
     };
+
     let join_former = "SELECT patterns.stream_open1('orders', 1); SELECT patterns.stream_join1(1, 'former')";
     former.batch_execute(join_former).await?;
     former.batch_execute(&append(0)).await?;
@@ -59,7 +66,15 @@ pub(super) async fn tables_of_0_1_0_are_migrated_while_it_runs(program: &str) ->
 
     server.sql("REVOKE EXECUTE ON FUNCTION patterns.stream_vacuum1 FROM PUBLIC")?;
     let is_reported = || consumer.stats().troubles > 0;
-    block_in_place(|| eventually(Duration::from_secs(60), "a failed clean-up is reported", is_reported));
+
+    block_in_place(|| {
+        eventually(
+            Duration::from_secs(60),
+            "a failed clean-up is reported",
+            is_reported,
+        );
+    });
+
     Ok(consumer.close().await?)
 }
 
@@ -79,6 +94,7 @@ pub(super) async fn records_of_a_new_primary_are_delivered(program: &str) -> Res
     stream.append(records(2, 19)).await;
     handle(&consumer, 19).await?;
     stream.append_one(record(2, 19)).await?;
+
     let held = consumer.take(1).await?;
 
     // The new log is longer than the old one from the moment at which it has a new record.
@@ -90,6 +106,7 @@ pub(super) async fn records_of_a_new_primary_are_delivered(program: &str) -> Res
              FROM generate_series(0, 29) n",
         )
     })?;
+
     consumer.ack_all(&held);
 
     let handled = handle(&consumer, 30).await?;

@@ -41,6 +41,7 @@ impl Call {
                 partition(key)
             ),
         };
+
         postgres.query_in(tx, "append", &sql, &[]).await.map(drop)
     }
 }
@@ -55,17 +56,31 @@ pub(super) async fn an_old_snapshot_loses_no_record(
         stream.name()
     );
 
-    for (level, key) in
-        [IsolationLevel::RepeatableRead, IsolationLevel::Serializable].into_iter().zip(two_keys())
+    for (level, key) in [IsolationLevel::RepeatableRead, IsolationLevel::Serializable]
+        .into_iter()
+        .zip(two_keys())
     {
         // The first snapshot shows an empty partition, and later ones a last record that is then deleted.
-        for call in [Call::FormerRelease, Call::FormerRelease, Call::AppendIn, Call::Function] {
+        for call in [
+            Call::FormerRelease,
+            Call::FormerRelease,
+            Call::AppendIn,
+            Call::Function,
+        ] {
             let mut connection = postgres.connection().await?;
-            let tx = connection.build_transaction().isolation_level(level).start().await?;
+            let tx = connection
+                .build_transaction()
+                .isolation_level(level)
+                .start()
+                .await?;
+
             tx.batch_execute("SELECT 1").await?;
 
-            stream.append((0..3).map(|number| record(key, number)).collect()).await;
+            stream
+                .append((0..3).map(|number| record(key, number)).collect())
+                .await;
             handle(&consumer, 3).await?;
+
             // A trim skips the partitions that the consumer is trimming.
             consumer.flush().await?;
             while stream.waiting("a new group").await? > 0 {
@@ -77,6 +92,7 @@ pub(super) async fn an_old_snapshot_loses_no_record(
                 assert_eq!(appended.unwrap_err().kind(), ErrorKind::Conflict, "{level:?}");
                 continue;
             }
+
             appended?;
             tx.commit().await?;
 
@@ -85,6 +101,7 @@ pub(super) async fn an_old_snapshot_loses_no_record(
             assert_eq!(handled, [[3, 4]], "{level:?}, {call:?}");
         }
     }
+
     Ok(consumer.close().await?)
 }
 
@@ -96,10 +113,18 @@ pub(super) async fn places_are_final_without_other_writers(url: &str) -> Result<
     let stream = &PostgresStream::sized(postgres.clone(), "orders", 4).await?;
 
     let mut places = Vec::new();
-    for level in [IsolationLevel::ReadCommitted, IsolationLevel::RepeatableRead, IsolationLevel::Serializable]
-    {
+    for level in [
+        IsolationLevel::ReadCommitted,
+        IsolationLevel::RepeatableRead,
+        IsolationLevel::Serializable,
+    ] {
         let mut connection = postgres.connection().await?;
-        let tx = connection.build_transaction().isolation_level(level).start().await?;
+        let tx = connection
+            .build_transaction()
+            .isolation_level(level)
+            .start()
+            .await?;
+
         for key in two_keys() {
             places.extend(stream.append_in(&tx, &[record(key, 0), record(key, 1)]).await?);
         }
@@ -118,7 +143,12 @@ pub(super) async fn places_are_final_without_other_writers(url: &str) -> Result<
     delivered.sort();
     assert_eq!(places, delivered);
     consumer.close().await?;
-    Ok(postgres.connection().await?.batch_execute(&format!("DROP SCHEMA {schema} CASCADE")).await?)
+
+    Ok(postgres
+        .connection()
+        .await?
+        .batch_execute(&format!("DROP SCHEMA {schema} CASCADE"))
+        .await?)
 }
 
 pub(super) async fn an_open_transaction_delays_only_its_partition(
@@ -144,16 +174,26 @@ pub(super) async fn an_open_transaction_delays_only_its_partition(
         join_all((3..6).map(|number| stream.append_one(record(locked, number)))),
     );
 
-    let positions: Result<Vec<u64>, _> =
-        mixed.into_iter().chain(later).map(|place| place.map(|place| place.position.1)).collect();
+    let positions: Result<Vec<u64>, _> = mixed
+        .into_iter()
+        .chain(later)
+        .map(|place| place.map(|place| place.position.1))
+        .collect();
+
     let mut positions = positions?;
     positions.remove(1);
     assert_eq!(positions, [1, 2, 3, 4, 5]);
 
     let consumer = join(stream).await?;
     let handled = handle(&consumer, 6 + 9 + 8).await?;
-    assert!(handled[format!("k{locked}").as_bytes()].iter().copied().eq(0..6), "{handled:?}");
-    assert!(handled[format!("k{free}").as_bytes()].iter().copied().eq(0..9), "{handled:?}");
+    assert!(
+        handled[format!("k{locked}").as_bytes()].iter().copied().eq(0..6),
+        "{handled:?}"
+    );
+    assert!(
+        handled[format!("k{free}").as_bytes()].iter().copied().eq(0..9),
+        "{handled:?}"
+    );
     Ok(consumer.close().await?)
 }
 
@@ -165,6 +205,7 @@ pub(super) async fn appends_in_opposite_orders_do_not_deadlock(
     let on = (postgres, stream);
     let consumer = join(stream).await?;
     let mut first = postgres.connection().await?;
+
     let mut second = postgres.connection().await?;
 
     for call in [Call::AppendIn, Call::Function] {
@@ -183,6 +224,7 @@ pub(super) async fn appends_in_opposite_orders_do_not_deadlock(
         assert_eq!(handled[format!("k{a}").as_bytes()].len(), 2, "{call:?}");
         assert_eq!(handled[format!("k{b}").as_bytes()], [0, 1, 2], "{call:?}");
     }
+
     Ok(consumer.close().await?)
 }
 
@@ -192,6 +234,7 @@ pub(super) async fn pending_records_count_and_come_before_later_ones(
 ) -> Result<(), Failed> {
     // More than are moved at once.
     const PENDING: u64 = 4_200;
+
     let sql = format!(
         "SELECT count(patterns.stream_append1('{}', 'k1', number::text::bytea)) FROM generate_series(1, {PENDING}) number",
         stream.name()

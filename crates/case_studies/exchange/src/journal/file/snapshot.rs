@@ -33,13 +33,15 @@ pub(crate) struct Snapshot {
 }
 
 impl JournalFile {
-    /// Sets by how many bytes the journal grows until the service in [`http`](crate::http) replaces it by a snapshot: 64 MB, unless
-    /// this is called. A journal whose snapshot is longer than that grows by the length of the snapshot.
+    /// Sets by how many bytes the journal grows until the service in [`http`](crate::http) replaces it by a
+    /// snapshot: 64 MB, unless this is called. A journal whose snapshot is longer than that grows by the
+    /// length of the snapshot.
     pub const fn set_growth(&mut self, bytes: u64) {
         self.growth = bytes;
     }
 
-    /// Replaces the journal by a snapshot of the market, which has to be the one that the journal gives. Blocks the thread.
+    /// Replaces the journal by a snapshot of the market, which has to be the one that the journal gives.
+    /// Blocks the thread.
     ///
     /// # Errors
     ///
@@ -54,17 +56,27 @@ impl JournalFile {
         self.len.saturating_sub(self.state.max(self.tried)) > self.growth.max(self.state)
     }
 
-    /// Takes a snapshot of the market, and returns the function that writes it to a new file. Commands may be written to the journal
-    /// meanwhile.
+    /// Takes a snapshot of the market, and returns the function that writes it to a new file. Commands may be
+    /// written to the journal meanwhile.
     pub(crate) fn snapshot(&mut self, market: &Market) -> impl FnOnce() -> Result<Snapshot> + Send + 'static {
-        let (state, setup) = (market.state(), begin(market.exchange().setup()).len());
-        let (path, old) = (new_path(&self.path), self.len);
+        let state = market.state();
+        let setup = begin(market.exchange().setup()).len();
+        let path = new_path(&self.path);
+        let old = self.len;
         self.tried = old;
+
         move || {
             let file = write(&path, &state[..setup], &state[setup..]);
             let file = file.map_err(|error| failed("shorten", ErrorKind::Unavailable, &path, error))?;
             let len = file.metadata().map_or(0, |file| file.len());
-            Ok(Snapshot { file, path, len, state: state.len() as u64, old })
+
+            Ok(Snapshot {
+                file,
+                path,
+                len,
+                state: state.len() as u64,
+                old,
+            })
         }
     }
 
@@ -75,19 +87,25 @@ impl JournalFile {
     /// As [`shorten`](Self::shorten).
     pub(crate) fn replace(&mut self, mut new: Snapshot) -> Result<()> {
         let failed = |error| failed("shorten", ErrorKind::Unavailable, &self.path, error);
-        let (mut at, mut piece) = (new.old, vec![0; PIECE as usize]);
+        let mut at = new.old;
+
+        let mut piece = vec![0; PIECE as usize];
         while at < self.len {
             let most = (self.len - at).min(PIECE) as usize;
             self.file.read_exact_at(&mut piece[..most], at).map_err(failed)?;
             new.file.write_all(&piece[..most]).map_err(failed)?;
             at += most as u64;
         }
+
         new.file.sync_data().map_err(failed)?;
         fs::rename(&new.path, &self.path).map_err(failed)?;
-        // The next record is written once the new name is on disk. Until then, the old file has everything, too.
+
+        // The next record is written once the new name is on disk. Until then, the old file has everything,
+        // too.
         self.is_renamed = true;
         self.len = new.len + self.len - new.old;
-        (self.state, self.tried) = (new.state, 0);
+        self.state = new.state;
+        self.tried = 0;
         drop(mem::replace(&mut self.file, new.file));
         Ok(())
     }
@@ -108,15 +126,23 @@ fn new_path(journal: &Path) -> PathBuf {
 }
 
 fn write(path: &Path, setup: &[u8], state: &[u8]) -> io::Result<File> {
-    let mut file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
+    let mut file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(path)?;
+
     lock(&file)?;
     file.write_all(&[setup, SNAPSHOT].concat())?;
+
     let mut frame = Vec::new();
     for piece in state.chunks(PIECE as usize) {
         frame.clear();
         write_frame(Content::Snapshot, piece, &mut frame);
         file.write_all(&frame)?;
     }
+
     frame.clear();
     write_frame(Content::EndOfSnapshot, &[], &mut frame);
     file.write_all(&frame)?;

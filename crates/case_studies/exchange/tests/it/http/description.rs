@@ -11,13 +11,23 @@ pub(super) fn matches(description: &Value, schema: &Value, value: &Value) {
     let mut schema = schema.clone();
     schema["components"] = description["components"].clone();
     let validator = jsonschema::validator_for(&schema).unwrap();
-    let errors: Vec<_> = validator.iter_errors(value).map(|error| error.to_string()).collect();
+    let errors: Vec<_> = validator
+        .iter_errors(value)
+        .map(|error| error.to_string())
+        .collect();
+
     assert!(errors.is_empty(), "{errors:?}: {value:#}");
 }
 
 fn check(description: &Value, operation: &Value, answer: &Answer) {
     let response = &operation["responses"][answer.status.to_string()];
-    assert!(response.is_object(), "{} is not described: {}", answer.status, answer.text);
+    assert!(
+        response.is_object(),
+        "{} is not described: {}",
+        answer.status,
+        answer.text
+    );
+
     let kind = answer.headers["content-type"].to_str().unwrap();
     let schema = &response["content"][kind]["schema"];
     assert!(schema.is_object(), "{kind} is not described");
@@ -29,9 +39,14 @@ async fn every_operation_answers_as_it_is_described() {
     let site = Site::open(TOKENS);
     let description = site.get("", "/openapi.json").await;
     let null = Value::Null;
-    for (trader, new) in [("ben", order("a", "sell", 1_000, 4)), ("ann", order("a", "buy", 1_000, 10))] {
+
+    for (trader, new) in [
+        ("ben", order("a", "sell", 1_000, 4)),
+        ("ann", order("a", "buy", 1_000, 10)),
+    ] {
         assert_eq!(site.ask(trader, "POST /orders", &new).await.status, 201);
     }
+
     let bodies = [
         order("b", "buy", 900, 1),
         order("a", "buy", 1_000, 10),
@@ -42,39 +57,54 @@ async fn every_operation_answers_as_it_is_described() {
         json!({"price": 0, "quantity": 9}),
         json!(1),
     ];
+
     let mut statuses = BTreeSet::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
         let own = path.replace("{id}", "a").replace("{symbol}", "OAK");
         let unknown = path.replace("{id}", "nothing").replace("{symbol}", "FIR");
+
         // The refusal of an unknown method lists the supported ones.
         let refused = site.ask("ann", &format!("PUT {own}"), &null).await;
         assert_eq!(refused.status, 405, "{path}");
-        let allowed =
-            refused.headers["allow"].to_str().unwrap().split(',').filter(|method| *method != "HEAD");
+
+        let allowed = refused.headers["allow"]
+            .to_str()
+            .unwrap()
+            .split(',')
+            .filter(|method| *method != "HEAD");
+
         let allowed: BTreeSet<String> = allowed.map(str::to_lowercase).collect();
         let described: BTreeSet<String> = methods.as_object().unwrap().keys().cloned().collect();
         assert_eq!(allowed, described, "{path}");
+
         // Cancel last.
         for method in ["get", "post", "patch", "delete"] {
-            let Some(operation) = methods.get(method) else { continue };
+            let Some(operation) = methods.get(method) else {
+                continue;
+            };
+
             let name = operation["operationId"].as_str().unwrap();
             let bodies = if operation.get("requestBody").is_some() {
                 &bodies[..]
             } else {
                 std::slice::from_ref(&null)
             };
+
             for path in [&unknown, &own, &format!("{own}?limit=0&depth=0&trader=ben")] {
                 for (trader, body) in [("ann", bodies), ("ops", &bodies[..1]), ("", &bodies[..1])]
                     .into_iter()
                     .flat_map(|(trader, bodies)| bodies.iter().map(move |body| (trader, body)))
                 {
-                    let answer = site.ask(trader, &format!("{} {path}", method.to_uppercase()), body).await;
+                    let answer = site
+                        .ask(trader, &format!("{} {path}", method.to_uppercase()), body)
+                        .await;
                     check(&description, operation, &answer);
                     statuses.insert((name.to_owned(), answer.status));
                 }
             }
         }
     }
+
     // The orders above reach every answer that has a body of its own.
     for (name, statuses_of) in [
         ("placeOrder", [200, 201, 400, 401, 403, 409, 422].as_slice()),
@@ -84,10 +114,15 @@ async fn every_operation_answers_as_it_is_described() {
         ("openSocket", &[426, 401]),
     ] {
         for status in statuses_of {
-            assert!(statuses.contains(&(name.to_owned(), *status)), "{name} {status}: {statuses:?}");
+            assert!(
+                statuses.contains(&(name.to_owned(), *status)),
+                "{name} {status}: {statuses:?}"
+            );
         }
     }
+
     site.0.close().await;
+
     check(
         &description,
         &description["paths"]["/account"]["get"],

@@ -22,7 +22,11 @@ struct Client {
 async fn serve(site: &Site) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let app = site.0.router().into_make_service_with_connect_info::<SocketAddr>();
+    let app = site
+        .0
+        .router()
+        .into_make_service_with_connect_info::<SocketAddr>();
+
     tokio::spawn(async move { axum::serve(listener, app).await });
     address
 }
@@ -43,8 +47,15 @@ async fn connect(
 impl Client {
     async fn open(site: &Site, address: SocketAddr, trader: &str, path: &str) -> Self {
         let token = token(trader).unwrap();
-        let socket = connect(address, path, &[("authorization", &format!("Bearer {token}"))]).await.unwrap();
-        Self { socket, description: site.get("", "/openapi.json").await, orders: Vec::new() }
+        let socket = connect(address, path, &[("authorization", &format!("Bearer {token}"))])
+            .await
+            .unwrap();
+
+        Self {
+            socket,
+            description: site.get("", "/openapi.json").await,
+            orders: Vec::new(),
+        }
     }
 
     async fn send(&mut self, request: Value) {
@@ -56,7 +67,11 @@ impl Client {
             ]}),
             &request,
         );
-        self.socket.send(Message::text(request.to_string())).await.unwrap();
+
+        self.socket
+            .send(Message::text(request.to_string()))
+            .await
+            .unwrap();
     }
 
     /// The next message with something of this kind.
@@ -65,9 +80,22 @@ impl Client {
             let message = self.socket.next().await.unwrap().unwrap();
             let Message::Text(text) = message else { continue };
             let message: Value = serde_json::from_str(&text).unwrap();
-            matches(&self.description, &json!({"$ref": "#/components/schemas/SocketMessage"}), &message);
-            self.orders
-                .extend(message.get("orders").and_then(Value::as_array).into_iter().flatten().cloned());
+
+            matches(
+                &self.description,
+                &json!({"$ref": "#/components/schemas/SocketMessage"}),
+                &message,
+            );
+
+            self.orders.extend(
+                message
+                    .get("orders")
+                    .and_then(Value::as_array)
+                    .into_iter()
+                    .flatten()
+                    .cloned(),
+            );
+
             if let Some(found) = message.get(kind) {
                 return found.clone();
             }
@@ -90,18 +118,33 @@ impl Client {
 async fn it_takes_orders_and_tells_what_becomes_of_them() {
     let site = Site::open(TOKENS);
     let address = serve(&site).await;
-    assert_eq!(site.ask("ann", "POST /orders", &order("old", "sell", 1_010, 10)).await.status, 201);
+
+    assert_eq!(
+        site.ask("ann", "POST /orders", &order("old", "sell", 1_010, 10))
+            .await
+            .status,
+        201
+    );
+
     let mut ann = Client::open(&site, address, "ann", "/ws").await;
     let mut second = Client::open(&site, address, "ann", "/ws?symbols=").await;
     let mut ben = Client::open(&site, address, "ben", "/ws?symbols=ELM,OAK").await;
+
     for client in [&mut ann, &mut second] {
         assert_eq!(client.next("open").await[0]["id"], "old");
     }
+
     assert_eq!(ben.next("open").await, json!([]));
 
     ann.send(order("a", "sell", 1_000, 10)).await;
     assert_eq!(ann.until("a", "open").await, 0);
-    assert_eq!(second.until("a", "open").await, 0, "all sockets of a trader have its orders");
+
+    assert_eq!(
+        second.until("a", "open").await,
+        0,
+        "all sockets of a trader have its orders"
+    );
+
     ben.send(
         json!([order("x", "buy", 1_000, 4), order("y", "buy", 1_000, 7), {"action": "cancel", "id": "y"}]),
     )
@@ -109,39 +152,54 @@ async fn it_takes_orders_and_tells_what_becomes_of_them() {
     assert_eq!(ben.until("x", "filled").await, 4);
     assert_eq!(ben.until("y", "cancelled").await, 6);
     assert_eq!(ann.until("a", "filled").await, 10);
+
     loop {
         let books = ben.next("books").await;
-        let oak = books.as_array().unwrap().iter().find(|book| book["symbol"] == "OAK");
+        let oak = books
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|book| book["symbol"] == "OAK");
+
         if oak.is_some_and(|oak| oak["asks"] == json!([[1_010, 10]]) && oak["volume"] == 10) {
             break;
         }
     }
 
     ben.send(json!({"action": "cancel", "id": "nothing"})).await;
+
     assert_eq!(
         ben.next("errors").await[0],
         json!({
             "id": "nothing", "title": "Not Found", "status": 404, "detail": "there is no order with this id",
         })
     );
-    for (message, status) in
-        [("{", 400), (r#"{"id": "z", "symbol": "OAK", "side": "buy", "quantity": 1}"#, 422)]
-    {
+
+    for (message, status) in [
+        ("{", 400),
+        (
+            r#"{"id": "z", "symbol": "OAK", "side": "buy", "quantity": 1}"#,
+            422,
+        ),
+    ] {
         ben.socket.send(Message::text(message)).await.unwrap();
         assert_eq!(ben.next("errors").await[0]["status"], status);
     }
+
     let mut eve = Client::open(&site, address, "eve", "/ws").await;
     eve.send(order("a", "sell", 1_000, 10)).await;
     assert_eq!(eve.next("errors").await[0]["status"], 403);
 
     // The service tells its clients that it ends.
     site.0.close().await;
+
     while let Some(Ok(message)) = ben.socket.next().await {
         if let Message::Close(frame) = message {
             assert_eq!(u16::from(frame.unwrap().code), 1_012);
             return;
         }
     }
+
     panic!("the socket was not closed");
 }
 
@@ -151,33 +209,58 @@ async fn a_slow_reader_gets_the_newest_state_and_every_answer() {
     let address = serve(&site).await;
     let mut ann = Client::open(&site, address, "ann", "/ws").await;
     assert_eq!(ann.next("open").await, json!([]));
-    let sells: Vec<_> = (0..400).map(|id| order(&format!("a{id}"), "sell", 1_000, 1)).collect();
+
+    let sells: Vec<_> = (0..400)
+        .map(|id| order(&format!("a{id}"), "sell", 1_000, 1))
+        .collect();
     ann.send(json!(sells)).await;
     while site.get("ben", "/book/OAK").await["asks"] != json!([[1_000, 400]]) {}
+
     // She reads nothing while others change her orders and the books thousands of times.
     for round in 0..40 {
         for (action, price) in [("sell", 2_000), ("buy", 10)] {
             let id = format!("{action}{round}");
-            assert_eq!(site.ask("ben", "POST /orders", &order(&id, action, price, 1)).await.status, 201);
-            assert_eq!(site.ask("ben", &format!("DELETE /orders/{id}"), &Value::Null).await.status, 200);
+            assert_eq!(
+                site.ask("ben", "POST /orders", &order(&id, action, price, 1))
+                    .await
+                    .status,
+                201
+            );
+
+            assert_eq!(
+                site.ask("ben", &format!("DELETE /orders/{id}"), &Value::Null)
+                    .await
+                    .status,
+                200
+            );
         }
+
         for number in 0..10 {
             let buy = order(&format!("b{round}-{number}"), "buy", 1_000, 1);
             assert_eq!(site.ask("ben", "POST /orders", &buy).await.json()["filled"], 1);
         }
     }
+
     for id in ["a0", "a399"] {
         ann.until(id, "filled").await;
     }
+
     let mut books = 0;
     loop {
         books += 1;
         let newest = ann.next("books").await;
-        let oak = newest.as_array().unwrap().iter().find(|book| book["symbol"] == "OAK").unwrap();
+        let oak = newest
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|book| book["symbol"] == "OAK")
+            .unwrap();
+
         if oak["volume"] == 400 {
             break;
         }
     }
+
     assert!(books < 400, "{books}");
 }
 
@@ -185,6 +268,7 @@ async fn a_slow_reader_gets_the_newest_state_and_every_answer() {
 async fn another_site_cannot_open_it() {
     let site = Site::open("");
     let address = serve(&site).await;
+
     for (origin, is_open) in [("https://example.org", false), ("https://example.com", true)] {
         let opened = connect(address, "/ws", &[("origin", origin)]).await;
         match opened {

@@ -30,14 +30,19 @@ struct State {
 
 impl Sink {
     pub(super) async fn start(refuses: usize) -> Self {
-        let state = Arc::new(State { refuses, ..State::default() });
+        let state = Arc::new(State {
+            refuses,
+            ..State::default()
+        });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shared = Arc::clone(&state);
+
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let state = Arc::clone(&shared);
                 state.connections.fetch_add(1, Ordering::SeqCst);
+
                 tokio::spawn(async move {
                     // A client may close the connection without a command.
                     let _ = state.talk(stream).await;
@@ -45,6 +50,7 @@ impl Sink {
                 });
             }
         });
+
         Self(state, address)
     }
 
@@ -74,14 +80,21 @@ impl State {
     async fn talk(&self, stream: TcpStream) -> std::io::Result<()> {
         let mut stream = BufReader::new(stream);
         stream.write_all(b"220 sink ESMTP\r\n").await?;
+
         let mut line = String::new();
         loop {
             line.clear();
             if stream.read_line(&mut line).await? == 0 {
                 return Ok(());
             }
+
             let command = line.get(..4).unwrap_or_default();
-            let refusal = self.refusal.lock().unwrap().take_if(|(refused, _)| *refused == command);
+            let refusal = self
+                .refusal
+                .lock()
+                .unwrap()
+                .take_if(|(refused, _)| *refused == command);
+
             let answer = match command {
                 _ if refusal.is_some() => refusal.unwrap().1.to_owned(),
                 "EHLO" => "250-sink\r\n250 8BITMIME".to_owned(),
@@ -98,6 +111,7 @@ impl State {
                 }
                 _ => "250 2.0.0 ok".to_owned(),
             };
+
             stream.write_all(format!("{answer}\r\n").as_bytes()).await?;
         }
     }
@@ -108,11 +122,13 @@ impl State {
         if let Some((code, detail)) = name.split_once('-') {
             return format!("{code} {detail} as the test wants it");
         }
+
         let place = self.recipients.fetch_add(1, Ordering::SeqCst);
         if self.refuses > 0 && place.is_multiple_of(self.refuses) {
             self.refused.fetch_add(1, Ordering::SeqCst);
             return "451 4.7.1 try again later".to_owned();
         }
+
         "250 2.1.5 ok".to_owned()
     }
 }

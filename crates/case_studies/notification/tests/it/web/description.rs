@@ -10,7 +10,9 @@ use crate::world::{LONG, Scripted};
 
 /// What `value` stands for, if it is a reference to a component.
 fn resolved<'a>(description: &'a Value, value: &'a Value) -> &'a Value {
-    let reference = value["$ref"].as_str().and_then(|reference| reference.strip_prefix('#'));
+    let reference = value["$ref"]
+        .as_str()
+        .and_then(|reference| reference.strip_prefix('#'));
     reference.map_or(value, |pointer| description.pointer(pointer).unwrap())
 }
 
@@ -24,18 +26,27 @@ fn validator(description: &Value, schema: &Value) -> jsonschema::Validator {
 async fn every_operation_answers_as_it_is_described() {
     let refuses = |letter: &Letter| {
         let is_refused = letter.content.as_ref().and_then(|content| content.field("text")) == Some("no");
-        Some(if is_refused { Outcome::Refused { why: "554".into() } } else { Outcome::Sent })
+        Some(if is_refused {
+            Outcome::Refused { why: "554".into() }
+        } else {
+            Outcome::Sent
+        })
     };
+
     let service = serve(Scripted::new(refuses)).await;
     let description = service.json("GET", "/openapi.json", &Value::Null).await.1;
     let refused = json!({ "to": "ada", "text": "no", "channels": ["email"] });
     let dead = service.json("POST", "/notifications", &refused).await.1["id"].to_string();
     let is_dead = async { while service.center.queue().counts().await.unwrap().dead == 0 {} };
     tokio::time::timeout(LONG, is_dead).await.unwrap();
-    let link = service.links.unsubscribe(service.center.people().find("ada").unwrap(), 0, Email);
+
+    let link = service
+        .links
+        .unsubscribe(service.center.people().find("ada").unwrap(), 0, Email);
     let repeated = json!({ "to": "ada", "text": "Hi", "repeat": "daily 09:00" });
     let id = service.json("POST", "/notifications", &repeated).await.1["id"].to_string();
     let whole = json!({ "name": "ada", "reach": {}, "opt_outs": { "sms": ["news"] } });
+
     let bodies = [
         json!({ "to": "ada", "text": "Hi", "channels": ["email"], "at": "2199-01-01T09:00" }),
         repeated,
@@ -45,15 +56,30 @@ async fn every_operation_answers_as_it_is_described() {
         json!({ "to": "x".repeat(100_000) }),
         json!(7),
     ];
+
     let mut seen = BTreeSet::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
-        let id = if path.starts_with("/dead-letters") { &dead } else { &id };
+        let id = if path.starts_with("/dead-letters") {
+            &dead
+        } else {
+            &id
+        };
+
         let refused = service.head("OPTIONS", path).await;
-        let allowed = refused.lines().find_map(|line| line.strip_prefix("allow: ")).unwrap();
-        let allowed: BTreeSet<_> =
-            allowed.split(',').filter(|method| *method != "HEAD").map(str::to_lowercase).collect();
+        let allowed = refused
+            .lines()
+            .find_map(|line| line.strip_prefix("allow: "))
+            .unwrap();
+
+        let allowed: BTreeSet<_> = allowed
+            .split(',')
+            .filter(|method| *method != "HEAD")
+            .map(str::to_lowercase)
+            .collect();
+
         let described = methods.as_object().unwrap();
         assert_eq!(allowed, described.keys().cloned().collect(), "{path}");
+
         // What is removed comes last.
         for method in ["get", "post", "put", "patch", "delete"]
             .into_iter()
@@ -61,41 +87,73 @@ async fn every_operation_answers_as_it_is_described() {
         {
             let operation = &described[method];
             let own = path.replace("{name}", "ada").replace("{category}", "news");
-            let own = own.replace("{channel}", "email").replace("/unsubscribe/{token}", &link);
+            let own = own
+                .replace("{channel}", "email")
+                .replace("/unsubscribe/{token}", &link);
+
             for path in [
                 own.replace("{id}", id),
-                own.replace("{id}", "7").replace("ada", "nobody").replace("email", "fax"),
+                own.replace("{id}", "7")
+                    .replace("ada", "nobody")
+                    .replace("email", "fax"),
             ] {
-                let bodies = if operation["requestBody"].is_object() { &bodies[..] } else { &bodies[..1] };
+                let bodies = if operation["requestBody"].is_object() {
+                    &bodies[..]
+                } else {
+                    &bodies[..1]
+                };
+
                 for body in bodies {
-                    let (status, text) =
-                        service.ask(&method.to_uppercase(), &path, "", &body.to_string()).await;
+                    let (status, text) = service
+                        .ask(&method.to_uppercase(), &path, "", &body.to_string())
+                        .await;
                     let what = format!("{method} {path}: {status} {text}");
                     let response = resolved(&description, &operation["responses"][status.to_string()]);
                     assert!(response.is_object(), "not described: {what}");
+
                     if response["content"]["text/html"].is_object() {
                         assert!(text.starts_with("<!doctype html>"), "{what}");
-                        seen.insert((operation["operationId"].as_str().unwrap().to_owned(), status < 400));
+                        seen.insert((
+                            operation["operationId"].as_str().unwrap().to_owned(),
+                            status < 400,
+                        ));
                         continue;
                     }
-                    let kind = if status < 400 { "application/json" } else { "application/problem+json" };
+
+                    let kind = if status < 400 {
+                        "application/json"
+                    } else {
+                        "application/problem+json"
+                    };
+
                     match response["content"].get(kind) {
                         None => assert_eq!(text, "", "{what}"),
                         Some(content) => {
                             let answer = serde_json::from_str(&text).unwrap();
                             let validator = validator(&description, &content["schema"]);
-                            let errors: Vec<_> =
-                                validator.iter_errors(&answer).map(|error| error.to_string()).collect();
+                            let errors: Vec<_> = validator
+                                .iter_errors(&answer)
+                                .map(|error| error.to_string())
+                                .collect();
+
                             assert!(errors.is_empty(), "{errors:?}: {what}");
                         }
                     }
-                    seen.insert((operation["operationId"].as_str().unwrap().to_owned(), status < 400));
+
+                    seen.insert((
+                        operation["operationId"].as_str().unwrap().to_owned(),
+                        status < 400,
+                    ));
                 }
             }
         }
     }
+
     for (operation, _) in &seen {
-        assert!(seen.contains(&(operation.clone(), true)), "{operation} never succeeds");
+        assert!(
+            seen.contains(&(operation.clone(), true)),
+            "{operation} never succeeds"
+        );
     }
 }
 
@@ -103,7 +161,11 @@ async fn every_operation_answers_as_it_is_described() {
 async fn what_a_notification_may_have_is_described() {
     let service = serve(sends()).await;
     let description = service.json("GET", "/openapi.json", &Value::Null).await.1;
-    let validator = validator(&description, &description["components"]["schemas"]["NewNotification"]);
+    let validator = validator(
+        &description,
+        &description["components"]["schemas"]["NewNotification"],
+    );
+
     for (more, is_valid) in [
         (json!({}), true),
         (
@@ -123,8 +185,16 @@ async fn what_a_notification_may_have_is_described() {
         (json!({ "colour": "red" }), false),
     ] {
         let mut order = json!({ "to": "ada", "text": "Hi" });
-        order.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        order
+            .as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
+
         let (status, answer) = service.json("POST", "/notifications", &order).await;
-        assert_eq!((status == 202, validator.is_valid(&order)), (is_valid, is_valid), "{order}: {answer}");
+        assert_eq!(
+            (status == 202, validator.is_valid(&order)),
+            (is_valid, is_valid),
+            "{order}: {answer}"
+        );
     }
 }

@@ -49,8 +49,13 @@ async fn a_link_leads_to_no_shortener() {
             refused.text
         );
     }
+
     // These hosts and ports are not the service itself.
-    for url in ["https://notbit.ly/x", "https://docs.sho.rt/guide", "https://sho.rt:8443/"] {
+    for url in [
+        "https://notbit.ly/x",
+        "https://docs.sho.rt/guide",
+        "https://sho.rt:8443/",
+    ] {
         site.make(&json!({"url": url})).await;
     }
 }
@@ -58,10 +63,15 @@ async fn a_link_leads_to_no_shortener() {
 #[tokio::test]
 async fn no_line_feed_reaches_a_header() {
     let site = Site::new();
-    let code =
-        site.make(&json!({"url": "https://example.com/a\r\nSet-Cookie: owned=1\r\n\r\n<script>"})).await;
+    let code = site
+        .make(&json!({"url": "https://example.com/a\r\nSet-Cookie: owned=1\r\n\r\n<script>"}))
+        .await;
     let visit = site.get(&format!("/{code}")).await;
-    assert_eq!(visit.header("location"), "https://example.com/aSet-Cookie:%20owned=1%3Cscript%3E");
+
+    assert_eq!(
+        visit.header("location"),
+        "https://example.com/aSet-Cookie:%20owned=1%3Cscript%3E"
+    );
     assert_eq!(visit.header("set-cookie"), "");
 }
 
@@ -71,7 +81,10 @@ async fn a_preview_shows_which_host_it_really_is() {
     // The first letter is a Cyrillic а.
     let code = site.make(&json!({"url": "https://аpple.com/"})).await;
     let preview = site.get(&format!("/{code}+")).await.text;
-    assert!(preview.contains(">xn--pple-43d.com<") && !preview.contains('а'), "{preview}");
+    assert!(
+        preview.contains(">xn--pple-43d.com<") && !preview.contains('а'),
+        "{preview}"
+    );
 }
 
 #[tokio::test]
@@ -79,6 +92,7 @@ async fn what_users_wrote_stays_text() {
     let site = Site::new();
     let attack = "https://example.com/?\"'><script>alert(1)</script>&amp;";
     let code = site.make(&json!({"url": attack})).await;
+
     for header in [
         "referer: https://<script>alert(1)</script>/",
         "referer: https://-2.example/",
@@ -86,9 +100,11 @@ async fn what_users_wrote_stays_text() {
     ] {
         assert_eq!(site.ask(&format!("GET /{code}"), &[header], "").await.status, 302);
     }
+
     site.shortener.flush().await.unwrap();
     let form =
         "url=%22%3E%3Cscript%3Ealert(1)%3C%2Fscript%3E&alias=%22%3E%3Cscript%3Ealert(1)%3C%2Fscript%3E";
+
     for page in [
         site.get("/").await,
         site.get(&format!("/{code}+")).await,
@@ -96,13 +112,26 @@ async fn what_users_wrote_stays_text() {
         site.ask("POST /", &[], form).await,
         site.get("/%3Cscript%3Ealert(1)%3C/script%3E").await,
     ] {
-        assert!(!page.text.contains("<script>alert") && !page.text.contains("'><"), "{}", page.text);
+        assert!(
+            !page.text.contains("<script>alert") && !page.text.contains("'><"),
+            "{}",
+            page.text
+        );
+
         let policy = page.header("content-security-policy");
-        assert!(policy.starts_with("default-src 'none'") && policy.contains("script-src 'self'"), "{policy}");
+        assert!(
+            policy.starts_with("default-src 'none'") && policy.contains("script-src 'self'"),
+            "{policy}"
+        );
+
         // The icon is inline.
-        assert!(page.text.contains("href=\"data:,\"") && policy.contains("img-src data:"), "{policy}");
+        assert!(
+            page.text.contains("href=\"data:,\"") && policy.contains("img-src data:"),
+            "{policy}"
+        );
         assert_eq!(page.header("x-content-type-options"), "nosniff");
     }
+
     let table = site.get(&format!("/api/links/{code}/clicks.csv")).await;
     assert!(
         table.text.contains(",'-2.example,1\r\n") && table.text.contains(",(other),2\r\n"),
@@ -117,6 +146,7 @@ async fn nothing_is_fetched_from_where_a_link_leads() {
     let site = Site::new();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
+
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let code = site.make(&json!({"url": url})).await;
     site.get(&format!("/{code}+")).await;
@@ -132,57 +162,112 @@ async fn a_request_with_a_key_is_made_once() {
     let link = json!({"url": "https://example.com/", "unique": true, "expires_in": 60});
     let first = site.post(&key, &link).await;
     site.clock.advance(Duration::from_secs(2));
+
     let again = site.post(&key, &link).await;
     assert_eq!((first.status, again.status, &first.text), (201, 201, &again.text));
-    assert_eq!(site.post(&key, &json!({"url": "https://example.com/other"})).await.status, 422);
+
+    assert_eq!(
+        site.post(&key, &json!({"url": "https://example.com/other"}))
+            .await
+            .status,
+        422
+    );
+
     assert_eq!(site.post(&["idempotency-key: "], &link).await.status, 400);
     let code = again.json()["code"].as_str().unwrap().to_owned();
-    assert_eq!(site.ask(&format!("DELETE /api/links/{code}"), &[], "").await.status, 204);
+
+    assert_eq!(
+        site.ask(&format!("DELETE /api/links/{code}"), &[], "")
+            .await
+            .status,
+        204
+    );
+
     assert_eq!(site.post(&key, &link).await.status, 410);
 }
 
 #[tokio::test]
 async fn new_links_have_a_quota() {
-    let site = Site::with(|builder| builder, |service| service.creates("3/h".parse().unwrap()).unwrap());
+    let site = Site::with(
+        |builder| builder,
+        |service| service.creates("3/h".parse().unwrap()).unwrap(),
+    );
     let link = json!({"url": "https://example.com/"});
+
     for _ in 0..3 {
         assert!(site.post(&[], &link).await.status < 300);
     }
+
     let refused = site.post(&[], &link).await;
     let wait: u64 = refused.header("retry-after").parse().unwrap();
+
     // The wait is shorter by the time that the test has taken.
-    assert!(refused.status == 429 && (1_000..=1_200).contains(&wait), "{} {wait}", refused.status);
-    assert_eq!(site.post(&["peer: 192.0.2.2"], &link).await.status, 200, "another address has its own");
+    assert!(
+        refused.status == 429 && (1_000..=1_200).contains(&wait),
+        "{} {wait}",
+        refused.status
+    );
+
+    assert_eq!(
+        site.post(&["peer: 192.0.2.2"], &link).await.status,
+        200,
+        "another address has its own"
+    );
 }
 
 #[tokio::test]
 async fn a_client_that_guesses_too_often_cannot_tell_whether_a_link_exists() {
-    let guesses =
-        |service: Service| service.guesses("5/h".parse().unwrap()).unwrap().proxies(["192.0.2.9"]).unwrap();
+    let guesses = |service: Service| {
+        service
+            .guesses("5/h".parse().unwrap())
+            .unwrap()
+            .proxies(["192.0.2.9"])
+            .unwrap()
+    };
+
     let site = Site::with(|builder| builder, guesses);
     let code = site.make(&json!({"url": "https://example.com/"})).await;
+
     // Requests for icons and by robots are not guesses.
     for _ in 0..10 {
         assert_eq!(site.get("/favicon.ico").await.status, 404);
     }
+
     let guess = async |number: u32, headers: &[&str]| {
-        site.ask(&format!("GET /guess{number:02}"), headers, "").await.status
+        site.ask(&format!("GET /guess{number:02}"), headers, "")
+            .await
+            .status
     };
+
     for number in 0..5 {
         // Headers of an unlisted client are ignored.
-        assert_eq!(guess(number, &[&format!("x-forwarded-for: 198.51.100.{number}")]).await, 404);
+        assert_eq!(
+            guess(number, &[&format!("x-forwarded-for: 198.51.100.{number}")]).await,
+            404
+        );
     }
+
     assert_eq!(guess(5, &["x-forwarded-for: 198.51.100.9"]).await, 429);
     assert_eq!(site.get(&format!("/{code}")).await.status, 429);
     assert_eq!(site.get(&format!("/{code}+")).await.status, 429);
+
     // Headers of a listed proxy are trusted.
     let through = |client: &str| ["peer: 192.0.2.9".to_owned(), format!("x-forwarded-for: {client}")];
     for number in 0..6 {
         let [peer, client] = through("198.51.100.1");
-        assert_eq!(guess(number, &[&peer, &client]).await, if number < 5 { 404 } else { 429 });
+        assert_eq!(
+            guess(number, &[&peer, &client]).await,
+            if number < 5 { 404 } else { 429 }
+        );
     }
+
     let [peer, client] = through("198.51.100.2");
-    assert_eq!(site.ask(&format!("GET /{code}"), &[&peer, &client], "").await.status, 302);
+    assert_eq!(
+        site.ask(&format!("GET /{code}"), &[&peer, &client], "")
+            .await
+            .status,
+        302
+    );
 }
 
 /// The operator must learn why all visitors share one quota.
@@ -197,18 +282,21 @@ async fn a_proxy_that_is_not_trusted_is_told_once() {
             service.proxies(["192.0.2.9"]).unwrap().on_unlisted_proxy(tell)
         },
     );
+
     site.get("/").await;
+
     for peer in ["192.0.2.9", "192.0.2.7", "192.0.2.7", "192.0.2.8"] {
         for path in ["/", "/unknown"] {
             let headers = [&*format!("peer: {peer}"), "x-forwarded-for: 198.51.100.1"];
             site.ask(&format!("GET {path}"), &headers, "").await;
         }
     }
+
     assert_eq!(*told.lock().unwrap(), ["192.0.2.7", "192.0.2.8"]);
 }
 
-/// The form works under every name that the page is opened by. A browser reports its origin in `sec-fetch-site` on a
-/// secure page, and in `origin` on others.
+/// The form works under every name that the page is opened by. A browser reports its origin in
+/// `sec-fetch-site` on a secure page, and in `origin` on others.
 #[tokio::test]
 async fn a_page_accepts_its_own_forms() {
     let site = Site::new();
@@ -223,11 +311,26 @@ async fn a_page_accepts_its_own_forms() {
     ] {
         let [host, own] = [format!("host: {host}"), format!("origin: {origin}")];
         assert_eq!(site.ask("GET /", &[&host], "").await.status, 200, "{host}");
+
         let form = "url=https%3A%2F%2Fexample.com%2F";
-        assert_eq!(site.ask("POST /", &[&host, &own], form).await.status, 303, "{host} {own}");
-        for other in ["http://192.168.1.20", "http://192.168.1.20:81", "https://evil.example", "null"] {
+        assert_eq!(
+            site.ask("POST /", &[&host, &own], form).await.status,
+            303,
+            "{host} {own}"
+        );
+
+        for other in [
+            "http://192.168.1.20",
+            "http://192.168.1.20:81",
+            "https://evil.example",
+            "null",
+        ] {
             let other = format!("origin: {other}");
-            assert_eq!(site.ask("POST /", &[&host, &other], form).await.status, 403, "{host} {other}");
+            assert_eq!(
+                site.ask("POST /", &[&host, &other], form).await.status,
+                403,
+                "{host} {other}"
+            );
         }
     }
 }
@@ -237,20 +340,50 @@ async fn the_page_of_another_site_can_do_nothing_here() {
     let site = Site::new();
     let code = site.make(&json!({"url": "https://example.com/"})).await;
     let remove = format!("code={code}");
+
     for (headers, status) in [
         (&["origin: https://evil.example"][..], 403),
         (&["origin: null"], 403),
         (&["sec-fetch-site: cross-site", "origin: https://sho.rt"], 403),
         // This name resolves to this machine.
-        (&["host: evil.example", "origin: http://evil.example", "sec-fetch-site: same-origin"], 421),
+        (
+            &[
+                "host: evil.example",
+                "origin: http://evil.example",
+                "sec-fetch-site: same-origin",
+            ],
+            421,
+        ),
     ] {
-        assert_eq!(site.ask("POST /remove", headers, &remove).await.status, status, "{headers:?}");
+        assert_eq!(
+            site.ask("POST /remove", headers, &remove).await.status,
+            status,
+            "{headers:?}"
+        );
     }
-    assert_eq!(site.ask("GET /api/links", &["host: evil.example"], "").await.status, 421);
-    assert_eq!(site.ask("GET /api/links", &["host: 127.0.0.1:8090"], "").await.status, 200);
+
+    assert_eq!(
+        site.ask("GET /api/links", &["host: evil.example"], "")
+            .await
+            .status,
+        421
+    );
+
+    assert_eq!(
+        site.ask("GET /api/links", &["host: 127.0.0.1:8090"], "")
+            .await
+            .status,
+        200
+    );
+
     let form = site
-        .ask("POST /api/links", &["content-type: text/plain"], "{\"url\":\"https://example.com/\"}")
+        .ask(
+            "POST /api/links",
+            &["content-type: text/plain"],
+            "{\"url\":\"https://example.com/\"}",
+        )
         .await;
+
     assert_eq!(form.status, 415);
     assert_eq!(site.get(&format!("/{code}")).await.status, 302);
 }
@@ -259,12 +392,16 @@ async fn the_page_of_another_site_can_do_nothing_here() {
 async fn bodies_are_bounded_and_fields_known() {
     let site = Site::new();
     let long = json!({"url": "https://example.com/", "alias": "a".repeat(70_000)});
+
     for (link, status) in [
         (long, 413),
         (json!({"url": "https://example.com/", "redirect": 301}), 400),
         (json!([]), 400),
         (json!({"url": "https://example.com/", "expires_in": 0}), 422),
-        (json!({"url": "https://example.com/", "expires_in": u64::MAX}), 422),
+        (
+            json!({"url": "https://example.com/", "expires_in": u64::MAX}),
+            422,
+        ),
     ] {
         assert_eq!(site.post(&[], &link).await.status, status, "{link:.80}");
     }

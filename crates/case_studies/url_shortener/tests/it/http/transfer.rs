@@ -12,7 +12,10 @@ async fn import(site: &Site, file: &[u8]) -> Answer {
 }
 
 fn site() -> Site {
-    Site::with(|builder| builder, |service: Service| service.creates("1000/s".parse().unwrap()).unwrap())
+    Site::with(
+        |builder| builder,
+        |service: Service| service.creates("1000/s".parse().unwrap()).unwrap(),
+    )
 }
 
 /// Each link as its name, URL, title, creation time and number of clicks, the oldest first.
@@ -21,7 +24,11 @@ async fn links(site: &Site) -> Vec<(String, String, String, String, u64)> {
     let mut links = Vec::new();
     for link in listed["links"].as_array().unwrap().iter().rev() {
         let text = |name: &str| link[name].as_str().unwrap().to_owned();
-        let clicks = site.get(&format!("/api/links/{}/clicks", text("code"))).await.json();
+        let clicks = site
+            .get(&format!("/api/links/{}/clicks", text("code")))
+            .await
+            .json();
+
         links.push((
             text("code"),
             text("url"),
@@ -30,6 +37,7 @@ async fn links(site: &Site) -> Vec<(String, String, String, String, u64)> {
             clicks["clicks"].as_u64().unwrap(),
         ));
     }
+
     links
 }
 
@@ -39,6 +47,7 @@ type Expected = (&'static str, &'static str, &'static str, &'static str, u64);
 #[tokio::test]
 async fn files_of_other_services_are_imported_whole_and_once() {
     const NOW: &str = "2027-01-15T08:00:00Z";
+
     // A name in parentheses is a new code.
     let files: [(&[u8], &[Expected]); 10] = [
         (
@@ -52,15 +61,33 @@ async fn files_of_other_services_are_imported_whole_and_once() {
         (
             include_bytes!("files/yourls-table.csv"),
             &[
-                ("menu", "https://example.com/men%C3%BC", "Menü – \"Der Löwe\"", "2013-04-06T12:33:22Z", 31),
+                (
+                    "menu",
+                    "https://example.com/men%C3%BC",
+                    "Menü – \"Der Löwe\"",
+                    "2013-04-06T12:33:22Z",
+                    31,
+                ),
                 ("5", "https://example.com/five", "", "2021-12-31T23:59:59Z", 0),
             ],
         ),
         (
             include_bytes!("files/shlink-web.csv"),
             &[
-                ("jobs", "https://example.com/careers", "Jobs, at all places", "2023-05-12T07:30:00Z", 77),
-                ("aB3xZ", "https://example.com/?a=1&b=2", "Two lines", "2024-01-02T03:04:05Z", 0),
+                (
+                    "jobs",
+                    "https://example.com/careers",
+                    "Jobs, at all places",
+                    "2023-05-12T07:30:00Z",
+                    77,
+                ),
+                (
+                    "aB3xZ",
+                    "https://example.com/?a=1&b=2",
+                    "Two lines",
+                    "2024-01-02T03:04:05Z",
+                    0,
+                ),
             ],
         ),
         (
@@ -73,8 +100,20 @@ async fn files_of_other_services_are_imported_whole_and_once() {
         (
             include_bytes!("files/kutt-table.csv"),
             &[
-                ("launch", "https://example.com/launch", "", "2024-03-01T10:11:12Z", 3_051),
-                ("x9Pq2z", "https://example.com/until-2030", "A \"quoted\" word", "2024-03-01T23:00:00Z", 9),
+                (
+                    "launch",
+                    "https://example.com/launch",
+                    "",
+                    "2024-03-01T10:11:12Z",
+                    3_051,
+                ),
+                (
+                    "x9Pq2z",
+                    "https://example.com/until-2030",
+                    "A \"quoted\" word",
+                    "2024-03-01T23:00:00Z",
+                    9,
+                ),
             ],
         ),
         (
@@ -94,15 +133,39 @@ async fn files_of_other_services_are_imported_whole_and_once() {
                     "2023-10-05T14:21:34Z",
                     0,
                 ),
-                ("4XyZ0cd", "https://example.com/advent", "", "2023-11-20T08:00:00Z", 0),
+                (
+                    "4XyZ0cd",
+                    "https://example.com/advent",
+                    "",
+                    "2023-11-20T08:00:00Z",
+                    0,
+                ),
             ],
         ),
         (
             include_bytes!("files/bitly-api.csv"),
             &[
-                ("31abcde", "https://example.com/video", "A film", "2020-10-26T17:20:40Z", 0),
-                ("video", "https://example.com/video", "A film", "2020-10-26T17:20:40Z", 0),
-                ("film", "https://example.com/video", "A film", "2020-10-26T17:20:40Z", 0),
+                (
+                    "31abcde",
+                    "https://example.com/video",
+                    "A film",
+                    "2020-10-26T17:20:40Z",
+                    0,
+                ),
+                (
+                    "video",
+                    "https://example.com/video",
+                    "A film",
+                    "2020-10-26T17:20:40Z",
+                    0,
+                ),
+                (
+                    "film",
+                    "https://example.com/video",
+                    "A film",
+                    "2020-10-26T17:20:40Z",
+                    0,
+                ),
             ],
         ),
         (
@@ -128,42 +191,67 @@ async fn files_of_other_services_are_imported_whole_and_once() {
             ],
         ),
     ];
+
     for (file, expected) in files {
         let site = site();
         let imported = import(&site, file).await;
         assert_eq!(imported.status, 200, "{}", imported.text);
         assert_eq!(imported.json(), json!({"created": expected.len(), "existing": 0}));
+
         let links = links(&site).await;
         assert_eq!(links.len(), expected.len());
+
         for ((code, url, title, created, clicks), expected) in links.iter().zip(expected) {
             assert_eq!(
                 (&**url, &**title, &**created, *clicks),
                 (expected.1, expected.2, expected.3, expected.4)
             );
-            assert!(code == expected.0 || expected.0.starts_with('(') && code.len() == 7, "{code}");
+            assert!(
+                code == expected.0 || expected.0.starts_with('(') && code.len() == 7,
+                "{code}"
+            );
             assert_eq!(site.get(&format!("/{code}")).await.header("location"), url);
         }
+
         let again = import(&site, file).await.json();
-        assert_eq!(again, json!({"created": 0, "existing": expected.len()}), "nothing is there twice");
+        assert_eq!(
+            again,
+            json!({"created": 0, "existing": expected.len()}),
+            "nothing is there twice"
+        );
     }
 }
 
 #[tokio::test]
 async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created() {
     let site = site();
-    site.make(&json!({"url": "https://example.com/", "alias": "taken"})).await;
+    site.make(&json!({"url": "https://example.com/", "alias": "taken"}))
+        .await;
+
     let long = format!("url,code\nhttps://example.com/,{}\n", "a".repeat(32));
     for (file, why) in [
         ("", "line 1: the file is empty"),
         ("name,text\na,b\n", "line 1: no column has a URL in every row"),
-        ("https://a.example/,https://b.example/\n", "line 1: several columns have URLs"),
-        ("url\nhttps://example.com/\n\njavascript:alert(1)\n", "line 4: a link leads to http or https"),
+        (
+            "https://a.example/,https://b.example/\n",
+            "line 1: several columns have URLs",
+        ),
+        (
+            "url\nhttps://example.com/\n\njavascript:alert(1)\n",
+            "line 4: a link leads to http or https",
+        ),
         (
             "url,title\nhttps://example.com/,\"never\nclosed\nhttps://example.com/2,x\n",
             "line 2: a quotation mark opens here",
         ),
-        ("keyword,url\na,https://example.com/?q=1,2\n", "line 2: this row has more cells"),
-        ("keyword,url\na,https://example.com/\nb,\n", "line 3: there is no URL"),
+        (
+            "keyword,url\na,https://example.com/?q=1,2\n",
+            "line 2: this row has more cells",
+        ),
+        (
+            "keyword,url\na,https://example.com/\nb,\n",
+            "line 3: there is no URL",
+        ),
         (
             "keyword,url\na,https://example.com/1\na,https://example.com/2\n",
             "line 3: line 2 has the name a, too",
@@ -183,10 +271,22 @@ async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created
         (&long, "line 2: the name \"aaaa"),
         ("url\nhttps://bit.ly/abc\n", "line 2: links to bit.ly are refused"),
         ("url\nhttps://sho.rt/abc\n", "line 2: links to sho.rt are refused"),
-        ("address,target,password\na,https://example.com/,$2a$12$x\n", "line 2: the link has a password"),
-        ("address,target,banned\na,https://example.com/,t\n", "line 2: the link is banned"),
-        ("url,expires_at\nhttps://example.com/,soon\n", "line 2: \"soon\" is not an expiry time"),
-        ("url,clicks\nhttps://example.com/,1.5\n", "line 2: \"1.5\" is not a number of clicks"),
+        (
+            "address,target,password\na,https://example.com/,$2a$12$x\n",
+            "line 2: the link has a password",
+        ),
+        (
+            "address,target,banned\na,https://example.com/,t\n",
+            "line 2: the link is banned",
+        ),
+        (
+            "url,expires_at\nhttps://example.com/,soon\n",
+            "line 2: \"soon\" is not an expiry time",
+        ),
+        (
+            "url,clicks\nhttps://example.com/,1.5\n",
+            "line 2: \"1.5\" is not a number of clicks",
+        ),
         ("PK\u{3}\u{4} any Excel file", "line 1: this is a spreadsheet"),
     ] {
         let refused = import(&site, file.as_bytes()).await;
@@ -194,6 +294,7 @@ async fn what_cannot_be_imported_is_refused_with_its_line_and_nothing_is_created
         let detail = refused.json()["detail"].as_str().unwrap().to_owned();
         assert!(detail.starts_with(why), "{file}: {detail}");
     }
+
     assert_eq!(links(&site).await.len(), 1);
 }
 
@@ -207,17 +308,26 @@ async fn titles_above_the_names_and_numbers_of_spreadsheets_are_understood() {
         let site = site();
         let imported = import(&site, file.as_bytes()).await;
         assert_eq!(imported.status, 200, "{file}: {}", imported.text);
-        let [(code, url, _, _, clicks)] = &links(&site).await[..] else { panic!("{file}") };
-        assert_eq!((&**code, &**url, *clicks), ("sale", "https://example.com/", 1_204), "{file}");
+
+        let [(code, url, _, _, clicks)] = &links(&site).await[..] else {
+            panic!("{file}")
+        };
+
+        assert_eq!(
+            (&**code, &**url, *clicks),
+            ("sale", "https://example.com/", 1_204),
+            "{file}"
+        );
     }
 }
 
 /// The time is one of a spreadsheet, and its last column is empty.
 #[tokio::test]
 async fn a_table_without_names_keeps_its_short_urls() {
-    for (time, created) in
-        [("6.4.2013 12:33", "2027-01-15T08:00:00Z"), ("2013/04/06", "2013-04-06T00:00:00Z")]
-    {
+    for (time, created) in [
+        ("6.4.2013 12:33", "2027-01-15T08:00:00Z"),
+        ("2013/04/06", "2013-04-06T00:00:00Z"),
+    ] {
         let site = site();
         let file = format!("menu,https://example.com/,Menu,{time},192.0.2.7,31,\n");
         assert_eq!(import(&site, file.as_bytes()).await.status, 200);
@@ -232,34 +342,54 @@ async fn an_export_is_imported_elsewhere_as_it_was() {
     let one = site();
     one.make(&json!({"url": "https://example.com/1", "title": "=1+1, \"quoted\"", "passes_query": true}))
         .await;
-    one.make(&json!({"url": "https://example.com/2", "alias": "-x", "expires_in": 60})).await;
+    one.make(&json!({"url": "https://example.com/2", "alias": "-x", "expires_in": 60}))
+        .await;
     one.get("/-x").await;
     one.ask("GET /-x", &["user-agent: Slackbot 1.0"], "").await;
     one.shortener.flush().await.unwrap();
+
     let table = one.get("/api/export").await;
     assert_eq!(table.header("content-type"), "text/csv; charset=utf-8");
+
     let lines: Vec<_> = table.text.split("\r\n").collect();
-    assert_eq!(lines[0], "code,short_url,url,title,created_at,expires_at,passes_query,clicks,bots");
+    assert_eq!(
+        lines[0],
+        "code,short_url,url,title,created_at,expires_at,passes_query,clicks,bots"
+    );
     assert_eq!(
         lines[1],
         "'-x,https://sho.rt/-x,https://example.com/2,,2027-01-15T08:00:00Z,2027-01-15T08:01:00Z,false,1,1"
     );
+
     let other = site();
-    assert_eq!(import(&other, table.text.as_bytes()).await.json(), json!({"created": 2, "existing": 0}));
+    assert_eq!(
+        import(&other, table.text.as_bytes()).await.json(),
+        json!({"created": 2, "existing": 0})
+    );
+
     let listed = async |site: &Site| -> Vec<Value> {
-        let mut links = site.get("/api/links").await.json()["links"].as_array().unwrap().clone();
+        let mut links = site.get("/api/links").await.json()["links"]
+            .as_array()
+            .unwrap()
+            .clone();
         links.sort_by_key(|link| link["url"].to_string());
         links
     };
+
     assert_eq!(listed(&one).await, listed(&other).await);
     assert_eq!(links(&other).await.iter().map(|link| link.4).sum::<u64>(), 1);
 }
 
 #[tokio::test]
 async fn without_tokens_a_file_is_no_way_around_the_quota() {
-    let site =
-        Site::with(|builder| builder, |service: Service| service.creates("5/h".parse().unwrap()).unwrap());
-    let file: String = (0..9).map(|number| format!("https://example.com/{number}\n")).collect();
+    let site = Site::with(
+        |builder| builder,
+        |service: Service| service.creates("5/h".parse().unwrap()).unwrap(),
+    );
+    let file: String = (0..9)
+        .map(|number| format!("https://example.com/{number}\n"))
+        .collect();
+
     assert_eq!(import(&site, file.as_bytes()).await.status, 413);
     assert!(links(&site).await.is_empty());
 }

@@ -19,36 +19,60 @@ use super::load::{Outcome, connect, limit, redis};
 /// The server has no replica.
 pub(crate) async fn wait_for_replicas(server: &RedisServer) -> Outcome {
     let keys: Vec<String> = (0..70).map(|number| format!("user{number}")).collect();
-    for (too_few, expected) in
-        [(TooFew::Allow, Some(true)), (TooFew::Deny, Some(false)), (TooFew::Fail, None)]
-    {
+    for (too_few, expected) in [
+        (TooFew::Allow, Some(true)),
+        (TooFew::Deny, Some(false)),
+        (TooFew::Fail, None),
+    ] {
         let store = RedisStore::builder().wait(1, Duration::from_millis(1), too_few);
         let limiter = RateLimiter::new(store.build(redis(&server.url()).await?), limit("9/h"));
+
         for keys in [&keys[..], &keys[..1]] {
             let decisions = limiter.acquire_many(keys, 1).await;
             assert_eq!(decisions.len(), keys.len());
+
             for decision in decisions {
-                assert_eq!(decision.ok().as_ref().map(Decision::is_allowed), expected, "{too_few:?}");
+                assert_eq!(
+                    decision.ok().as_ref().map(Decision::is_allowed),
+                    expected,
+                    "{too_few:?}"
+                );
             }
         }
     }
+
     Ok(())
 }
 
 pub(crate) async fn behind_a_proxy(program: &str) -> Outcome {
-    let servers = [RedisServer::builder(program).start()?, RedisServer::builder(program).start()?];
+    let servers = [
+        RedisServer::builder(program).start()?,
+        RedisServer::builder(program).start()?,
+    ];
+
     let mut keys: Vec<String> = (0..40).map(|number| format!("user{number}")).collect();
     for server in &servers {
         // Both servers know the script for many keys.
-        RateLimiter::new(connect(&server.url()).await?, limit("1/h")).acquire_many(&keys, 1).await;
+        RateLimiter::new(connect(&server.url()).await?, limit("1/h"))
+            .acquire_many(&keys, 1)
+            .await;
+
         let mut connection = redis(&server.url()).await?.connection()?;
-        let commands: String = redis::cmd("INFO").arg("commandstats").query_async(&mut connection).await?;
-        assert!(commands.contains("cmdstat_evalsha:calls=2,"), "a single server gets one call: {commands}");
+        let commands: String = redis::cmd("INFO")
+            .arg("commandstats")
+            .query_async(&mut connection)
+            .await?;
+
+        assert!(
+            commands.contains("cmdstat_evalsha:calls=2,"),
+            "a single server gets one call: {commands}"
+        );
     }
 
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("redis://{}", listener.local_addr()?);
     let shards = [servers[0].addr(), servers[1].addr()];
+
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             tokio::spawn(route(client, shards));
@@ -63,6 +87,7 @@ pub(crate) async fn behind_a_proxy(program: &str) -> Outcome {
             allowed += usize::from(decision?.is_allowed());
         }
     }
+
     assert_eq!(allowed, 2 * keys.len());
     Ok(())
 }
@@ -71,6 +96,7 @@ pub(crate) async fn behind_a_proxy(program: &str) -> Outcome {
 async fn route(client: TcpStream, shards: [SocketAddr; 2]) -> io::Result<()> {
     client.set_nodelay(true)?;
     let mut client = BufReader::new(client);
+
     let mut servers = Vec::new();
     for shard in shards {
         servers.push(BufReader::new(TcpStream::connect(shard).await?));
@@ -90,13 +116,16 @@ async fn route(client: TcpStream, shards: [SocketAddr; 2]) -> io::Result<()> {
 
 /// Reads a value of the protocol, and returns its bytes and the strings in it.
 async fn read(stream: &mut BufReader<TcpStream>) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
-    let (mut bytes, mut words) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut words = Vec::new();
+
     let mut missing = 1;
     while missing > 0 {
         let mut line = String::new();
         if stream.read_line(&mut line).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         bytes.extend(line.bytes());
         missing -= 1;
 
@@ -112,5 +141,6 @@ async fn read(stream: &mut BufReader<TcpStream>) -> io::Result<(Vec<u8>, Vec<Vec
             _ => {}
         }
     }
+
     Ok((bytes, words))
 }

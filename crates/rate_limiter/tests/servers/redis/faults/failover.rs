@@ -23,10 +23,20 @@ struct Doomed {
 
 impl Doomed {
     fn start(program: &str) -> Result<Self, Failed> {
-        let cluster = RedisCluster::builder(program).replicas(1).arg("--appendonly").arg("no").start()?;
+        let cluster = RedisCluster::builder(program)
+            .replicas(1)
+            .arg("--appendonly")
+            .arg("no")
+            .start()?;
+
         let victim = cluster.first_master(cluster.slot("{key}")?);
         let heir = cluster.replica_of(victim);
-        Ok(Self { cluster, victim, heir })
+
+        Ok(Self {
+            cluster,
+            victim,
+            heir,
+        })
     }
 
     async fn plain(&self) -> Result<Arc<RedisStore>, Failed> {
@@ -53,14 +63,20 @@ impl Doomed {
         let victim = redis(&self.victim().url()).await?;
         let mut probe = victim.connection()?;
         self.victim().freeze()?;
-        // Until the victim is seen to be silent, the loads may still read earlier replies instead of sending requests.
+
+        // Until the victim is seen to be silent, the loads may still read earlier replies instead of sending
+        // requests.
         let ping = ::redis::cmd("PING");
         while let Ok(Ok(())) = timeout(2 * WAIT, ping.query_async(&mut probe)).await {}
+
         for load in loads {
             load.until(|load| load.waiting() == TASKS).await;
         }
+
         self.cluster.node_mut(self.victim).kill()?;
-        eventually(LONG, "the replica is promoted", || self.heir().role().is_ok_and(|role| role.is_master));
+        eventually(LONG, "the replica is promoted", || {
+            self.heir().role().is_ok_and(|role| role.is_master)
+        });
         Ok(())
     }
 
@@ -68,7 +84,14 @@ impl Doomed {
     async fn acknowledge_all(&self) -> Outcome {
         let victim = redis(&self.victim().url()).await?;
         let mut mark = ::redis::pipe();
-        mark.cmd("SET").arg("{key}mark").arg(1).ignore().cmd("WAIT").arg(1).arg(LONG.as_millis() as u64);
+        mark.cmd("SET")
+            .arg("{key}mark")
+            .arg(1)
+            .ignore()
+            .cmd("WAIT")
+            .arg(1)
+            .arg(LONG.as_millis() as u64);
+
         let (replicas,): (u32,) = mark.query_async(&mut victim.connection()?).await?;
         assert_eq!(replicas, 1);
         Ok(())
@@ -78,14 +101,20 @@ impl Doomed {
     async fn counted(&self, key: &str, limit: &Limit) -> Result<u64, Failed> {
         let redis = redis(&self.heir().url()).await?;
         // A replica of a cluster redirects other clients to its master.
-        ::redis::cmd("READONLY").query_async::<()>(&mut redis.connection()?).await?;
+        ::redis::cmd("READONLY")
+            .query_async::<()>(&mut redis.connection()?)
+            .await?;
         taken(&RedisStore::new(redis), key.as_bytes(), limit).await
     }
 
     /// For how many of these keys the heir knows that a token was taken.
     async fn known(&self, keys: &[String], limit: &Limit) -> Result<usize, Failed> {
         let store = RedisStore::new(redis(&self.heir().url()).await?);
-        let asks: Vec<_> = keys.iter().map(|key| (key.as_bytes(), Ask::Peek(BURST))).collect();
+        let asks: Vec<_> = keys
+            .iter()
+            .map(|key| (key.as_bytes(), Ask::Peek(BURST)))
+            .collect();
+
         let mut known = 0;
         for answer in store.ask_many(limit, &asks).await {
             known += usize::from(!answer?.decision.is_allowed());
@@ -102,21 +131,39 @@ fn still() -> Limit {
 }
 
 pub(crate) async fn acknowledged(program: &str) -> Outcome {
-    let (limit, mut doomed) = (still(), Doomed::start(program)?);
+    let limit = still();
+    let mut doomed = Doomed::start(program)?;
     let loads = [
         Load::start_distinct(&doomed.waiting().await?, "{key}0", &limit),
         Load::start_distinct(&doomed.waiting().await?, "{key}1", &limit),
     ];
+
     for load in &loads {
         load.until(|load| load.granted() > 2_000).await;
     }
+
     doomed.fail_over(&[&loads[0], &loads[1]]).await?;
+
     for load in loads {
         // The heir serves requests, and there is no replica left to acknowledge its grants.
-        let (granted, denied) = (load.granted(), load.denied());
+        let granted = load.granted();
+        let denied = load.denied();
         load.until(|load| load.denied() > denied + 2 * TASKS).await;
-        assert_eq!(load.granted(), granted, "a grant that no replica has was told as acknowledged");
-        let Totals { granted, denied, ambiguous, told, .. } = load.stop().await;
+
+        assert_eq!(
+            load.granted(),
+            granted,
+            "a grant that no replica has was told as acknowledged"
+        );
+
+        let Totals {
+            granted,
+            denied,
+            ambiguous,
+            told,
+            ..
+        } = load.stop().await;
+
         let known = doomed.known(&told.granted, &limit).await?;
         let lost = told.granted.len() - known;
         tell(&format!(
@@ -124,63 +171,116 @@ pub(crate) async fn acknowledged(program: &str) -> Outcome {
         ));
         assert!(ambiguous > 0, "nothing was on its way when the master was killed");
         assert_eq!(lost, 0, "acknowledged grants are lost");
-        let (refused, touched) = (told.untouched.len(), doomed.known(&told.untouched, &limit).await?);
-        assert!(refused > 0 && touched == 0, "{touched} of {refused} have taken what they say they have not");
+
+        let refused = told.untouched.len();
+        let touched = doomed.known(&told.untouched, &limit).await?;
+        assert!(
+            refused > 0 && touched == 0,
+            "{touched} of {refused} have taken what they say they have not"
+        );
     }
+
     Ok(())
 }
 
 pub(crate) async fn not_acknowledged(program: &str) -> Outcome {
-    let (limit, mut doomed) = (still(), Doomed::start(program)?);
-    let (plain, waiting) = (doomed.plain().await?, doomed.waiting().await?);
+    let limit = still();
+    let mut doomed = Doomed::start(program)?;
+    let plain = doomed.plain().await?;
+    let waiting = doomed.waiting().await?;
+
     let told = async |patience| {
-        let told = waiting.ask_acknowledged(b"{key}first", &limit, Ask::Take(1), 1, patience).await?;
+        let told = waiting
+            .ask_acknowledged(b"{key}first", &limit, Ask::Take(1), 1, patience)
+            .await?;
         Ok::<_, backends::Error>(told.replicas)
     };
+
     assert_eq!(told(LONG).await?, 1);
     doomed.acknowledge_all().await?;
     doomed.heir().freeze()?;
-    assert_eq!(told(WAIT).await?, 0, "what the connection wrote before does not count");
+
+    assert_eq!(
+        told(WAIT).await?,
+        0,
+        "what the connection wrote before does not count"
+    );
+
     doomed.heir().thaw()?;
     assert_eq!(told(LONG).await?, 1);
+
     let unprotected = Load::start_until_it_fails(&plain, "{key}unprotected", &limit);
     let protected = Load::start_distinct(&waiting, "{key}protected", &limit);
     unprotected.until(|load| load.granted() > 500).await;
     protected.until(|load| load.granted() > 500).await;
+
     // A frozen replica acknowledges nothing, although its socket has received the data.
     doomed.heir().freeze()?;
     let denied = protected.denied();
     protected.until(|load| load.denied() > denied + TASKS).await;
+
     let granted = protected.granted();
     protected.until(|load| load.denied() > denied + 4 * TASKS).await;
-    assert_eq!(protected.granted(), granted, "told as acknowledged by a frozen replica");
+
+    assert_eq!(
+        protected.granted(),
+        granted,
+        "told as acknowledged by a frozen replica"
+    );
+
     doomed.heir().thaw()?;
     protected.until(|load| load.granted() > granted + 100).await;
     let before = unprotected.granted();
+
     // The heir has at least these grants. Now only its connection is cut.
     while doomed.counted("{key}unprotected", &limit).await? < before {}
     doomed.victim().drop_replicas()?;
-    eventually(LONG, "the link is down", || doomed.heir().role().is_ok_and(|role| !role.is_linked));
+    eventually(LONG, "the link is down", || {
+        doomed.heir().role().is_ok_and(|role| !role.is_linked)
+    });
+
     let applied = doomed.counted("{key}unprotected", &limit).await?;
-    let (granted, denied) = (unprotected.granted(), protected.denied());
+    let granted = unprotected.granted();
+    let denied = protected.denied();
     unprotected.until(|load| load.granted() > granted + 500).await;
     protected.until(|load| load.denied() > denied + 20).await;
-    let told = waiting.ask_acknowledged(b"{key}told", &limit, Ask::Take(7), 1, WAIT).await?;
+
+    let told = waiting
+        .ask_acknowledged(b"{key}told", &limit, Ask::Take(7), 1, WAIT)
+        .await?;
     assert!(told.answer.decision.is_allowed() && told.answer.taken == 7);
     assert_eq!(told.replicas, 0, "no replica has it");
     doomed.fail_over(&[]).await?;
+
     let Totals { granted, failed, .. } = unprotected.stop().await;
     let counted = doomed.counted("{key}unprotected", &limit).await?;
     let lost = granted.saturating_sub(counted);
     let after = granted - before;
-    tell(&format!("without wait: {granted} granted, {after} of them after the last offset, {lost} lost"));
+    tell(&format!(
+        "without wait: {granted} granted, {after} of them after the last offset, {lost} lost"
+    ));
     assert!(failed > 0 && lost > 0, "nothing was lost: {failed} failed");
     assert!(lost <= after, "{lost} lost, but {after} granted afterwards");
     assert!(counted >= applied, "{counted} counted of {applied}");
-    let Totals { granted, denied, told, .. } = protected.stop().await;
+
+    let Totals {
+        granted,
+        denied,
+        told,
+        ..
+    } = protected.stop().await;
+
     let lost = told.granted.len() - doomed.known(&told.granted, &limit).await?;
-    tell(&format!("with wait: {granted} acknowledged, {lost} of them lost; {denied} not acknowledged"));
+    tell(&format!(
+        "with wait: {granted} acknowledged, {lost} of them lost; {denied} not acknowledged"
+    ));
     assert_eq!(lost, 0, "acknowledged grants are lost");
-    assert_eq!(doomed.counted("{key}told", &limit).await?, 0, "an unacknowledged write is lost");
+
+    assert_eq!(
+        doomed.counted("{key}told", &limit).await?,
+        0,
+        "an unacknowledged write is lost"
+    );
+
     Ok(())
 }

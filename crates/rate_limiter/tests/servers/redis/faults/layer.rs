@@ -43,41 +43,82 @@ pub(crate) async fn limits(server: &mut RedisServer) -> Outcome {
     let mut services = Vec::new();
     for _ in 0..2 {
         let limiter = RateLimiter::new(connect(&server.url()).await?, limit("4/h"));
-        let layer = RateLimitLayer::over_store(OverStore::from(limiter), user).policy("api").build()?;
+        let layer = RateLimitLayer::over_store(OverStore::from(limiter), user)
+            .policy("api")
+            .build()?;
         services.push((layer.layer(Hello), layer));
     }
+
     let request = |user: &str| Request::builder().header("x-user", user).body(());
     let text = |response: &Response<String>, name: &str| {
-        response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned)
+        response
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .map(str::to_owned)
     };
+
     for turn in 0..6 {
         let response = services[turn % 2].0.call(request("alice")?).await?;
-        assert_eq!(text(&response, "ratelimit-policy").as_deref(), Some("\"api\";q=4;w=3600"));
+        assert_eq!(
+            text(&response, "ratelimit-policy").as_deref(),
+            Some("\"api\";q=4;w=3600")
+        );
+
         let told = text(&response, "ratelimit").unwrap_or_default();
         let remaining = 3_usize.saturating_sub(turn);
-        assert!(told.starts_with(&format!("\"api\";r={remaining};t=")), "{turn}: {told}");
+        assert!(
+            told.starts_with(&format!("\"api\";r={remaining};t=")),
+            "{turn}: {told}"
+        );
+
         let retry_after: Option<u64> =
             text(&response, "retry-after").and_then(|seconds| seconds.parse().ok());
+
         if turn < 4 {
             assert_eq!((response.status().as_u16(), retry_after), (200, None), "{turn}");
             assert_eq!(response.body(), "hello");
         } else {
             assert_eq!(response.status(), 429, "{turn}");
-            assert!(retry_after.is_some_and(|seconds| (1..=900).contains(&seconds)), "{retry_after:?}");
-            assert_eq!(text(&response, "content-type").as_deref(), Some("application/problem+json"));
+            assert!(
+                retry_after.is_some_and(|seconds| (1..=900).contains(&seconds)),
+                "{retry_after:?}"
+            );
+            assert_eq!(
+                text(&response, "content-type").as_deref(),
+                Some("application/problem+json")
+            );
         }
     }
-    assert_eq!(services[0].0.call(request("bob")?).await?.status(), 200, "a key of its own");
-    assert_eq!(services.iter().map(|(_, layer)| layer.counts().denied).sum::<u64>(), 2);
+
+    assert_eq!(
+        services[0].0.call(request("bob")?).await?.status(),
+        200,
+        "a key of its own"
+    );
+
+    assert_eq!(
+        services
+            .iter()
+            .map(|(_, layer)| layer.counts().denied)
+            .sum::<u64>(),
+        2
+    );
+
     let by_address = RateLimiter::new(connect(&server.url()).await?, limit("1/h"));
     let client = ClientIp::direct().into_text();
-    let mut by_address =
-        RateLimitLayer::over_store(OverStore::from(by_address), client).build()?.layer(Hello);
+    let mut by_address = RateLimitLayer::over_store(OverStore::from(by_address), client)
+        .build()?
+        .layer(Hello);
+
     for (client, status) in [(1, 200), (1, 429), (2, 200)] {
         let mut request = Request::new(());
-        request.extensions_mut().insert(SocketAddr::from(([203, 0, 113, client], 4_711)));
+        request
+            .extensions_mut()
+            .insert(SocketAddr::from(([203, 0, 113, client], 4_711)));
         assert_eq!(by_address.call(request).await?.status(), status, "{client}");
     }
+
     // Without its server, the layer allows requests, and counts them.
     server.kill()?;
     assert_eq!(services[0].0.call(request("alice")?).await?.status(), 200);

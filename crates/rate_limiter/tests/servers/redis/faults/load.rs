@@ -36,9 +36,16 @@ pub(crate) async fn connect(url: &str) -> Result<RedisStore, testkit::Failed> {
 /// Takes all available tokens of `key`, and returns their number.
 pub(crate) async fn granted(store: &impl Store, key: &[u8], limit: &Limit) -> u64 {
     let mut granted = 0;
-    while store.ask(key, limit, Ask::Take(1)).await.unwrap().decision.is_allowed() {
+    while store
+        .ask(key, limit, Ask::Take(1))
+        .await
+        .unwrap()
+        .decision
+        .is_allowed()
+    {
         granted += 1;
     }
+
     granted
 }
 
@@ -139,7 +146,8 @@ impl Load {
         Self::spawn(store, key, limit, Way::Same)
     }
 
-    /// Like [`start`](Self::start), but a task ends when a request fails, so that no later grant goes unnoticed.
+    /// Like [`start`](Self::start), but a task ends when a request fails, so that no later grant goes
+    /// unnoticed.
     pub(crate) fn start_until_it_fails(store: &Arc<RedisStore>, key: &'static str, limit: &Limit) -> Self {
         Self::spawn(store, key, limit, Way::UntilItFails)
     }
@@ -152,27 +160,35 @@ impl Load {
     fn spawn(store: &Arc<RedisStore>, key: &'static str, limit: &Limit, way: Way) -> Self {
         let counts = Arc::<Counts>::default();
         let task = |_| {
-            let (store, limit, counts) = (Arc::clone(store), limit.clone(), Arc::clone(&counts));
+            let store = Arc::clone(store);
+            let limit = limit.clone();
+            let counts = Arc::clone(&counts);
+
             tokio::spawn(async move {
                 while !counts.stop.load(Ordering::Relaxed) {
                     let key = match way {
                         Way::Same | Way::UntilItFails => key.to_owned(),
                         Way::Distinct => format!("{key}:{}", counts.asked.fetch_add(1, Ordering::Relaxed)),
                     };
+
                     let answer = store.ask(key.as_bytes(), &limit, Ask::Take(1)).await;
                     counts.count(&answer).fetch_add(1, Ordering::Relaxed);
+
                     if way == Way::Distinct {
                         counts.tell(key, &answer);
                     }
+
                     if answer.is_err() && way == Way::UntilItFails {
                         return;
                     }
+
                     if answer.is_err() {
                         moment().await;
                     }
                 }
             })
         };
+
         let tasks = (0..TASKS).map(task).collect();
         Self { counts, tasks }
     }
@@ -199,8 +215,13 @@ impl Load {
     pub(crate) async fn until(&self, condition: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + LONG;
         while !condition(self) {
-            let (granted, denied, failed) = (self.granted(), self.denied(), self.failed());
-            assert!(Instant::now() < deadline, "{granted} granted, {denied} denied, {failed} failed");
+            let granted = self.granted();
+            let denied = self.denied();
+            let failed = self.failed();
+            assert!(
+                Instant::now() < deadline,
+                "{granted} granted, {denied} denied, {failed} failed"
+            );
             moment().await;
         }
     }
@@ -211,6 +232,7 @@ impl Load {
         for task in self.tasks {
             task.await.unwrap();
         }
+
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Totals {
             granted: of(&self.counts.granted),

@@ -10,12 +10,16 @@ pub(crate) async fn apart(server: &RedisServer) -> Outcome {
     let connection = redis(&server.url()).await?;
     let limiter =
         |quota: &str| RateLimiter::new(rate_limiter::RedisStore::new(connection.clone()), limit(quota));
-    let (logins, calls) = (limiter("5/h"), limiter("1000/min"));
+
+    let logins = limiter("5/h");
+    let calls = limiter("1000/min");
+
     let mut sums = (0, 0);
     for _ in 0..100 {
         sums.0 += u32::from(calls.allow("alice").await?);
         sums.1 += u32::from(logins.allow("alice").await?);
     }
+
     assert_eq!(sums, (100, 5));
     calls.close().await?;
     assert!(!logins.allow("alice").await?, "whose store was not closed");
@@ -29,11 +33,27 @@ pub(crate) async fn taken_over(server: &RedisServer) -> Outcome {
         let limit = limit("10/day");
         // Without a name, as in that release.
         assert_eq!(store.ask(key.as_bytes(), &limit, Ask::Take(4)).await?.taken, 4);
+
         let limiter = RateLimiter::new(connect(&server.url()).await?, limit.clone());
-        assert_eq!(granted(limiter.store(), key.as_bytes(), limiter.limit()).await, 6, "{key}");
-        assert_eq!(store.ask(key.as_bytes(), &limit, Ask::TakeUpTo(10)).await?.taken, 6, "its own state");
-        assert_eq!(granted(&store, key.as_bytes(), &limit.named("api")).await, 0, "{key} with a name");
+        assert_eq!(
+            granted(limiter.store(), key.as_bytes(), limiter.limit()).await,
+            6,
+            "{key}"
+        );
+
+        assert_eq!(
+            store.ask(key.as_bytes(), &limit, Ask::TakeUpTo(10)).await?.taken,
+            6,
+            "its own state"
+        );
+
+        assert_eq!(
+            granted(&store, key.as_bytes(), &limit.named("api")).await,
+            0,
+            "{key} with a name"
+        );
     }
+
     Ok(())
 }
 
@@ -45,37 +65,64 @@ pub(crate) async fn foreign(server: &RedisServer) -> Outcome {
 
     let store = rate_limiter::open(&backends::Backend::open(&server.url()).await?, "user:").await?;
     let log = Limit::new(Algorithm::SlidingWindowLog, "2/day".parse()?)?;
-    for limit in
-        [limit("2/day"), limit("2/day").named("api"), Limit::all_of([log.clone()])?, log.named("log")]
-    {
+
+    for limit in [
+        limit("2/day"),
+        limit("2/day").named("api"),
+        Limit::all_of([log.clone()])?,
+        log.named("log"),
+    ] {
         let limiter = RateLimiter::new(store.clone(), limit);
         for key in ["1", "2", "3"] {
-            assert_eq!(granted(limiter.store(), key.as_bytes(), limiter.limit()).await, 2, "{key}");
+            assert_eq!(
+                granted(limiter.store(), key.as_bytes(), limiter.limit()).await,
+                2,
+                "{key}"
+            );
         }
     }
+
     Ok(())
 }
 
 /// With only the documented permissions, on a server without loaded scripts.
 pub(crate) async fn narrow(server: &RedisServer) -> Outcome {
     let rights = "on >secret ~rl:* +ping +eval +evalsha +script|load +time +get +set +getrange +setrange +exists +pexpire +del +copy";
-    let words: Vec<_> = ["ACL", "SETUSER", "app"].into_iter().chain(rights.split(' ')).collect();
+    let words: Vec<_> = ["ACL", "SETUSER", "app"]
+        .into_iter()
+        .chain(rights.split(' '))
+        .collect();
+
     server.ask(&words)?;
     let store = connect(&format!("redis://app:secret@{}", server.addr())).await?;
+
     let mut limits = Vec::new();
     for algorithm in Algorithm::ALL {
         limits.push(Limit::new(algorithm, "3/day".parse()?)?.named("own"));
     }
+
     limits.push(Limit::all_of([limit("3/day"), limit("2/h")])?);
+
     for (place, limit) in limits.into_iter().enumerate() {
-        let (key, other) = (format!("k{place}"), format!("other{place}"));
+        let key = format!("k{place}");
+        let other = format!("other{place}");
         let taken = store.ask(key.as_bytes(), &limit, Ask::TakeUpTo(2)).await?;
         store.refund(key.as_bytes(), &limit, 1, taken.at).await?;
-        assert!(store.ask(key.as_bytes(), &limit, Ask::Peek(1)).await?.decision.is_allowed(), "{limit:?}");
+
+        assert!(
+            store
+                .ask(key.as_bytes(), &limit, Ask::Peek(1))
+                .await?
+                .decision
+                .is_allowed(),
+            "{limit:?}"
+        );
+
         let both = [&key, &other].map(|key| (key.as_bytes(), Ask::Take(1)));
         for answer in store.ask_many(&limit, &both).await {
             assert!(answer?.decision.is_allowed(), "{limit:?}");
         }
     }
+
     Ok(())
 }

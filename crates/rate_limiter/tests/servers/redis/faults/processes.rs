@@ -19,8 +19,8 @@ const SERVER: &str = "RATE_LIMITER_TEST_SERVER";
 /// Passes to a child process how many seconds its clocks are ahead.
 const AHEAD: &str = "RATE_LIMITER_TEST_AHEAD";
 const HOUR: u64 = 3_600;
-/// If the client's clock were used, one that is an hour ahead would yield 100 more tokens. By a single clock, the first token flows in
-/// after 36 s.
+/// If the client's clock were used, one that is an hour ahead would yield 100 more tokens. By a single clock,
+/// the first token flows in after 36 s.
 const QUOTA: &str = "100/h burst 10000";
 const BURST: u64 = 10_000;
 
@@ -48,6 +48,7 @@ mod clocks {
         let Ok(id) = ClockId::try_from(id) else { return -1 };
         let mut now = of_the_kernel(id);
         now.tv_sec += AHEAD.load(Ordering::Relaxed);
+
         // SAFETY: it is null or can be written to, and has the layout that the kernel knows.
         unsafe { time.as_mut() }.map_or(-1, |time| {
             *time = now;
@@ -56,7 +57,10 @@ mod clocks {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "whether the clock of this very process was set")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "whether the clock of this very process was set"
+)]
 fn clock() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
@@ -76,8 +80,15 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let (input, output) = (child.stdin.take(), child.stdout.take().ok_or("no pipe")?);
-        Ok(Self { child, input, output: BufReader::new(output).lines() })
+
+        let input = child.stdin.take();
+        let output = child.stdout.take().ok_or("no pipe")?;
+
+        Ok(Self {
+            child,
+            input,
+            output: BufReader::new(output).lines(),
+        })
     }
 
     /// The next number that the process prints.
@@ -95,22 +106,35 @@ impl Drop for Process {
 
 /// Runs a child process; `None` in any other process.
 pub(crate) fn child() -> Option<ExitCode> {
-    let (server, ahead) = (env::var(SERVER).ok()?, env::var(AHEAD).ok()?.parse().ok()?);
+    let server = env::var(SERVER).ok()?;
+    let ahead = env::var(AHEAD).ok()?.parse().ok()?;
     #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
     clocks::AHEAD.store(ahead, std::sync::atomic::Ordering::Relaxed);
+
     let _: i64 = ahead;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().ok()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .ok()?;
+
     let asked = runtime.block_on(async {
         let store = Arc::new(connect(&server).await?);
         tell_parent(clock())?;
         std::io::stdin().read_line(&mut String::new())?;
+
         let load = Load::start(&store, "shared", &limit(QUOTA));
         load.until(|load| load.denied() > 0 || load.failed() > 0).await;
         let totals = load.stop().await;
         assert_eq!(totals.failed, 0);
         tell_parent(totals.granted)
     });
-    Some(if asked.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    Some(if asked.is_ok() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 fn tell_parent(number: u64) -> Outcome {
@@ -123,19 +147,29 @@ pub(crate) fn share(server: &RedisServer) -> Outcome {
     for process in &mut processes {
         clocks.push(process.told()?);
     }
+
     let ahead = Duration::from_secs(clocks[1].saturating_sub(clocks[0]));
-    assert!(ahead.as_secs().abs_diff(HOUR) < 60, "the clock is {ahead:?} ahead");
+    assert!(
+        ahead.as_secs().abs_diff(HOUR) < 60,
+        "the clock is {ahead:?} ahead"
+    );
+
     // Both start at the same time.
     for process in &mut processes {
         writeln!(process.input.as_mut().ok_or("no pipe")?)?;
     }
+
     let mut granted = Vec::new();
     for process in &mut processes {
         granted.push(process.told()?);
         assert!(process.child.wait()?.success());
     }
+
     tell(&format!("{granted:?} granted to two processes, {ahead:?} apart"));
     assert_eq!(granted.iter().sum::<u64>(), BURST);
-    assert!(granted.iter().all(|granted| *granted > 0), "one had nothing to share");
+    assert!(
+        granted.iter().all(|granted| *granted > 0),
+        "one had nothing to share"
+    );
     Ok(())
 }

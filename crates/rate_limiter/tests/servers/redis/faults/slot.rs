@@ -48,9 +48,14 @@ impl Key {
         let Key { name, granted, .. } = self;
         match answer.decision {
             Decision::Allowed { remaining, .. } => {
-                let token = usize::try_from(remaining).ok().and_then(|place| self.tokens.get(place));
+                let token = usize::try_from(remaining)
+                    .ok()
+                    .and_then(|place| self.tokens.get(place));
                 let twice = token.is_none_or(|token| token.swap(true, Ordering::SeqCst));
-                assert!(!twice, "{name}: a token was granted twice, or never was one: {remaining} remain");
+                assert!(
+                    !twice,
+                    "{name}: a token was granted twice, or never was one: {remaining} remain"
+                );
                 granted.fetch_add(1, Ordering::SeqCst);
             }
             Decision::Denied { .. } => {
@@ -76,8 +81,13 @@ async fn ask(
 ) -> Result<(), backends::Error> {
     while keys.iter().any(|key| !key.denied.load(Ordering::SeqCst)) {
         round.fetch_add(1, Ordering::SeqCst);
+
         if task % 3 == 1 {
-            let asks: Vec<_> = keys.iter().map(|key| (key.name.as_bytes(), Ask::Take(1))).collect();
+            let asks: Vec<_> = keys
+                .iter()
+                .map(|key| (key.name.as_bytes(), Ask::Take(1)))
+                .collect();
+
             for (key, answer) in keys.iter().zip(store.ask_many(limit, &asks).await) {
                 key.decided(answer?);
             }
@@ -88,58 +98,88 @@ async fn ask(
             }
         }
     }
+
     Ok(())
 }
 
 pub(crate) async fn moves(program: &str) -> Outcome {
-    let cluster = Arc::new(RedisCluster::builder(program).arg("--appendonly").arg("no").start()?);
+    let cluster = Arc::new(
+        RedisCluster::builder(program)
+            .arg("--appendonly")
+            .arg("no")
+            .start()?,
+    );
+
     let limit = limit(&format!("1/day burst {BURST}"));
     let plain = Arc::new(RedisStore::new(redis(&cluster.url()).await?));
+
     // Waits for no replica: this tests the dedicated connection.
     let waiting = RedisStore::builder().wait(0, Duration::from_millis(1), TooFew::Fail);
     let waiting = Arc::new(waiting.build(redis(&cluster.url()).await?));
     let keys: Arc<Vec<Key>> = Arc::new((0..KEYS).map(Key::new).collect());
-    let (mut callers, done) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+    let mut callers = JoinSet::new();
+    let done = Arc::new(AtomicBool::new(false));
+
     let mut rounds = Vec::new();
     for task in 0..TASKS {
         let store = Arc::clone(if task % 3 == 2 { &waiting } else { &plain });
-        let (keys, limit, round) = (Arc::clone(&keys), limit.clone(), Round::default());
+        let keys = Arc::clone(&keys);
+        let limit = limit.clone();
+        let round = Round::default();
         rounds.push(Arc::clone(&round));
+
         callers.spawn(async move {
             let outcome = ask(task, &store, &keys, &limit, &round).await;
             round.store(u64::MAX, Ordering::SeqCst);
             outcome
         });
     }
+
     let mover = {
-        let (cluster, keys, done) = (Arc::clone(&cluster), Arc::clone(&keys), Arc::clone(&done));
+        let cluster = Arc::clone(&cluster);
+        let keys = Arc::clone(&keys);
+        let done = Arc::clone(&done);
+
         spawn_blocking(move || {
             let slot = cluster.slot("{moving}")?;
-            let (owner, mut moves) = (cluster.first_master(slot), Vec::new());
-            let granted = || keys.iter().map(|key| key.granted.load(Ordering::SeqCst)).sum::<u64>();
+            let owner = cluster.first_master(slot);
+            let mut moves = Vec::new();
+
+            let granted = || {
+                keys.iter()
+                    .map(|key| key.granted.load(Ordering::SeqCst))
+                    .sum::<u64>()
+            };
+
             while !done.load(Ordering::SeqCst) {
                 let before = granted();
                 cluster.move_slot(slot, (owner + moves.len()) % 3, (owner + moves.len() + 1) % 3)?;
                 moves.push(granted() - before);
-                // Redis Cluster does not protect against a request that was redirected to a node in one move and arrives there in another:
-                // it would create the key a second time.
+
+                // Redis Cluster does not protect against a request that was redirected to a node in one move
+                // and arrives there in another: it would create the key a second time.
                 let met: Vec<u64> = rounds.iter().map(|round| round.load(Ordering::SeqCst)).collect();
                 let is_over =
                     |(round, met): (&Round, &u64)| round.load(Ordering::SeqCst) > *met || *met == u64::MAX;
+
                 eventually(DEADLINE, "requests that met the move are done", || {
                     rounds.iter().zip(&met).all(is_over)
                 });
             }
+
             Ok::<_, std::io::Error>(moves)
         })
     };
+
     let mut outcome = Ok(());
     while let Some(caller) = callers.join_next().await {
         outcome = outcome.and(caller?);
     }
+
     done.store(true, Ordering::SeqCst);
     let moves = mover.await??;
     outcome?;
+
     let granted: u64 = keys.iter().map(|key| key.granted.load(Ordering::SeqCst)).sum();
     let during: u64 = moves.iter().sum();
     let [asked, moved] = [cluster.errors("ASK")?, cluster.errors("MOVED")?];
@@ -148,9 +188,19 @@ pub(crate) async fn moves(program: &str) -> Outcome {
         moves.len()
     ));
     assert_eq!(granted, (KEYS * BURST) as u64, "not the quota");
-    assert!(keys.iter().flat_map(|key| &key.tokens).all(|token| token.load(Ordering::SeqCst)));
-    assert!(moves.iter().filter(|granted| **granted > 0).count() >= 3, "moved beside the load: {moves:?}");
+
+    assert!(
+        keys.iter()
+            .flat_map(|key| &key.tokens)
+            .all(|token| token.load(Ordering::SeqCst))
+    );
+
+    assert!(
+        moves.iter().filter(|granted| **granted > 0).count() >= 3,
+        "moved beside the load: {moves:?}"
+    );
     assert!(asked > 0 && moved > 0);
+
     for key in &*keys {
         let answer = plain.ask(key.name.as_bytes(), &limit, Ask::Take(1)).await?;
         assert!(!answer.decision.is_allowed(), "{} has forgotten", key.name);
@@ -161,26 +211,57 @@ pub(crate) async fn moves(program: &str) -> Outcome {
 /// A node without slots joins, and receives the first requests for one.
 pub(crate) async fn joins(program: &str) -> Outcome {
     let node = || RedisServer::builder(program).cluster_node(DEADLINE).start();
-    let (first, second) = (node()?, node()?);
+    let first = node()?;
+    let second = node()?;
+
     let is_ready = |node: &RedisServer| {
-        node.ask(&["CLUSTER", "INFO"]).is_ok_and(|info| info.text().contains("cluster_state:ok"))
+        node.ask(&["CLUSTER", "INFO"])
+            .is_ok_and(|info| info.text().contains("cluster_state:ok"))
     };
+
     first.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
-    let (address, bus) = (second.addr(), second.bus_port().unwrap_or_default().to_string());
-    first.ask(&["CLUSTER", "MEET", &address.ip().to_string(), &address.port().to_string(), &bus])?;
-    block_in_place(|| eventually(DEADLINE, "they are a cluster", || is_ready(&first) && is_ready(&second)));
+    let address = second.addr();
+    let bus = second.bus_port().unwrap_or_default().to_string();
+
+    first.ask(&[
+        "CLUSTER",
+        "MEET",
+        &address.ip().to_string(),
+        &address.port().to_string(),
+        &bus,
+    ])?;
+
+    block_in_place(|| {
+        eventually(DEADLINE, "they are a cluster", || {
+            is_ready(&first) && is_ready(&second)
+        });
+    });
+
     let store = RedisStore::new(redis(&format!("redis-cluster://{}", first.addr())).await?);
     let limit = limit("1/day burst 2");
+
     let ask = async |names: &[String]| -> Result<Vec<u32>, backends::Error> {
         let asks: Vec<_> = names.iter().map(|name| (name.as_bytes(), Ask::Take(1))).collect();
-        store.ask_many(&limit, &asks).await.into_iter().map(|answer| Ok(answer?.taken)).collect()
+        store
+            .ask_many(&limit, &asks)
+            .await
+            .into_iter()
+            .map(|answer| Ok(answer?.taken))
+            .collect()
     };
-    let names = |kind: &str| (0..100).map(|number| format!("{{moving}}:{kind}:{number}")).collect::<Vec<_>>();
+
+    let names = |kind: &str| {
+        (0..100)
+            .map(|number| format!("{{moving}}:{kind}:{number}"))
+            .collect::<Vec<_>>()
+    };
+
     assert_eq!(ask(&names("old")).await?, [1; 100]);
     let id = |node: &RedisServer| node.ask(&["CLUSTER", "MYID"]).map(|id| id.text());
     let slot = backends::hash_slot(b"rl:{rl:{moving}:old:0}").to_string();
     second.ask(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(&first)?])?;
     first.ask(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(&second)?])?;
+
     for names in [names("new"), names("old")] {
         assert_eq!(ask(&names).await?, [1; 100]);
     }
