@@ -1,25 +1,35 @@
+//! Decides who may send a request: finds its token, checks the role, and limits wrong guesses by address.
+
 use std::{
     fmt,
+    hash::{BuildHasher, RandomState},
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use axum::{
     Router,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, Method, StatusCode, Uri, header},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
 };
 use backends::Result;
 use parking_lot::Mutex;
 use rate_limiter::{Ask, Decision, Limit, Quota, RateLimiter, tower::ClientIp};
-use url::Url;
+use url::form_urlencoded;
 
-use super::{
-    Caller, Problem, PublicUrl, Role, Tokens, login,
+use crate::{
+    Caller, Problem, PublicUrl, Role, Tokens, origin,
     request::{is_reading, text, wants_page},
+    response::{allow_any_origin, redirect},
 };
+
+/// How long a browser keeps the cookie with its token, in seconds.
+const COOKIE_MAX_AGE: u32 = 30 * 86_400;
 
 /// Decides who may send a request to a service.
 ///
@@ -27,23 +37,27 @@ use super::{
 ///   [login](Self::login).
 /// - A page of another site cannot make a browser change or read anything here.
 /// - An address that has tried too many wrong tokens gets no answer for a while, so it does not learn which
-///   are right.
+///   are right. A token that it repeats, such as an old cookie, counts once.
 ///
-/// Clones share the counts of guesses.
+/// Clones share the counts of guesses. The [crate](crate) has an example.
 #[derive(Clone, Debug)]
 pub struct Access {
     public: PublicUrl,
     tokens: Tokens,
     guesses: Arc<RateLimiter<rate_limiter::Memory<IpAddr>>>,
+    wrong_tokens: Arc<WrongTokens>,
     client: ClientIp,
-    unlisted: Arc<Unlisted>,
+    unlisted: Arc<UnlistedProxies>,
+    /// The name of the cookie.
     cookie: &'static str,
+    /// Whether reading needs no token.
+    is_public: bool,
 }
 
 /// The sender of a permitted request.
 #[derive(Clone, Debug)]
 pub struct Permit {
-    /// The name of the owner of the token; empty if the service has no tokens.
+    /// The name of the owner of the token; empty if the request needed none.
     pub owner: Arc<str>,
     /// The address of the client, if it is known.
     pub client: Option<IpAddr>,
@@ -51,7 +65,7 @@ pub struct Permit {
 
 /// The callback for clients that look like unlisted proxies, and the addresses that it was called with.
 #[derive(Default)]
-struct Unlisted {
+struct UnlistedProxies {
     report: Option<Box<dyn Fn(IpAddr) + Send + Sync>>,
     reported: Mutex<Vec<IpAddr>>,
 }
@@ -68,9 +82,11 @@ impl Access {
             public,
             tokens: Tokens::default(),
             guesses: Arc::new(RateLimiter::in_memory(limit)),
+            wrong_tokens: Arc::new(WrongTokens::new()),
             client: with_peer(ClientIp::direct()),
             unlisted: Arc::default(),
             cookie,
+            is_public: false,
         }
     }
 
@@ -80,11 +96,21 @@ impl Access {
         Self { tokens, ..self }
     }
 
+    /// Lets requests by `GET` and `HEAD` that need [`Role::Read`] pass without a token, and makes
+    /// [`guard`](Self::guard) allow the scripts of any site to read their responses (CORS).
+    #[must_use]
+    pub fn public_reading(self) -> Self {
+        Self {
+            is_public: true,
+            ..self
+        }
+    }
+
     /// Limits how many wrong guesses an address may make.
     ///
     /// # Errors
     ///
-    /// `Config` for a quota that the rate limiter cannot represent.
+    /// [`Config`](backends::ErrorKind::Config) for a quota that the rate limiter cannot represent.
     pub fn guesses(self, quota: Quota) -> Result<Self> {
         Ok(Self {
             guesses: Arc::new(RateLimiter::in_memory(Limit::token_bucket(quota)?)),
@@ -97,7 +123,7 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// `Config` for an invalid block.
+    /// [`Config`](backends::ErrorKind::Config) for an invalid block.
     pub fn proxies(self, proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
         Ok(Self {
             client: with_peer(ClientIp::trusting(proxies)?),
@@ -110,7 +136,7 @@ impl Access {
     /// shares one quota until it is listed.
     #[must_use]
     pub fn on_unlisted_proxy(self, report: impl Fn(IpAddr) + Send + Sync + 'static) -> Self {
-        let unlisted = Unlisted {
+        let unlisted = UnlistedProxies {
             report: Some(Box::new(report)),
             reported: Mutex::default(),
         };
@@ -135,7 +161,7 @@ impl Access {
     /// The address that the quotas of a client apply to.
     pub fn client<B>(&self, request: &axum::http::Request<B>) -> Option<IpAddr> {
         if let Some(address) = self.client.unlisted(request) {
-            self.unlisted.found(address);
+            self.unlisted.report_once(address);
         }
         self.client.of(request)
     }
@@ -147,38 +173,27 @@ impl Access {
     /// 401 without a valid token, 403 without the role or for a request that another site made, 421 for a
     /// foreign host name, and 429 after too many wrong guesses.
     pub fn permit<B>(&self, request: &axum::http::Request<B>, role: Role) -> Result<Permit, Problem> {
-        let client = self.client(request);
-        self.may_guess(client)?;
-        self.came_from_here(request)?;
+        let (caller, client) = self.identify(request)?;
 
-        if self.is_open() {
-            return Ok(Permit {
-                owner: Caller::anyone().name,
-                client,
-            });
-        }
-
-        let token = self.token(request);
-        match token.and_then(|token| self.tokens.of(token)) {
-            Some(caller) if caller.may(role) => Ok(Permit {
-                owner: Arc::clone(&caller.name),
-                client,
-            }),
+        let owner = match caller {
+            Some(caller) if caller.may(role) => caller.name,
+            _ if self.is_public_request(request.method(), role) => Arc::default(),
             Some(_) => {
                 let detail = format!("this needs a token with the role {}", role.as_str());
-                Err(Problem::new(StatusCode::FORBIDDEN, detail))
+                return Err(Problem::new(StatusCode::FORBIDDEN, detail));
             }
-            None => {
-                if token.is_some() {
-                    self.guessed(client);
-                }
+            None => return Err(unauthorized()),
+        };
 
-                Err(Problem::new(
-                    StatusCode::UNAUTHORIZED,
-                    "this needs the token of an owner",
-                ))
-            }
-        }
+        Ok(Permit { owner, client })
+    }
+
+    /// Whether the sender of a request has a role, so that a page can show only the forms that its viewer may
+    /// use. It counts no guess: call it for requests that were [permitted](Self::permit).
+    #[must_use]
+    pub fn may(&self, headers: &HeaderMap, role: Role) -> bool {
+        let caller = self.token(headers).and_then(|token| self.tokens.of(token));
+        self.is_open() || caller.is_some_and(|caller| caller.may(role))
     }
 
     /// Protects routes: requests by `GET` and `HEAD` need the role `reading`, all others the role `changing`.
@@ -200,16 +215,18 @@ impl Access {
         ))
     }
 
-    /// The pages `/login` and `/logout`, where a browser gets the cookie with the token of its user. `title`
-    /// is the name of the service.
-    pub fn login<S: Clone + Send + Sync + 'static>(&self, title: &'static str) -> Router<S> {
-        login::routes(self, title).with_state(())
-    }
+    /// Redirects a browser that has asked for `uri` to the [login](Self::login), which returns it there.
+    #[must_use]
+    pub fn login_redirect(&self, uri: &Uri) -> Response {
+        let prefix = self.public.path();
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        if path == "/" {
+            return redirect(&format!("{prefix}/login"));
+        }
 
-    /// The redirect to the login, for a browser that opens a page.
-    fn login_for(&self, request: &Request) -> Option<Response> {
-        let is_page = *request.method() == Method::GET && wants_page(request.headers());
-        is_page.then(|| login::redirect(&format!("{}/login", self.public.path())))
+        let next = format!("{prefix}{path}");
+        let next: String = form_urlencoded::byte_serialize(next.as_bytes()).collect();
+        redirect(&format!("{prefix}/login?next={next}"))
     }
 
     /// Refuses every request of an address that has guessed too often.
@@ -220,12 +237,10 @@ impl Access {
     #[inline]
     pub fn may_guess(&self, client: Option<IpAddr>) -> Result<(), Problem> {
         let Some(client) = client else { return Ok(()) };
-        match self
-            .guesses
-            .store()
-            .try_ask(&client, self.guesses.limit(), Ask::Peek(1))?
-            .decision
-        {
+        let limit = self.guesses.limit();
+        let outcome = self.guesses.store().try_ask(&client, limit, Ask::Peek(1))?;
+
+        match outcome.decision {
             Decision::Denied { retry_after } => Err(Problem::too_many("too many wrong guesses", retry_after)),
             _ => Ok(()),
         }
@@ -239,55 +254,47 @@ impl Access {
         }
     }
 
-    /// Refuses requests that a page of another site makes a browser send.
-    fn came_from_here<B>(&self, request: &axum::http::Request<B>) -> Result<(), Problem> {
-        let elsewhere = || {
-            Err(Problem::new(
-                StatusCode::FORBIDDEN,
-                "another site may not send this request",
-            ))
-        };
-
-        // A foreign name may resolve to this machine (DNS rebinding). Without tokens, only the name tells
-        // such a page from our own.
-        if self.is_open() && !text(request.headers(), header::HOST).is_none_or(|host| self.is_own_name(host))
-        {
-            let detail = format!(
-                "this service is {}; start it with the public URL that you use",
-                self.public.origin()
-            );
-            return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, detail));
-        }
-
-        // A page may read what a WebSocket of any site sends, unlike other responses.
-        let is_socket = text(request.headers(), header::UPGRADE).is_some();
-        if is_reading(request.method()) && !is_socket {
-            return Ok(());
-        }
-
-        match (
-            request.headers().get("sec-fetch-site"),
-            request.headers().get(header::ORIGIN),
-        ) {
-            (Some(site), _) if site != "same-origin" && site != "none" => elsewhere(),
-            // A proxy may have replaced the host by its own name for this service.
-            (None, Some(origin)) if *origin != *self.public.origin() && !is_same_host(origin, request) => {
-                elsewhere()
-            }
-            _ => Ok(()),
-        }
+    /// Checks that a request has a valid token, with any role.
+    pub(super) fn authenticate(&self, request: &Request) -> Result<(), Problem> {
+        let (caller, _) = self.identify(request)?;
+        caller.map(drop).ok_or_else(unauthorized)
     }
 
-    /// Whether a header `Host` names the public URL, or something that an attacker cannot point to this
-    /// service: an address, or a name of a local network.
-    fn is_own_name(&self, host: &str) -> bool {
-        let (name, _) = split_port(host);
-        let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
-        let address = name.trim_start_matches('[').trim_end_matches(']');
-        name == self.public.host()
-            || !name.contains('.')
-            || LOCAL.iter().any(|domain| name.ends_with(domain))
-            || address.parse::<IpAddr>().is_ok()
+    /// Returns the owner of the token of a request, if it has a valid one, and the address of the client.
+    fn identify<B>(
+        &self,
+        request: &axum::http::Request<B>,
+    ) -> Result<(Option<Caller>, Option<IpAddr>), Problem> {
+        let client = self.client(request);
+        self.may_guess(client)?;
+        self.check_origin(request)?;
+
+        if self.is_open() {
+            return Ok((Some(Caller::anyone()), client));
+        }
+        let Some(token) = self.token(request.headers()) else {
+            return Ok((None, client));
+        };
+
+        let caller = self.tokens.of(token).cloned();
+        if caller.is_none() && self.wrong_tokens.insert(client, token) {
+            self.guessed(client);
+        }
+        Ok((caller, client))
+    }
+
+    fn is_public_request(&self, method: &Method, role: Role) -> bool {
+        self.is_public && role == Role::Read && is_reading(method)
+    }
+
+    /// Refuses requests that a page of another site makes a browser send.
+    pub(super) fn check_origin<B>(&self, request: &axum::http::Request<B>) -> Result<(), Problem> {
+        // A browser sends the cookie only to our own host name. Without tokens, the name itself must be
+        // checked.
+        if self.is_open() {
+            origin::check_host(&self.public, request.headers())?;
+        }
+        origin::check_same_site(&self.public, request)
     }
 
     /// Whether a token belongs to an owner.
@@ -298,31 +305,34 @@ impl Access {
     /// The cookie that stores a token in the browser, or deletes it if `token` is empty.
     pub(super) fn cookie(&self, token: &str) -> String {
         let secure = if self.public.is_https() { "; Secure" } else { "" };
-        let age = if token.is_empty() { 0 } else { 30 * 86_400 };
+        let age = if token.is_empty() { 0 } else { COOKIE_MAX_AGE };
         let name = self.cookie;
         let path = self.public.base();
         format!("{name}={token}; Path={path}; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
     }
 
-    fn token<'a, B>(&self, request: &'a axum::http::Request<B>) -> Option<&'a str> {
-        if let Some(value) = text(request.headers(), header::AUTHORIZATION) {
+    /// The token in the header `Authorization` or, without that header, in the cookie.
+    fn token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        if let Some(value) = text(headers, header::AUTHORIZATION) {
             let (scheme, token) = value.split_once(' ')?;
             return scheme.eq_ignore_ascii_case("bearer").then_some(token.trim());
         }
 
-        let cookies = request
-            .headers()
+        let lines = headers
             .get_all(header::COOKIE)
             .iter()
             .filter_map(|line| line.to_str().ok());
-
-        let mut pairs = cookies
+        let mut cookies = lines
             .flat_map(|line| line.split(';'))
-            .filter_map(|pair| pair.trim().split_once('='));
-        pairs
+            .filter_map(|cookie| cookie.trim().split_once('='));
+        cookies
             .find(|(name, _)| *name == self.cookie)
             .map(|(_, token)| token)
     }
+}
+
+fn unauthorized() -> Problem {
+    Problem::new(StatusCode::UNAUTHORIZED, "this needs the token of an owner")
 }
 
 /// The arguments of [`Access::guard`].
@@ -340,27 +350,71 @@ async fn check(State(guard): State<Arc<Guard>>, mut request: Request, next: Next
         guard.changing
     };
 
-    match guard.access.permit(&request, role) {
+    let is_public = guard.access.is_public_request(request.method(), role);
+
+    let response = match guard.access.permit(&request, role) {
         Ok(permit) => {
             request.extensions_mut().insert(permit);
             next.run(request).await
         }
-        Err(problem) if problem.status() == StatusCode::UNAUTHORIZED => guard
-            .access
-            .login_for(&request)
-            .unwrap_or_else(|| problem.into_response()),
+        Err(problem) if problem.status() == StatusCode::UNAUTHORIZED && opens_page(&request) => {
+            guard.access.login_redirect(request.uri())
+        }
         Err(problem) => problem.into_response(),
+    };
+
+    if is_public {
+        allow_any_origin(response)
+    } else {
+        response
     }
 }
 
-impl Unlisted {
-    /// Anyone can send the header, so the number of reports is limited.
-    const MOST: usize = 16;
+fn opens_page(request: &Request) -> bool {
+    *request.method() == Method::GET && wants_page(request.headers())
+}
 
-    fn found(&self, address: IpAddr) {
+/// The wrong tokens that clients have sent lately. A client learns nothing by sending one again, so that is
+/// no further guess.
+///
+/// Each slot has the hash of an address and a token. A later pair with the same slot replaces it.
+struct WrongTokens {
+    hasher: RandomState,
+    slots: Box<[AtomicU64]>,
+}
+
+impl WrongTokens {
+    const SLOTS: usize = 1024;
+
+    fn new() -> Self {
+        Self {
+            hasher: RandomState::new(),
+            slots: (0..Self::SLOTS).map(|_| AtomicU64::new(0)).collect(),
+        }
+    }
+
+    /// Remembers a token, and returns whether it is new for this client.
+    fn insert(&self, client: Option<IpAddr>, token: &str) -> bool {
+        let hash = self.hasher.hash_one((client, token));
+        let slot = &self.slots[hash as usize % Self::SLOTS];
+        slot.swap(hash, Ordering::Relaxed) != hash
+    }
+}
+
+impl fmt::Debug for WrongTokens {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WrongTokens").finish_non_exhaustive()
+    }
+}
+
+impl UnlistedProxies {
+    /// Anyone can send the header, so the number of reports is limited.
+    const MAX_REPORTS: usize = 16;
+
+    fn report_once(&self, address: IpAddr) {
         let Some(report) = &self.report else { return };
         let mut reported = self.reported.lock();
-        if reported.len() < Self::MOST && !reported.contains(&address) {
+        if reported.len() < Self::MAX_REPORTS && !reported.contains(&address) {
             reported.push(address);
             drop(reported);
             report(address);
@@ -368,44 +422,12 @@ impl Unlisted {
     }
 }
 
-impl fmt::Debug for Unlisted {
+impl fmt::Debug for UnlistedProxies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.reported.lock().fmt(f)
     }
 }
 
-/// Domains that cannot be registered (RFC 6761, 6762 and 8375; ICANN has reserved `internal`).
-const LOCAL: [&str; 4] = [".localhost", ".local", ".home.arpa", ".internal"];
-
 fn with_peer(client: ClientIp) -> ClientIp {
     client.peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()))
-}
-
-/// Whether a page was loaded from the host that its form is sent to. A browser omits the default port of the
-/// scheme; a proxy may include it.
-fn is_same_host<B>(origin: &HeaderValue, request: &axum::http::Request<B>) -> bool {
-    let origin = origin.to_str().ok().and_then(|origin| Url::parse(origin).ok());
-    let (Some(origin), Some(host)) = (origin, text(request.headers(), header::HOST)) else {
-        return false;
-    };
-
-    let (name, port) = split_port(host);
-    let is_port = match port {
-        Some(port) => port.parse().ok() == origin.port_or_known_default(),
-        None => origin.port().is_none(),
-    };
-
-    is_port
-        && origin
-            .host_str()
-            .is_some_and(|host| host.eq_ignore_ascii_case(name))
-}
-
-/// Splits a header `Host` into the host and the port.
-fn split_port(host: &str) -> (&str, Option<&str>) {
-    match host.rsplit_once(':') {
-        // The colons of an IPv6 address are in brackets.
-        Some((name, port)) if !port.ends_with(']') => (name, Some(port)),
-        _ => (host, None),
-    }
 }

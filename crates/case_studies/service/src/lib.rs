@@ -23,9 +23,14 @@
 
 #[cfg(feature = "http")]
 mod access;
+mod excerpt;
 mod followed;
 #[cfg(feature = "http")]
 mod login;
+#[cfg(feature = "http")]
+pub mod openapi;
+#[cfg(feature = "http")]
+mod origin;
 pub mod ownership;
 #[cfg(feature = "http")]
 pub mod page;
@@ -37,11 +42,14 @@ mod public_url;
 pub mod request;
 #[cfg(feature = "http")]
 pub mod response;
+#[cfg(feature = "table")]
+pub mod table;
 #[cfg(feature = "http")]
 mod tokens;
 
 #[cfg(feature = "http")]
 pub use access::{Access, Permit};
+pub use excerpt::quote;
 pub use followed::{Followed, Follower, News};
 #[cfg(feature = "http")]
 pub use problem::Problem;

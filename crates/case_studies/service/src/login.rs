@@ -1,25 +1,32 @@
 //! The pages on which a browser gets and loses the cookie with the token of its user.
+//!
+//! A browser without a token is sent to `/login?next=PATH`. The form keeps `next` in a hidden field, and a
+//! successful login redirects there.
 
 use std::sync::Arc;
 
 use axum::{
     Router,
-    body::to_bytes,
     extract::{Request, State},
-    http::{HeaderValue, StatusCode, header},
+    http::{StatusCode, Uri, header},
     response::{IntoResponse, Response},
     routing::get,
 };
+use url::{Position, Url};
 
-use super::{
-    Access, Problem, Role,
-    request::field,
-    response::{Answer, html, with_header},
+use crate::{
+    Access, Problem, PublicUrl,
+    page::Text,
+    request::{self, field, parameter},
+    response::{HandlerResult, html, redirect, with_header},
 };
-use crate::page::Text;
 
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; form-action 'self'; \
-                      base-uri 'self'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; \
+                                       form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
+/// The max size of a submitted form, in bytes.
+const MAX_FORM_SIZE: usize = 16 << 10;
+/// A longer path to return to is dropped, so that the form stays below its max size.
+const MAX_NEXT_LENGTH: usize = 2048;
 
 /// The state of the handlers.
 struct Login {
@@ -27,14 +34,24 @@ struct Login {
     title: &'static str,
 }
 
-pub(super) fn routes(access: &Access, title: &'static str) -> Router {
-    let login = get(show).post(login);
-    let logout = get(home).post(logout);
+impl Access {
+    /// The pages `/login` and `/logout`, where a browser gets and loses the cookie with the token of its
+    /// user, and `/login/check`, which responds with 401 if it needs one. `title` is the name of the service.
+    pub fn login<S: Clone + Send + Sync + 'static>(&self, title: &'static str) -> Router<S> {
+        routes(self, title).with_state(())
+    }
+}
+
+/// Not generic, so that it is compiled once for all routers.
+fn routes(access: &Access, title: &'static str) -> Router {
+    let login = get(show_form).post(log_in);
+    let logout = get(go_home).post(log_out);
 
     // People may type a trailing slash.
     Router::new()
         .route("/login", login.clone())
         .route("/login/", login)
+        .route("/login/check", get(check))
         .route("/logout", logout.clone())
         .route("/logout/", logout)
         .with_state(Arc::new(Login {
@@ -43,82 +60,90 @@ pub(super) fn routes(access: &Access, title: &'static str) -> Router {
         }))
 }
 
-async fn show(State(app): State<Arc<Login>>) -> Response {
-    if app.access.is_open() {
-        redirect(&app.access.public_url().base())
+async fn show_form(State(login): State<Arc<Login>>, uri: Uri) -> Response {
+    let next = return_path(login.access.public_url(), parameter(&uri, "next"));
+    if login.access.is_open() {
+        redirect(&next)
     } else {
-        form(&app.access, app.title, "")
+        form(&login, &next, "")
     }
 }
 
-async fn home(State(app): State<Arc<Login>>) -> Response {
-    redirect(&app.access.public_url().base())
+async fn go_home(State(login): State<Arc<Login>>) -> Response {
+    redirect(&login.access.public_url().base())
 }
 
-async fn logout(State(app): State<Arc<Login>>, request: Request) -> Response {
-    let access = &app.access;
-    match access.permit(&request, Role::Read) {
-        Err(problem) if problem.status() != StatusCode::FORBIDDEN => problem.into_response(),
-        _ => with_cookie(
-            access,
-            redirect(&format!("{}/login", access.public_url().path())),
-            "",
-        ),
-    }
+async fn check(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
+    login.access.authenticate(&request)?;
+    Ok((StatusCode::NO_CONTENT, [(header::CACHE_CONTROL, "no-store")]).into_response())
 }
 
-async fn login(State(app): State<Arc<Login>>, request: Request) -> Answer {
-    const MOST: usize = 16 << 10;
-
-    let access = &app.access;
+async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
+    let access = &login.access;
     let client = access.client(&request);
     access.may_guess(client)?;
+    access.check_origin(&request)?;
 
-    let body = to_bytes(request.into_body(), MOST)
-        .await
-        .map_err(|_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "a token has at most 16 KiB"))?;
-
+    let body = request::body(request, MAX_FORM_SIZE).await?;
     let token = field(&body, "token").unwrap_or_default();
-    if access.knows(token.trim()) {
-        return Ok(with_cookie(
-            access,
-            redirect(&access.public_url().base()),
-            token.trim(),
+    let token = token.trim();
+    let next = return_path(access.public_url(), field(&body, "next"));
+
+    if access.knows(token) {
+        return Ok(with_header(
+            redirect(&next),
+            header::SET_COOKIE,
+            &access.cookie(token),
         ));
     }
 
     access.guessed(client);
-    let mut response = form(access, app.title, "<p class=\"bad\">No owner has this token.</p>");
-    *response.status_mut() = StatusCode::FORBIDDEN;
-    Ok(response)
+    let page = form(&login, &next, "<p class=\"bad\">No owner has this token.</p>");
+    Ok(Problem::new(StatusCode::FORBIDDEN, "no owner has this token").finish(page))
 }
 
-/// Redirects to a page after a form, so that the page can be reloaded.
-pub(super) fn redirect(path: &str) -> Response {
-    // The path of a parsed URL is always a valid header.
-    let location = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static("/"));
-    (
-        StatusCode::SEE_OTHER,
-        [(header::LOCATION, location)],
-        [(header::CACHE_CONTROL, "no-store")],
-    )
-        .into_response()
+async fn log_out(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
+    let access = &login.access;
+    access.check_origin(&request)?;
+
+    let response = redirect(&format!("{}/login", access.public_url().path()));
+    Ok(with_header(response, header::SET_COOKIE, &access.cookie("")))
 }
 
-fn with_cookie(access: &Access, response: Response, token: &str) -> Response {
-    with_header(response, header::SET_COOKIE, &access.cookie(token))
+/// The path to go to after the login: `next` if it is a page of this service, and else the home page. Anyone
+/// can make a link with any `next`, so it must not lead to another site.
+fn return_path(public: &PublicUrl, next: Option<String>) -> String {
+    let next = next.filter(|next| next.starts_with('/') && next.len() <= MAX_NEXT_LENGTH);
+
+    // Resolved as a browser would, which also reads `/\host` as `//host`, and removes `..`.
+    let resolved = next.and_then(|next| Url::parse(public.as_str()).ok()?.join(&next).ok());
+    let own = resolved.filter(|url| {
+        url.origin().ascii_serialization() == public.origin()
+            && url.path().starts_with(&public.base())
+            && !url.path().starts_with("//")
+    });
+
+    own.map_or_else(|| public.base(), |url| url[Position::BeforePath..].to_owned())
 }
 
-fn form(access: &Access, title: &str, note: &str) -> Response {
-    // Browsers want a name beside a password, under which they store it.
+/// The login page. `note` is HTML above the field.
+fn form(login: &Login, next: &str, note: &str) -> Response {
+    // Browsers want a user name beside a password, under which they store it.
     let body = format!(
         "<header><h1>{}</h1></header>\n<form class=\"card\" method=\"post\" action=\"login\">\n{note}\
          <input name=\"user\" value=\"token\" autocomplete=\"username\" hidden>\n\
+         <input name=\"next\" value=\"{}\" type=\"hidden\">\n\
          <label for=\"token\">Your token</label>\n\
          <input id=\"token\" name=\"token\" type=\"password\" autocomplete=\"current-password\" required autofocus>\n\
          <p><button>Log in</button></p>\n</form>",
-        Text(title)
+        Text(login.title),
+        Text(next),
     );
 
-    html(access.public_url(), POLICY, title, &body)
+    html(
+        login.access.public_url(),
+        CONTENT_SECURITY_POLICY,
+        login.title,
+        &body,
+    )
 }

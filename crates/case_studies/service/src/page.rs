@@ -15,8 +15,13 @@ pub use live::Live;
 pub const STYLE: &str = include_str!("page/style.css");
 
 /// A function for the scripts of pages: `follow(path, {state, change, connected})` follows the events of a
-/// [`Live`], and reconnects after the connection or the server was lost.
-pub const FOLLOW: &str = include_str!("page/follow.js");
+/// [`Live`], and reconnects after the connection or the server was lost. It includes [`SESSION`].
+pub const FOLLOW: &str = concat!(include_str!("page/session.js"), include_str!("page/follow.js"));
+
+/// Functions for the scripts of pages, which send the viewer to the login after a 401, and back afterwards:
+/// `fetchOrLogin(path, options)` in place of `fetch`, and `checkLogin()` for when a WebSocket has closed. The
+/// page needs the `<base>` of [`document_at`].
+pub const SESSION: &str = include_str!("page/session.js");
 
 /// The button that ends a session of [`Access::login`](crate::Access::login).
 pub const LOGOUT: &str =
@@ -28,8 +33,8 @@ pub fn document(title: &str, body: &str) -> String {
     write_document("", title, body)
 }
 
-/// The same for a service that may have a path in its public URL: relative links in `body` begin there,
-/// whatever the path of the page is.
+/// A whole [`document`] of a service that may have a path in its public URL: relative links in `body` begin
+/// there, whatever the path of the page is.
 #[must_use]
 pub fn document_at(public: &PublicUrl, title: &str, body: &str) -> String {
     write_document(&format!("<base href=\"{}\">\n", Text(public.base())), title, body)
@@ -50,8 +55,8 @@ pub fn grouped(number: impl Into<i128>) -> String {
     let digits = number.unsigned_abs().to_string();
 
     let mut text = if number < 0 { "-".to_owned() } else { String::new() };
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -70,6 +75,7 @@ impl<T: fmt::Display> fmt::Display for Text<T> {
     }
 }
 
+/// Writes text to a formatter, with entities for the characters that have a meaning in HTML.
 struct Escaping<'a, 'b>(&'a mut fmt::Formatter<'b>);
 
 impl Write for Escaping<'_, '_> {
@@ -77,7 +83,6 @@ impl Write for Escaping<'_, '_> {
         let mut rest = text;
         while let Some(at) = rest.find(['&', '<', '>', '"', '\'']) {
             self.0.write_str(&rest[..at])?;
-
             self.0.write_str(match rest.as_bytes()[at] {
                 b'&' => "&amp;",
                 b'<' => "&lt;",
@@ -85,7 +90,6 @@ impl Write for Escaping<'_, '_> {
                 b'"' => "&quot;",
                 _ => "&#39;",
             })?;
-
             rest = &rest[at + 1..];
         }
 

@@ -1,3 +1,5 @@
+//! The error responses of all services.
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use axum::{
@@ -7,7 +9,10 @@ use axum::{
 use backends::{Error, ErrorKind};
 use serde::Serialize;
 
-use super::response::answer;
+use crate::{excerpt::shorten, response::answer};
+
+/// The max length of a detail, in bytes.
+const MAX_DETAIL_LENGTH: usize = 4096;
 
 /// An error response: `application/problem+json` (RFC 9457), or the reason on a page.
 ///
@@ -23,11 +28,12 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// A response with this status, and a sentence that says what is wrong.
+    /// A response with this status, and a sentence that says what is wrong. Words of more than 200 characters
+    /// are cut, and the whole to 4 KiB, since it may repeat input.
     pub fn new(status: StatusCode, detail: impl Into<Box<str>>) -> Self {
         Self {
             status,
-            detail: detail.into(),
+            detail: shorten(detail.into(), MAX_DETAIL_LENGTH),
             retry_after: None,
             cause: None,
         }
@@ -142,6 +148,20 @@ impl From<Error> for Problem {
             cause: Some(Arc::new(error)),
             ..problem
         }
+    }
+}
+
+#[cfg(feature = "table")]
+impl From<crate::table::LineError> for Problem {
+    fn from(error: crate::table::LineError) -> Self {
+        Self::bad_request(error.to_string())
+    }
+}
+
+#[cfg(feature = "table")]
+impl From<crate::table::Errors> for Problem {
+    fn from(errors: crate::table::Errors) -> Self {
+        Self::bad_request(errors.to_string())
     }
 }
 

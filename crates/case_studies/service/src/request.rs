@@ -1,14 +1,15 @@
 //! Reads the parts of a request.
 
-use std::ops::RangeInclusive;
+use std::{collections::HashMap, ops::RangeInclusive};
 
 use axum::{
-    extract::{FromRequestParts, Path},
-    http::{HeaderMap, HeaderName, Method, Uri, header, request::Parts},
+    body::{Bytes, to_bytes},
+    extract::{FromRequestParts, Path, Request},
+    http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header, request::Parts},
 };
 use serde::de::DeserializeOwned;
 
-use super::Problem;
+use crate::{Problem, excerpt::shorten, quote};
 
 /// Extracts the parameters of a path like [`Path`], but rejects a request with a [`Problem`].
 #[derive(Debug)]
@@ -39,9 +40,80 @@ pub fn has_type(headers: &HeaderMap, kind: &str) -> bool {
     text(headers, header::CONTENT_TYPE).is_some_and(|sent| sent.starts_with(kind))
 }
 
-/// Whether a browser asks for a page.
+/// Whether a browser asks for a page: the header `Accept` lists HTML, and does not list JSON before it.
 pub fn wants_page(headers: &HeaderMap) -> bool {
-    text(headers, header::ACCEPT).is_some_and(|accept| accept.contains("text/html"))
+    let accept = text(headers, header::ACCEPT).unwrap_or_default();
+
+    // Java's `HttpURLConnection` sends `text/html, image/gif, image/jpeg, ..` unless it is given a header.
+    if accept.starts_with("text/html, image/gif, image/jpeg") {
+        return false;
+    }
+
+    let mut types = accept
+        .split(',')
+        .map(|range| range.split(';').next().unwrap_or_default().trim());
+    types.find(|kind| matches!(*kind, "text/html" | "application/json")) == Some("text/html")
+}
+
+/// Reads the body of a request.
+///
+/// Not cancel safe: the request is lost.
+///
+/// # Errors
+///
+/// Returns a 413 if the body has more than `max_bytes`, or does not arrive completely.
+pub async fn body(request: Request, max_bytes: usize) -> Result<Bytes, Problem> {
+    to_bytes(request.into_body(), max_bytes).await.map_err(|_| {
+        let limit = match max_bytes {
+            ..0x400 => format!("{max_bytes} bytes"),
+            0x400..0x10_0000 => format!("{} KiB", max_bytes >> 10),
+            _ => format!("{} MiB", max_bytes >> 20),
+        };
+        let detail = format!("a request has at most {limit}, and must arrive completely");
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
+    })
+}
+
+/// Parses a body as JSON. It may begin with a byte order mark, as programs on Windows write one.
+///
+/// # Errors
+///
+/// Returns a 400 with the line and the column if the body is not JSON, or does not fit `T`.
+pub fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    const MAX_REASON_LENGTH: usize = 400;
+
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    serde_json::from_slice(body)
+        .map_err(|error| Problem::bad_request(shorten(error.to_string().into(), MAX_REASON_LENGTH)))
+}
+
+/// Parses a submitted form that may have these `fields`, and returns their values by name.
+///
+/// # Errors
+///
+/// Returns a 400 for another field, for one that is given twice, and for text that is not UTF-8.
+pub fn form(body: &[u8], fields: &[&str]) -> Result<HashMap<String, String>, Problem> {
+    let mut values = HashMap::new();
+    for (name, value) in url::form_urlencoded::parse(body) {
+        let reason = if !fields.contains(&&*name) {
+            format!("is unknown; this form has {}", fields.join(", "))
+        } else if values.contains_key(&*name) {
+            "is given twice".to_owned()
+        } else if value.contains(char::REPLACEMENT_CHARACTER) {
+            // The parser puts this character in place of invalid bytes.
+            "is not UTF-8".to_owned()
+        } else {
+            values.insert(name.into_owned(), value.into_owned());
+            continue;
+        };
+
+        return Err(Problem::bad_request(format!(
+            "the field {} {reason}",
+            quote(&name)
+        )));
+    }
+
+    Ok(values)
 }
 
 /// The key by which a repeated request is recognized.

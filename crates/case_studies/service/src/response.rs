@@ -11,7 +11,10 @@ use super::{Problem, PublicUrl};
 use crate::page::document_at;
 
 /// The result of a handler.
-pub type Answer = Result<Response, Problem>;
+pub type HandlerResult = Result<Response, Problem>;
+
+#[doc(hidden)]
+pub use HandlerResult as Answer;
 
 /// A response with this content type. Browsers must not guess another type, and caches must not store it.
 pub fn answer(status: StatusCode, kind: &'static str, body: Body) -> Response {
@@ -47,6 +50,24 @@ pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &str) -
         (header::REFERRER_POLICY, "same-origin"),
     ];
     (headers, page).into_response()
+}
+
+/// Redirects with 303, so that a page after a form can be reloaded.
+pub(crate) fn redirect(path: &str) -> Response {
+    // The path of a parsed URL is always a valid header.
+    let location = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static("/"));
+    let headers = [
+        (header::LOCATION, location),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ];
+    (StatusCode::SEE_OTHER, headers).into_response()
+}
+
+/// Lets the scripts of any site read a response (CORS). Browsers then send no cookie with the request, so use
+/// it only for what is public.
+#[must_use]
+pub fn allow_any_origin(response: Response) -> Response {
+    with_header(response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
 }
 
 /// Sets a header, unless `value` is not valid in one.

@@ -1,8 +1,21 @@
+//! The file of tokens: who may use a service, and in which roles.
+
 use std::{collections::HashMap, fmt, str::FromStr, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
+const MIN_TOKEN_LENGTH: usize = 16;
+const ALL_ROLES: u8 = u8::MAX;
+
 /// The secret tokens of a service, each with the name and the roles of its owner.
+///
+/// ```
+/// use service::{Role, Tokens};
+///
+/// let tokens = Tokens::parse("ann 6fd1c0a8f1e94d0b read")?;
+/// assert!(tokens.of("6fd1c0a8f1e94d0b").is_some_and(|ann| ann.may(Role::Read) && !ann.may(Role::Write)));
+/// # Ok::<(), backends::Error>(())
+/// ```
 #[derive(Clone, Default)]
 pub struct Tokens(Arc<HashMap<Box<str>, Caller>>);
 
@@ -34,46 +47,19 @@ impl Tokens {
     ///
     /// # Errors
     ///
-    /// `Config` with the number of the invalid line, and never with its token.
+    /// [`Config`](ErrorKind::Config) with the number of the invalid line, and never with its token.
     pub fn parse(text: &str) -> Result<Self> {
         let mut tokens = HashMap::new();
-        for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-            let wrong = |why: &str| {
-                let message = format!(
-                    "line {}: {why}; write a name and a token of 16 or more",
-                    number + 1
-                );
-                Error::new(ErrorKind::Config, "any", "tokens", message)
-            };
 
-            let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-            let (name, token) = match (words.next(), words.next()) {
-                (None, _) => continue,
-                (Some(name), Some(token)) => (name, token),
-                _ => return Err(wrong("not two words")),
-            };
-
-            let mut roles = 0;
-            for role in words {
-                let role = role.parse::<Role>().map_err(|error| wrong(&error.to_string()))?;
-                roles |= role.bit();
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+            let line = line.split('#').next().unwrap_or_default();
+            if line.trim().is_empty() {
+                continue;
             }
 
-            // The characters that a cookie may contain.
-            let is_fit = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b',' | b';' | b'\\');
-            if token.len() < 16 || !token.bytes().all(is_fit) {
-                return Err(wrong(
-                    "the token is too short, or has characters that a cookie cannot have",
-                ));
-            }
-
-            let caller = Caller {
-                name: name.into(),
-                roles: if roles == 0 { u8::MAX } else { roles },
-            };
-
+            let (token, caller) = parse_line(line).map_err(|reason| invalid_line(number, reason))?;
             if tokens.insert(token.into(), caller).is_some() {
-                return Err(wrong("the token is listed twice"));
+                return Err(invalid_line(number, "the token is listed twice"));
             }
         }
 
@@ -85,7 +71,6 @@ impl Tokens {
                 "there is no owner",
             ));
         }
-
         Ok(Self(Arc::new(tokens)))
     }
 
@@ -103,6 +88,43 @@ impl Tokens {
     }
 }
 
+/// Parses `NAME TOKEN [ROLE]..`. An error repeats no word of the line, since any of them may be the token.
+fn parse_line(line: &str) -> Result<(&str, Caller), &'static str> {
+    let mut words = line.split_whitespace();
+    let (Some(name), Some(token)) = (words.next(), words.next()) else {
+        return Err("not two words");
+    };
+
+    if token.len() < MIN_TOKEN_LENGTH || !token.bytes().all(is_cookie_byte) {
+        return Err("the second word is too short for a token, or has characters that a cookie cannot have");
+    }
+
+    let mut roles = 0;
+    for word in words {
+        let role: Role = word
+            .parse()
+            .map_err(|_| "a word after the token is not one of the roles read, write and operate")?;
+        roles |= role.bit();
+    }
+
+    let caller = Caller {
+        name: name.into(),
+        roles: if roles == 0 { ALL_ROLES } else { roles },
+    };
+    Ok((token, caller))
+}
+
+/// Whether the value of a cookie may have this byte (RFC 6265).
+const fn is_cookie_byte(byte: u8) -> bool {
+    byte.is_ascii_graphic() && !matches!(byte, b'"' | b',' | b';' | b'\\')
+}
+
+fn invalid_line(number: u64, reason: &str) -> Error {
+    let message =
+        format!("line {number}: {reason}; write a name without spaces, and a token of 16 or more characters");
+    Error::new(ErrorKind::Config, "any", "tokens", message)
+}
+
 impl fmt::Debug for Tokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Tokens({})", self.0.len())
@@ -114,7 +136,7 @@ impl Caller {
     pub(super) fn anyone() -> Self {
         Self {
             name: "".into(),
-            roles: u8::MAX,
+            roles: ALL_ROLES,
         }
     }
 
@@ -175,13 +197,21 @@ mod tests {
         assert_eq!(roles("0123456789abcdef"), [true, true, false]);
         assert_eq!(roles("0123456789abcdeg"), [true; 3]);
         assert!(tokens.of("0123456789abcde").is_none());
+    }
 
-        let error = Tokens::parse("ann 0123456789abcdef root")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.contains("line 1") && error.contains("\"root\"") && !error.contains("0123"),
-            "{error}"
-        );
+    #[test]
+    fn an_error_names_the_line_and_the_cause_but_never_the_token() {
+        for (line, cause) in [
+            ("ann 0123456789abcdef root", "roles read, write and operate"),
+            ("Ann Smith 0123456789abcdef", "a name without spaces"),
+            ("ann 0123456789abcdef 0123456789abcdeg", "roles"),
+            ("0123456789abcdef", "not two words"),
+        ] {
+            let error = Tokens::parse(line).unwrap_err().to_string();
+            assert!(
+                error.contains("line 1") && error.contains(cause) && !error.contains("0123"),
+                "{error}"
+            );
+        }
     }
 }

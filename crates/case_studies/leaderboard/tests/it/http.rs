@@ -178,7 +178,10 @@ async fn each_change_needs_its_role() {
     }
 
     let page = site.ask("GET /boards/game", &["accept: text/html"], "").await;
-    assert_eq!((page.status, page.header("location")), (303, "/play/login"));
+    assert_eq!(
+        (page.status, page.header("location")),
+        (303, "/play/login?next=%2Fplay%2Fboards%2Fgame")
+    );
 }
 
 #[tokio::test]

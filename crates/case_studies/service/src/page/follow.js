@@ -10,7 +10,10 @@ function follow(path, { state, change = () => {}, connected = () => {} }) {
     source.onerror = () => {
       connected(false);
       // A browser stops reconnecting after a response that is not an event stream, such as an error page of a proxy.
-      if (source.readyState === EventSource.CLOSED) setTimeout(open, 1000);
+      if (source.readyState === EventSource.CLOSED) {
+        checkLogin();
+        setTimeout(open, 1000);
+      }
     };
   };
   open();

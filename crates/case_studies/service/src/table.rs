@@ -1,0 +1,46 @@
+//! Reads and writes tables in CSV, as people, spreadsheets and databases save them. Feature `table`.
+//!
+//! | | What is read |
+//! |---|---|
+//! | encodings | UTF-8 and UTF-16, with or without a byte order mark, and Windows-1252 |
+//! | separators | comma, semicolon, tab and pipe, or the one that a first line `sep=;` names |
+//! | layout | titles above the header, columns in any order, empty rows, padded cells |
+//! | numbers | `1,234.5`, `1.234,5`, `1 234`, `1'234`, `1.2E+3`, `(5)` |
+//! | times | ISO 8601, Unix time, `25.06.2021 8:30`, `6/25/21 8:30 PM`, `25 Jun 2021`, serial days |
+//!
+//! A value with two readings, such as `1,234` or `01/02/2021`, is read as the other values of its column
+//! show. If they show nothing, the error names the line, the value and the remedy.
+//!
+//! ```
+//! use service::table::{Column, Table};
+//!
+//! const COLUMNS: &[Column] = &[Column::new("id", &["player"]), Column::new("points", &["score"])];
+//!
+//! let table = Table::read(b"Results of May\n\nScore;Player;Level\n1.204;ann;7\n", COLUMNS)?;
+//! table.require(&["id", "points"])?;
+//! assert_eq!(table.ignored(), ["Level"]);
+//!
+//! for row in table.rows() {
+//!     let row = row?;
+//!     assert_eq!((row.line(), row.get("id"), row.integer("points")?), (4, "ann", Some(1204)));
+//! }
+//! # Ok::<(), service::table::LineError>(())
+//! ```
+
+mod column;
+mod encoding;
+mod error;
+mod formula;
+mod layout;
+mod number;
+mod reader;
+mod records;
+mod time;
+mod writer;
+
+pub use column::Column;
+pub use error::{Errors, LineError};
+pub use number::{Decimal, DecimalMark};
+pub use reader::{Row, Table};
+pub use time::DateOrder;
+pub use writer::Writer;

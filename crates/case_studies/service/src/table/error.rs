@@ -1,0 +1,149 @@
+//! What is wrong with the lines of a table.
+
+use std::{error::Error, fmt};
+
+use crate::excerpt::shorten;
+
+/// The max length of the message about one line, in bytes.
+const MAX_MESSAGE_LENGTH: usize = 400;
+/// How many errors [`Errors`] keeps.
+const MAX_KEPT: usize = 1000;
+/// The text of [`Errors`] has the messages of this many errors, as long as they fit into
+/// [`MAX_MESSAGES_LENGTH`] bytes, and then up to [`MAX_LINE_NUMBERS`] further lines by their numbers.
+const MAX_MESSAGES: usize = 20;
+const MAX_MESSAGES_LENGTH: usize = 2800;
+const MAX_LINE_NUMBERS: usize = 100;
+
+/// A line of a file, and what is wrong there. It is displayed as `line 3: there is no URL`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LineError {
+    line: u64,
+    message: Box<str>,
+}
+
+impl LineError {
+    /// An error on `line`, which counts from 1. A long message is shortened.
+    pub fn new(line: u64, message: impl Into<Box<str>>) -> Self {
+        Self {
+            line,
+            message: shorten(message.into(), MAX_MESSAGE_LENGTH),
+        }
+    }
+
+    /// The number of the line, from 1.
+    #[must_use]
+    pub const fn line(&self) -> u64 {
+        self.line
+    }
+
+    /// What is wrong, without the number of the line.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+}
+
+impl fmt::Display for LineError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}: {}", self.line, self.message)
+    }
+}
+
+impl Error for LineError {}
+
+/// Collects the errors of a file, so that its author can mend all lines at once.
+///
+/// It counts all errors, and keeps the first 1,000. Its text has less than 4 KiB: up to 20 errors, one a
+/// line, and then only the numbers of the lines.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Errors {
+    kept: Vec<LineError>,
+    count: usize,
+}
+
+impl Errors {
+    /// Starts without errors.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds an error.
+    pub fn push(&mut self, error: LineError) {
+        self.count += 1;
+        if self.kept.len() < MAX_KEPT {
+            self.kept.push(error);
+        }
+    }
+
+    /// Returns the value of `result`, or adds its error.
+    pub fn check<T>(&mut self, result: Result<T, LineError>) -> Option<T> {
+        result.map_err(|error| self.push(error)).ok()
+    }
+
+    /// The number of errors, including those that were not kept.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Whether there is no error.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// The first 1,000 errors, in the order in which they were added.
+    pub fn iter(&self) -> impl Iterator<Item = &LineError> {
+        self.kept.iter()
+    }
+
+    /// Succeeds if there is no error.
+    ///
+    /// # Errors
+    ///
+    /// Returns `self` if it has an error.
+    pub fn into_result(self) -> Result<(), Self> {
+        if self.is_empty() { Ok(()) } else { Err(self) }
+    }
+}
+
+impl From<LineError> for Errors {
+    fn from(error: LineError) -> Self {
+        Self {
+            kept: vec![error],
+            count: 1,
+        }
+    }
+}
+
+impl fmt::Display for Errors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut messages = Vec::new();
+        let mut length = 0;
+        for message in self.iter().take(MAX_MESSAGES).map(ToString::to_string) {
+            length += message.len();
+            if length > MAX_MESSAGES_LENGTH {
+                break;
+            }
+            messages.push(message);
+        }
+        f.write_str(&messages.join("\n"))?;
+
+        let remaining = self.count - messages.len();
+        if remaining > 0 {
+            let further = self.iter().skip(messages.len()).take(MAX_LINE_NUMBERS);
+            let lines: Vec<String> = further.map(|error| error.line.to_string()).collect();
+            let ellipsis = if remaining > lines.len() { ", …" } else { "" };
+            write!(
+                f,
+                "\nand {remaining} more, on lines {}{ellipsis}",
+                lines.join(", ")
+            )?;
+        }
+
+        Ok(())
+    }
+}
+
+impl Error for Errors {}

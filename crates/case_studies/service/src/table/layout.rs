@@ -1,0 +1,125 @@
+//! Finds the separator and the header of a CSV file from its first rows.
+//!
+//! The *header* is the row with the labels of the columns. Rows above it are *titles*, and are skipped.
+
+use std::cmp::Reverse;
+
+use super::{
+    Column, LineError,
+    number::is_number,
+    records::{Record, Records},
+};
+
+/// From the rarest in the content of cells to the most common. If two fit equally well, the earlier one is
+/// the separator: `ann;1,5` has a decimal comma.
+const SEPARATORS: [u8; 4] = *b"\t;|,";
+/// How many rows are examined.
+const SAMPLE_ROWS: usize = 30;
+
+/// The separator that a first line such as `sep=;` names.
+pub(super) fn declared_separator(text: &str) -> Option<u8> {
+    let first_line = text.split(['\r', '\n']).next()?;
+    let declaration = first_line
+        .trim_start_matches('\u{feff}')
+        .trim_matches('"')
+        .as_bytes();
+
+    match declaration.split_at_checked(4)? {
+        // A spreadsheet that saves the file again pads this line with separators.
+        (key, [separator, padding @ ..]) if key.eq_ignore_ascii_case(b"sep=") => {
+            let is_padded = padding.iter().all(|byte| byte == separator || *byte == b' ');
+            (is_padded && separator.is_ascii() && *separator != b'"').then_some(*separator)
+        }
+        _ => None,
+    }
+}
+
+/// The separator under which a row has the most known labels or, without a header, most rows are split.
+pub(super) fn detect_separator(text: &str, columns: &[Column]) -> u8 {
+    let best = SEPARATORS
+        .into_iter()
+        .filter_map(|separator| Some((separator, fitness(text, separator, columns)?)))
+        .min_by_key(|(_, fitness)| Reverse(*fitness));
+
+    best.map_or(b',', |(separator, _)| separator)
+}
+
+/// The number of known labels in the header, and of the rows that a separator splits. `None` if the
+/// separator is only part of the content of some cells.
+fn fitness(text: &str, separator: u8, columns: &[Column]) -> Option<(usize, usize)> {
+    let rows = sample(text, separator);
+    let header = header_index(&rows, columns).map(|index| &rows[index]);
+    let split_rows = rows.iter().filter(|row| row.width() > 1).count();
+
+    let is_plausible = match header {
+        _ if separator == b',' => true,
+        Some(header) => header.width() > 1,
+        None => split_rows * 2 > rows.len() || (separator == b'\t' && split_rows > 0),
+    };
+    let labels = header.map_or(0, |header| count_known_labels(header, columns));
+    is_plausible.then_some((labels, split_rows))
+}
+
+/// The first rows of a file.
+pub(super) fn sample(text: &str, separator: u8) -> Vec<Record<'_>> {
+    let rows = Records::new(text, separator).map_while(Result::ok);
+    rows.take(SAMPLE_ROWS).collect()
+}
+
+/// Finds the header among the first rows of a file, and returns its index.
+pub(super) fn find_header(rows: &[Record<'_>], columns: &[Column]) -> Result<Option<usize>, LineError> {
+    let Some(index) = header_index(rows, columns) else {
+        return Ok(None);
+    };
+
+    // Sorting a sheet can move its header down. The rows above it must not be dropped as titles then.
+    let header = &rows[index];
+    let min_cells = count_known_labels(header, columns);
+    let is_data = |row: &&Record<'_>| row.filled_cells().count() >= min_cells && has_values(row);
+    match rows[..index].iter().find(is_data) {
+        Some(row) => {
+            let message = format!(
+                "this looks like a row of the table, but the header is on line {}; move it down, or remove it",
+                header.line
+            );
+            Err(LineError::new(row.line, message))
+        }
+        None => Ok(Some(index)),
+    }
+}
+
+/// The index of the first of the rows with the most known labels.
+fn header_index(rows: &[Record<'_>], columns: &[Column]) -> Option<usize> {
+    let mut best = None;
+    let mut max_labels = 0;
+    let mut has_seen_values = false;
+
+    for (index, row) in rows.iter().enumerate() {
+        has_seen_values |= has_values(row);
+
+        // One label among or below values is a value itself, such as a player who is called "user".
+        let labels = count_known_labels(row, columns);
+        if labels > max_labels && (labels > 1 || !has_seen_values) {
+            best = Some(index);
+            max_labels = labels;
+        }
+
+        // The table has begun: a later row with more labels is one of its rows.
+        if max_labels > 1 && has_values(row) {
+            break;
+        }
+    }
+
+    best
+}
+
+fn count_known_labels(row: &Record<'_>, columns: &[Column]) -> usize {
+    let is_known = |cell: &&str| columns.iter().any(|column| column.rank(cell).is_some());
+    row.filled_cells().filter(is_known).count()
+}
+
+/// Whether a row has a number or a URL, which titles and labels are not.
+fn has_values(row: &Record<'_>) -> bool {
+    let is_url = |cell: &str| cell.split(' ').next().is_some_and(|word| word.contains("://"));
+    row.filled_cells().any(|cell| is_number(cell) || is_url(cell))
+}

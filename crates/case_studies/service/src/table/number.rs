@@ -1,0 +1,261 @@
+//! Reads numbers as people and spreadsheets write them.
+//!
+//! Point and comma swap their roles between countries: one is the *decimal mark*, and the other groups
+//! thousands. Most numbers are valid under one of the two conventions only. Those like `1,234` are valid
+//! under both, and the other cells of their column decide.
+
+use std::fmt;
+
+use crate::quote;
+
+/// Characters that group thousands under both conventions.
+const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
+/// An `i128` holds every number of this many digits.
+const MAX_DIGITS: u32 = 38;
+
+/// The character between the whole part of a number and its fraction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DecimalMark {
+    /// `1,234.5`
+    Point,
+    /// `1.234,5`
+    Comma,
+}
+
+/// An exact decimal number of up to 38 digits.
+///
+/// ```
+/// use service::table::Decimal;
+///
+/// let price = Decimal::parse("10.50").unwrap();
+/// assert_eq!((price.scaled(2), price.scaled(0)), (Some(1050), None));
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Decimal {
+    /// The value is `digits / 10^decimals`. The fraction has no trailing zeros, so equal numbers are equal.
+    digits: i128,
+    decimals: u32,
+}
+
+impl Decimal {
+    /// Parses a number as programs write it, such as `-1.5` or `2e3`: with a decimal point, and without
+    /// groups of thousands.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let is_plain = text
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
+        parse(text, DecimalMark::Point).filter(|_| is_plain)
+    }
+
+    /// The number times `10^decimals`. `None` if that is not whole, or too large.
+    #[must_use]
+    pub fn scaled(self, decimals: u32) -> Option<i128> {
+        let factor = 10_i128.checked_pow(decimals.checked_sub(self.decimals)?)?;
+        self.digits.checked_mul(factor)
+    }
+}
+
+impl fmt::Display for Decimal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sign = if self.digits < 0 { "-" } else { "" };
+        let unit = 10_u128.pow(self.decimals);
+        let magnitude = self.digits.unsigned_abs();
+
+        write!(f, "{sign}{}", magnitude / unit)?;
+        if self.decimals > 0 {
+            write!(f, ".{:0width$}", magnitude % unit, width = self.decimals as usize)?;
+        }
+        Ok(())
+    }
+}
+
+/// What the cells of one column show about the way in which its numbers are written.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NumberFormat {
+    /// Whether a cell is valid only with a decimal point, or only with a decimal comma.
+    has_point: bool,
+    has_comma: bool,
+    /// Whether a number does not end in `.000` or `,000`. The column then has no fixed three decimals.
+    has_other_ending: bool,
+    /// Whether commas separate the cells. Programs that write a decimal comma use another separator.
+    is_comma_separated: bool,
+    /// The mark that the user has named.
+    declared: Option<DecimalMark>,
+}
+
+impl NumberFormat {
+    pub(super) fn declared(mark: DecimalMark) -> Self {
+        Self {
+            declared: Some(mark),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn detect(cells: impl Iterator<Item = String>, separator: u8) -> Self {
+        let mut format = Self {
+            is_comma_separated: separator == b',',
+            ..Self::default()
+        };
+
+        for cell in cells {
+            let with_point = parse(&cell, DecimalMark::Point).is_some();
+            let with_comma = parse(&cell, DecimalMark::Comma).is_some();
+            let ends_in_zeros = cell.ends_with(".000") || cell.ends_with(",000");
+
+            format.has_point |= with_point && !with_comma;
+            format.has_comma |= with_comma && !with_point;
+            format.has_other_ending |= (with_point || with_comma) && !ends_in_zeros;
+        }
+
+        format
+    }
+
+    /// Reads a cell of a column whose numbers may have fractions.
+    pub(super) fn decimal(self, cell: &str) -> Result<Decimal, String> {
+        self.read(cell, self.is_comma_separated.then_some(DecimalMark::Point))
+    }
+
+    /// Reads a cell of a column of whole numbers.
+    pub(super) fn integer(self, cell: &str) -> Result<i128, String> {
+        // `1.234` is whole only if its mark groups thousands. `5.000` is whole either way.
+        let is_thousands = self.has_other_ending || (self.is_comma_separated && cell.contains(','));
+        let mark = if cell.contains(',') {
+            DecimalMark::Point
+        } else {
+            DecimalMark::Comma
+        };
+
+        let number = self.read(cell, is_thousands.then_some(mark))?;
+        number
+            .scaled(0)
+            .ok_or_else(|| format!("{} is not a whole number", quote(cell)))
+    }
+
+    /// `fallback` decides between two readings if no cell of the column does.
+    fn read(self, cell: &str, fallback: Option<DecimalMark>) -> Result<Decimal, String> {
+        let not_a_number = || format!("{} is not a number like 1234 or 1234.5", quote(cell));
+        if is_rounded_by_spreadsheet(cell) {
+            return Err(format!(
+                "{} has lost digits; format the column as a number, and save the file again",
+                quote(cell)
+            ));
+        }
+        if let Some(mark) = self.declared {
+            return parse(cell, mark).ok_or_else(not_a_number);
+        }
+
+        let (with_point, with_comma) =
+            match (parse(cell, DecimalMark::Point), parse(cell, DecimalMark::Comma)) {
+                (Some(with_point), Some(with_comma)) if with_point != with_comma => (with_point, with_comma),
+                (with_point, with_comma) => return with_point.or(with_comma).ok_or_else(not_a_number),
+            };
+
+        match (self.has_point, self.has_comma, fallback) {
+            (true, false, _) | (false, false, Some(DecimalMark::Point)) => Ok(with_point),
+            (false, true, _) | (false, false, Some(DecimalMark::Comma)) => Ok(with_comma),
+            _ => Err(format!(
+                "{} may be {with_point} or {with_comma}; write thousands without a separator, and a fraction \
+                 with one more 0",
+                quote(cell)
+            )),
+        }
+    }
+}
+
+/// Whether a cell is a number under one of the two conventions.
+pub(super) fn is_number(cell: &str) -> bool {
+    parse(cell, DecimalMark::Point)
+        .or_else(|| parse(cell, DecimalMark::Comma))
+        .is_some()
+}
+
+/// Whether a cell looks like `1.23457E+11`: spreadsheets save numbers of twelve or more digits with only six.
+fn is_rounded_by_spreadsheet(cell: &str) -> bool {
+    cell.split_once("E+").is_some_and(|(mantissa, exponent)| {
+        let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
+        (4..=6).contains(&digits) && exponent.parse::<u32>().is_ok_and(|exponent| exponent >= 11)
+    })
+}
+
+/// Parses a number under one convention.
+fn parse(text: &str, mark: DecimalMark) -> Option<Decimal> {
+    let (decimal_mark, group_mark) = match mark {
+        DecimalMark::Point => ('.', ','),
+        DecimalMark::Comma => (',', '.'),
+    };
+
+    let (sign, text) = split_sign(text);
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once(decimal_mark).unwrap_or((mantissa, ""));
+    if (whole.is_empty() && fraction.is_empty()) || !is_digits(fraction) {
+        return None;
+    }
+    // Scientific notation has no groups: `1.234E+3` is 1234.
+    let may_have_groups = mantissa.len() == text.len();
+    if !(is_digits(whole) || (may_have_groups && is_grouped(whole, group_mark))) {
+        return None;
+    }
+
+    let fraction = fraction.trim_end_matches('0');
+    let mut digits: i128 = 0;
+    for digit in whole
+        .chars()
+        .chain(fraction.chars())
+        .filter_map(|c| c.to_digit(10))
+    {
+        digits = digits.checked_mul(10)?.checked_add(digit.into())?;
+    }
+
+    let exponent: i16 = exponent.parse().ok()?;
+    let decimals = i32::try_from(fraction.len()).ok()?.checked_sub(exponent.into())?;
+    normalize(sign * digits, decimals)
+}
+
+/// The number `digits / 10^decimals`, without trailing zeros in its fraction.
+fn normalize(mut digits: i128, mut decimals: i32) -> Option<Decimal> {
+    while decimals > 0 && digits % 10 == 0 {
+        digits /= 10;
+        decimals -= 1;
+    }
+    if decimals < 0 {
+        digits = digits.checked_mul(10_i128.checked_pow(decimals.unsigned_abs())?)?;
+    }
+
+    let decimals = decimals.max(0).unsigned_abs();
+    (decimals <= MAX_DIGITS).then_some(Decimal { digits, decimals })
+}
+
+/// Returns 1 or -1, and the rest of the text. Accountants write negative numbers in parentheses.
+fn split_sign(text: &str) -> (i128, &str) {
+    let in_parentheses = text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+    match in_parentheses.or_else(|| text.strip_prefix(['-', '−', '–'])) {
+        Some(magnitude) => (-1, magnitude),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    }
+}
+
+fn is_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Whether digits are in groups like `1,234,567`, or like `12,34,567` as in India.
+fn is_grouped(whole: &str, group_mark: char) -> bool {
+    let Some(mark) = whole
+        .chars()
+        .find(|c| *c == group_mark || GROUP_MARKS.contains(c))
+    else {
+        return false;
+    };
+    let groups: Vec<&str> = whole.splitn(MAX_DIGITS as usize, mark).collect();
+    let [first, middle @ .., last] = &groups[..] else {
+        return false;
+    };
+
+    let all_middle_have = |length| middle.iter().all(|group| group.len() == length);
+    groups.iter().all(|group| is_digits(group))
+        && (1..=3).contains(&first.len())
+        && !first.starts_with('0')
+        && (all_middle_have(3) || (mark == ',' && all_middle_have(2)))
+        && last.len() == 3
+}

@@ -1,0 +1,446 @@
+//! A table that was read from a CSV file, and its rows.
+//!
+//! A column has a *position* in the file, from 0, and a *label* in its header. The caller refers to it by the
+//! *name* of the [`Column`] that the label matches.
+
+use std::{borrow::Cow, fmt, sync::OnceLock};
+
+use jiff::{Timestamp, tz::TimeZone};
+
+use super::{
+    Column, DateOrder, Decimal, DecimalMark, LineError,
+    column::match_header,
+    encoding, formula, layout,
+    number::NumberFormat,
+    records::{Record, Records},
+    time::DateFormat,
+};
+use crate::{excerpt::shorten, quote};
+
+/// How databases write a missing value.
+const NULLS: [&str; 3] = ["NULL", "null", "\\N"];
+/// The max length of a label in a report, in bytes.
+const MAX_LABEL_LENGTH: usize = 80;
+
+/// A table in a CSV file; see the [module](super) for an example.
+///
+/// It holds the text of the file, which it borrows if that is UTF-8. Rows are parsed while they are iterated.
+pub struct Table<'a> {
+    text: Cow<'a, str>,
+    separator: u8,
+    header: Header,
+    title_lines: usize,
+    /// One for each position.
+    columns: Vec<FileColumn>,
+    date_order: Option<DateOrder>,
+    decimal_mark: Option<DecimalMark>,
+    time_zone: TimeZone,
+}
+
+/// The row with the labels.
+struct Header {
+    /// Empty if the file has no header.
+    labels: Vec<String>,
+    /// The rows of the table follow this line. Without a header, it is 1 after `sep=`, and else 0.
+    line: u64,
+}
+
+impl From<&Record<'_>> for Header {
+    fn from(record: &Record<'_>) -> Self {
+        Self {
+            labels: record.cells().map(str::to_owned).collect(),
+            line: record.line,
+        }
+    }
+}
+
+/// What is known about a column of the file.
+struct FileColumn {
+    /// `None` if the column is ignored.
+    name: Option<&'static str>,
+    /// Each is detected when it is first needed, by one pass over the file.
+    number_format: OnceLock<NumberFormat>,
+    date_format: OnceLock<DateFormat>,
+}
+
+impl FileColumn {
+    const fn new(name: Option<&'static str>) -> Self {
+        Self {
+            name,
+            number_format: OnceLock::new(),
+            date_format: OnceLock::new(),
+        }
+    }
+}
+
+impl<'a> Table<'a> {
+    /// Decodes a file, finds its separator and its header, and matches the header to `columns`.
+    ///
+    /// If no row near the top has a label of `columns`, the table has no header, and no column has a name
+    /// until the caller [assigns](Self::assign) one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is empty or not text, has a stray quotation mark, has the same label twice, or has
+    /// rows of the table above its header.
+    pub fn read(file: &'a [u8], columns: &[Column]) -> Result<Self, LineError> {
+        let text = encoding::decode(file)?;
+        let declared = layout::declared_separator(&text);
+        let separator = declared.unwrap_or_else(|| layout::detect_separator(&text, columns));
+
+        // This pass finds all errors of syntax, so that later ones cannot fail.
+        let mut max_width = 0;
+        let declaration_line = u64::from(declared.is_some());
+        for record in Records::new(&text, separator) {
+            let record = record?;
+            if record.line > declaration_line {
+                max_width = max_width.max(record.width());
+            }
+        }
+        if max_width == 0 {
+            return Err(LineError::new(1, "the file is empty"));
+        }
+
+        let mut first_rows = layout::sample(&text, separator);
+        first_rows.retain(|row| row.line > declaration_line);
+        let header_index = layout::find_header(&first_rows, columns)?;
+        let header = header_index.map(|index| Header::from(&first_rows[index]));
+
+        let names = match &header {
+            Some(header) => match_header(&header.labels, header.line, columns)?,
+            None => vec![None; max_width],
+        };
+
+        Ok(Self {
+            text,
+            separator,
+            header: header.unwrap_or(Header {
+                labels: Vec::new(),
+                line: declaration_line,
+            }),
+            title_lines: header_index.unwrap_or(0),
+            columns: names.into_iter().map(FileColumn::new).collect(),
+            date_order: None,
+            decimal_mark: None,
+            time_zone: TimeZone::UTC,
+        })
+    }
+
+    /// Whether a row has the labels of the columns.
+    #[must_use]
+    pub fn has_header(&self) -> bool {
+        !self.header.labels.is_empty()
+    }
+
+    /// The labels of the columns; empty without a header.
+    #[must_use]
+    pub fn header(&self) -> &[String] {
+        &self.header.labels
+    }
+
+    /// Takes the first row for a header whose labels are all unknown. Does nothing if there is a header.
+    pub fn use_first_row_as_header(&mut self) {
+        let first_row = self.records().next().map(|record| Header::from(&record));
+        if let Some(header) = first_row.filter(|_| !self.has_header()) {
+            self.columns.truncate(header.labels.len());
+            self.header = header;
+        }
+    }
+
+    /// The number of rows above the header that were skipped, without empty ones.
+    #[must_use]
+    pub const fn title_lines(&self) -> usize {
+        self.title_lines
+    }
+
+    /// The number of cells in the header or, without one, in the widest row.
+    #[must_use]
+    pub fn width(&self) -> usize {
+        self.columns.len()
+    }
+
+    /// The position of the first column with this name, from 0.
+    #[must_use]
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.positions(name).next()
+    }
+
+    /// Gives a name to the column at `position`, if there is one.
+    pub fn assign(&mut self, position: usize, name: &'static str) {
+        if let Some(column) = self.columns.get_mut(position) {
+            column.name = Some(name);
+        }
+    }
+
+    /// Removes the name of the column at `position`.
+    pub fn ignore(&mut self, position: usize) {
+        if let Some(column) = self.columns.get_mut(position) {
+            column.name = None;
+        }
+    }
+
+    /// Checks that there are columns with these names.
+    ///
+    /// # Errors
+    ///
+    /// Names the first missing column, and the labels that the file has.
+    pub fn require(&self, names: &[&str]) -> Result<(), LineError> {
+        let Some(missing) = names.iter().find(|name| self.position(name).is_none()) else {
+            return Ok(());
+        };
+
+        let message = if self.has_header() {
+            let labels: Vec<String> = self
+                .header
+                .labels
+                .iter()
+                .map(|label| quote(label).to_string())
+                .collect();
+            format!(
+                "there is no column {missing}; the header has {}",
+                labels.join(", ")
+            )
+        } else {
+            format!(
+                "there is no column {missing}; add a header such as {}",
+                names.join(",")
+            )
+        };
+        Err(LineError::new(self.header.line.max(1), message))
+    }
+
+    /// The label and the name of each column that has a name. Without a label, it is called `column 2`.
+    #[must_use]
+    pub fn used(&self) -> Vec<(String, &'static str)> {
+        let columns = self.columns.iter().enumerate();
+        columns
+            .filter_map(|(position, column)| Some((self.label(position), column.name?)))
+            .collect()
+    }
+
+    /// The labels of the columns that have content but no name. Takes one pass over the file.
+    #[must_use]
+    pub fn ignored(&self) -> Vec<String> {
+        let mut has_content = vec![false; self.width()];
+        for record in self.records() {
+            for (has_content, cell) in has_content.iter_mut().zip(record.cells()) {
+                *has_content |= !cell.is_empty();
+            }
+        }
+
+        (0..self.width())
+            .filter(|position| has_content[*position] && self.columns[*position].name.is_none())
+            .map(|position| self.label(position))
+            .collect()
+    }
+
+    /// Reads all dates like `01/02/2021` in this order, whatever their columns show.
+    pub const fn set_date_order(&mut self, order: DateOrder) {
+        self.date_order = Some(order);
+    }
+
+    /// Reads all numbers with this decimal mark, whatever their columns show.
+    pub const fn set_decimal_mark(&mut self, mark: DecimalMark) {
+        self.decimal_mark = Some(mark);
+    }
+
+    /// Sets the zone of times without an offset. The default is UTC.
+    pub fn set_time_zone(&mut self, zone: TimeZone) {
+        self.time_zone = zone;
+    }
+
+    /// The cells at `position` that are not empty, from top to bottom.
+    pub fn column(&self, position: usize) -> impl Iterator<Item = String> {
+        self.records()
+            .map(move |record| formula::unguard(record.cell(position)).to_owned())
+            .filter(|cell| !cell.is_empty())
+    }
+
+    /// The rows, without empty ones and repetitions of the header. A row with more cells than the header is
+    /// an error, and the iteration continues after it.
+    pub fn rows(&self) -> impl Iterator<Item = Result<Row<'_>, LineError>> {
+        self.records().map(|record| {
+            if record.cells().skip(self.width()).any(|cell| !cell.is_empty()) {
+                let message = format!(
+                    "this row has more cells than the header; put a cell that contains {:?} in quotation marks",
+                    char::from(self.separator)
+                );
+                return Err(LineError::new(record.line, message));
+            }
+
+            Ok(Row { table: self, record })
+        })
+    }
+
+    /// The records below the header. Files that were joined have the header several times.
+    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        Records::new(&self.text, self.separator)
+            .map_while(Result::ok)
+            .filter(|record| record.line > self.header.line && !record.cells().eq(&self.header.labels))
+    }
+
+    fn positions(&self, name: &str) -> impl Iterator<Item = usize> {
+        (0..self.width()).filter(move |position| self.columns[*position].name == Some(name))
+    }
+
+    fn label(&self, position: usize) -> String {
+        match self.header.labels.get(position) {
+            Some(label) if !label.is_empty() => shorten(label.as_str().into(), MAX_LABEL_LENGTH).into(),
+            _ => format!("column {}", position + 1),
+        }
+    }
+
+    fn number_format(&self, position: usize) -> NumberFormat {
+        let detect = || NumberFormat::detect(self.column(position), self.separator);
+        match self.decimal_mark {
+            Some(mark) => NumberFormat::declared(mark),
+            None => *self.columns[position].number_format.get_or_init(detect),
+        }
+    }
+
+    fn date_format(&self, position: usize) -> DateFormat {
+        let detect = || DateFormat::detect(self.column(position));
+        match self.date_order {
+            Some(order) => DateFormat::declared(order),
+            None => *self.columns[position].date_format.get_or_init(detect),
+        }
+    }
+}
+
+impl fmt::Debug for Table<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Table")
+            .field("separator", &char::from(self.separator))
+            .field("header", &self.header.labels)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A row of a [`Table`]. Its methods take the name of a column, and treat a missing column as an empty cell.
+#[derive(Debug)]
+pub struct Row<'a> {
+    table: &'a Table<'a>,
+    record: Record<'a>,
+}
+
+impl Row<'_> {
+    /// The line of the file on which the row begins, from 1.
+    #[must_use]
+    pub const fn line(&self) -> u64 {
+        self.record.line
+    }
+
+    /// The number of cells, including empty ones.
+    #[must_use]
+    pub fn width(&self) -> usize {
+        self.record.width()
+    }
+
+    /// The text at `position`, without padding and without the apostrophe that guards a formula.
+    #[must_use]
+    pub fn cell(&self, position: usize) -> &str {
+        formula::unguard(self.record.cell(position))
+    }
+
+    /// The text in a column, as [`cell`](Self::cell) returns it.
+    #[must_use]
+    pub fn get(&self, name: &str) -> &str {
+        let mut cells = self.table.positions(name).map(|position| self.cell(position));
+        cells.find(|cell| !cell.is_empty()).unwrap_or_default()
+    }
+
+    /// The text in a column, unless it is empty or the `NULL` of a database.
+    #[must_use]
+    pub fn value(&self, name: &str) -> Option<&str> {
+        self.values(name).next().map(|(_, cell)| cell)
+    }
+
+    /// The [values](Self::value) in all columns with this name; see [`Column::repeated`].
+    pub fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.values(name).map(|(_, cell)| cell)
+    }
+
+    /// The number in a column that can only have whole numbers, such as a count. So `1.234` and `1,234` are
+    /// 1234, unless another cell shows that their mark is the decimal one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cell is not a whole number, or has two readings that its column does not decide.
+    pub fn integer(&self, name: &str) -> Result<Option<i128>, LineError> {
+        self.parse(name, |position, cell| {
+            self.table.number_format(position).integer(cell)
+        })
+    }
+
+    /// The number in a column that may have fractions. A file with commas between its cells has decimal
+    /// points, unless a cell of the column shows otherwise.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cell is not a number, or has two readings that its column does not decide.
+    pub fn decimal(&self, name: &str) -> Result<Option<Decimal>, LineError> {
+        self.parse(name, |position, cell| {
+            self.table.number_format(position).decimal(cell)
+        })
+    }
+
+    /// The time in a column. A date alone stands for the beginning of its day.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cell is not a time, or has two readings that its column does not decide.
+    pub fn time(&self, name: &str) -> Result<Option<Timestamp>, LineError> {
+        // MySQL writes a missing time as zeros.
+        if self.get(name).starts_with("0000-00-00") {
+            return Ok(None);
+        }
+
+        let zone = &self.table.time_zone;
+        self.parse(name, |position, cell| {
+            self.table.date_format(position).read(cell, zone)
+        })
+    }
+
+    /// The truth value in a column: `true`, `t`, `yes`, `y`, `on`, `x` or `1`, and their opposites.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cell has other text.
+    pub fn boolean(&self, name: &str) -> Result<Option<bool>, LineError> {
+        self.parse(name, |_, cell| match &*cell.to_lowercase() {
+            "true" | "t" | "yes" | "y" | "on" | "x" | "1" | "wahr" | "ja" => Ok(true),
+            "false" | "f" | "no" | "n" | "off" | "0" | "falsch" | "nein" => Ok(false),
+            _ => Err(format!("{} is neither true nor false", quote(cell))),
+        })
+    }
+
+    /// An error on the line of this row.
+    pub fn error(&self, message: impl Into<Box<str>>) -> LineError {
+        LineError::new(self.line(), message)
+    }
+
+    /// The position and the text of the cells with this name that have a value.
+    fn values(&self, name: &str) -> impl Iterator<Item = (usize, &str)> {
+        let cells = self
+            .table
+            .positions(name)
+            .map(|position| (position, self.cell(position)));
+        cells.filter(|(_, cell)| !cell.is_empty() && !NULLS.contains(cell))
+    }
+
+    /// Calls `parse` with the position and the text of a value, and adds line and label to its error.
+    fn parse<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(usize, &str) -> Result<T, String>,
+    ) -> Result<Option<T>, LineError> {
+        let Some((position, cell)) = self.values(name).next() else {
+            return Ok(None);
+        };
+
+        match parse(position, cell) {
+            Ok(value) => Ok(Some(value)),
+            Err(reason) => Err(self.error(format!("{}: {reason}", self.table.label(position)))),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Splits text into records, the rows of a CSV file (RFC 4180), and tracks the line on which each begins.
+//!
+//! The reader of the `csv` crate does not fit here, because it never fails: after a stray quotation mark, it
+//! takes the following rows for the content of one cell. It also misses a quotation mark that follows a
+//! space, as in `a, "b, c"`.
+
+use std::borrow::Cow;
+
+use super::LineError;
+
+/// As many as a spreadsheet has. The limit bounds the memory that one row takes.
+const MAX_CELLS: usize = 16_384;
+
+/// A row of a file that has at least one cell with content.
+#[derive(Clone, Debug)]
+pub(super) struct Record<'a> {
+    /// The line on which it begins, from 1.
+    pub(super) line: u64,
+    /// Without padding and quotation marks.
+    cells: Vec<Cow<'a, str>>,
+}
+
+impl Record<'_> {
+    /// The number of cells, including empty ones.
+    pub(super) fn width(&self) -> usize {
+        self.cells.len()
+    }
+
+    /// The cell at `position`; empty if the record is shorter.
+    pub(super) fn cell(&self, position: usize) -> &str {
+        self.cells.get(position).map_or("", AsRef::as_ref)
+    }
+
+    pub(super) fn cells(&self) -> impl Iterator<Item = &str> {
+        self.cells.iter().map(AsRef::as_ref)
+    }
+
+    /// The cells that have content.
+    pub(super) fn filled_cells(&self) -> impl Iterator<Item = &str> {
+        self.cells().filter(|cell| !cell.is_empty())
+    }
+}
+
+/// An iterator over the records of a text. It skips empty rows, and ends after an error.
+pub(super) struct Records<'a> {
+    /// The text that has not been read yet, and the line on which it begins.
+    rest: &'a str,
+    line: u64,
+    separator: u8,
+}
+
+impl<'a> Records<'a> {
+    /// `separator` is a character of ASCII.
+    pub(super) const fn new(text: &'a str, separator: u8) -> Self {
+        Self {
+            rest: text,
+            line: 1,
+            separator,
+        }
+    }
+
+    /// Reads a row and the line break after it.
+    fn read_row(&mut self) -> Result<Record<'a>, LineError> {
+        let line = self.line;
+        let mut cells = vec![self.read_cell()?];
+
+        while let Some(rest) = self.rest.strip_prefix(char::from(self.separator)) {
+            if cells.len() == MAX_CELLS {
+                return Err(LineError::new(line, "this row has more than 16,384 cells"));
+            }
+            self.rest = rest;
+            cells.push(self.read_cell()?);
+        }
+
+        let line_break_length = if self.rest.starts_with("\r\n") { 2 } else { 1 };
+        self.rest = self.rest.get(line_break_length..).unwrap_or_default();
+        self.line += 1;
+
+        Ok(Record { line, cells })
+    }
+
+    /// Reads a cell, up to the separator or line break after it.
+    fn read_cell(&mut self) -> Result<Cow<'a, str>, LineError> {
+        let (cell, rest) = self.split_at_cell_end(self.rest);
+        let from_content = &self.rest[cell.len() - cell.trim_start_matches(is_padding).len()..];
+
+        if let Some(after_quote) = from_content.strip_prefix('"') {
+            return self.read_quoted_cell(after_quote);
+        }
+        self.rest = rest;
+        Ok(Cow::Borrowed(cell.trim_matches(is_padding)))
+    }
+
+    /// Reads a cell from after its opening quotation mark. It may contain separators and line breaks.
+    fn read_quoted_cell(&mut self, text: &'a str) -> Result<Cow<'a, str>, LineError> {
+        let stray_quote = || {
+            let message = "a quotation mark opens a cell here, and none closes it at its end; \
+                           put the whole cell in quotation marks, and double those inside";
+            LineError::new(self.line, message)
+        };
+
+        let length = find_closing_quote(text).ok_or_else(stray_quote)?;
+        let (after_quote, rest) = self.split_at_cell_end(&text[length + 1..]);
+        if !after_quote.chars().all(is_padding) {
+            return Err(stray_quote());
+        }
+
+        self.rest = rest;
+        self.line += count_line_breaks(&text[..length]);
+
+        let cell = text[..length].trim_matches(is_padding);
+        Ok(if cell.contains('"') {
+            cell.replace("\"\"", "\"").into()
+        } else {
+            cell.into()
+        })
+    }
+
+    /// Splits text before its first separator or line break.
+    fn split_at_cell_end(&self, text: &'a str) -> (&'a str, &'a str) {
+        let end = text
+            .bytes()
+            .position(|byte| byte == self.separator || matches!(byte, b'\r' | b'\n'));
+        text.split_at(end.unwrap_or(text.len()))
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Result<Record<'a>, LineError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while !self.rest.is_empty() {
+            match self.read_row() {
+                Ok(record) if record.filled_cells().next().is_none() => {}
+                Ok(record) => return Some(Ok(record)),
+                Err(error) => {
+                    self.rest = "";
+                    return Some(Err(error));
+                }
+            }
+        }
+
+        None
+    }
+}
+
+/// White space, and the invisible characters that joined files and copied text bring along.
+fn is_padding(c: char) -> bool {
+    c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{1a}')
+}
+
+/// The offset of the first quotation mark that is not doubled. Two stand for one in the content of a cell.
+fn find_closing_quote(text: &str) -> Option<usize> {
+    let mut offset = 0;
+    loop {
+        offset += text[offset..].find('"')?;
+        if !text[offset..].starts_with("\"\"") {
+            return Some(offset);
+        }
+        offset += 2;
+    }
+}
+
+/// Counts `\n`, `\r\n` and `\r`.
+pub(super) fn count_line_breaks(text: &str) -> u64 {
+    let mut count = 0;
+    let mut previous = 0;
+    for byte in text.bytes() {
+        count += u64::from(byte == b'\r' || (byte == b'\n' && previous != b'\r'));
+        previous = byte;
+    }
+
+    count
+}

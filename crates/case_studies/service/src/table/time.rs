@@ -1,0 +1,283 @@
+//! Reads dates and times as people, spreadsheets and databases write them.
+//!
+//! A date like `01/02/2021` has two readings. The other cells of its column decide: `25/06/2021` shows that
+//! the day comes first.
+
+use jiff::{
+    SignedDuration, Timestamp,
+    civil::{self, Date, Time},
+    tz::{Offset, TimeZone},
+};
+
+use crate::quote;
+
+/// In English and German. Three or more letters of a name stand for it.
+const MONTHS: [&[&str]; 12] = [
+    &["january", "januar"],
+    &["february", "februar"],
+    &["march", "märz", "mrz"],
+    &["april"],
+    &["may", "mai"],
+    &["june", "juni"],
+    &["july", "juli"],
+    &["august"],
+    &["september"],
+    &["october", "oktober"],
+    &["november"],
+    &["december", "dezember"],
+];
+/// Words in a date that add nothing to it.
+const FILLERS: [&str; 9] = [
+    "monday",
+    "tuesday",
+    "wednesday",
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+    "at",
+    "of",
+];
+/// Spreadsheets store a date as the number of days since this one, its *serial day*.
+const SERIAL_DAY_ZERO: Date = civil::date(1899, 12, 30);
+/// No time is written with more bytes.
+const MAX_LENGTH: usize = 100;
+
+/// The order of the first two numbers in a date like `01/02/2021`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DateOrder {
+    /// 1 February.
+    DayFirst,
+    /// January 2.
+    MonthFirst,
+}
+
+/// The orders under which the cells of one column are valid.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DateFormat {
+    /// Whether a cell is valid only with the day first, or only with the month first.
+    has_day_first: bool,
+    has_month_first: bool,
+    /// The order that the user has named.
+    declared: Option<DateOrder>,
+}
+
+impl DateFormat {
+    pub(super) fn declared(order: DateOrder) -> Self {
+        Self {
+            declared: Some(order),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn detect(cells: impl Iterator<Item = String>) -> Self {
+        let mut format = Self::default();
+        for cell in cells {
+            let day_first = parse(&cell, DateOrder::DayFirst, &TimeZone::UTC).is_some();
+            let month_first = parse(&cell, DateOrder::MonthFirst, &TimeZone::UTC).is_some();
+
+            format.has_day_first |= day_first && !month_first;
+            format.has_month_first |= month_first && !day_first;
+        }
+
+        format
+    }
+
+    /// Reads a cell. A time without an offset is in `zone`.
+    pub(super) fn read(self, cell: &str, zone: &TimeZone) -> Result<Timestamp, String> {
+        let not_a_time = || {
+            format!(
+                "{} is not a time like 2026-12-31 or 2026-12-31 18:00",
+                quote(cell)
+            )
+        };
+        if let Some(order) = self.declared {
+            return parse(cell, order, zone).ok_or_else(not_a_time);
+        }
+
+        let day_first = parse(cell, DateOrder::DayFirst, zone);
+        let month_first = parse(cell, DateOrder::MonthFirst, zone);
+        let (day_first, month_first) = match (day_first, month_first) {
+            (Some(day_first), Some(month_first)) if day_first != month_first => (day_first, month_first),
+            _ => return day_first.or(month_first).ok_or_else(not_a_time),
+        };
+
+        // Countries that write dates with dots put the day first.
+        let has_dots = cell
+            .trim_start_matches(|c: char| c.is_ascii_digit())
+            .starts_with('.');
+        match (self.has_day_first, self.has_month_first) {
+            (true, false) => Ok(day_first),
+            (false, true) => Ok(month_first),
+            (false, false) if has_dots => Ok(day_first),
+            _ => Err(format!(
+                "{} may be {} or {}; write the dates of this column with the year first",
+                quote(cell),
+                zone.to_datetime(day_first).date(),
+                zone.to_datetime(month_first).date(),
+            )),
+        }
+    }
+}
+
+/// Parses a time under one order of day and month.
+fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<Timestamp> {
+    if text.len() > MAX_LENGTH {
+        return None;
+    }
+    if let Some(timestamp) = text.parse().ok().or_else(|| parse_number(text, zone)) {
+        return Some(timestamp);
+    }
+
+    let text = text.to_lowercase();
+    let Some(colon) = text.find(':') else {
+        return zone.to_timestamp(parse_date(&text, order)?.into()).ok();
+    };
+
+    // The time of day begins with the digits before the first colon.
+    let date = text[..colon].trim_end_matches(|c: char| c.is_ascii_digit());
+    let (time, suffix) = parse_time_of_day(&text[date.len()..])?;
+    let datetime = parse_date(date, order)?.to_datetime(time);
+
+    if suffix.is_empty() {
+        zone.to_timestamp(datetime).ok()
+    } else {
+        parse_offset(suffix)?.to_timestamp(datetime).ok()
+    }
+}
+
+/// Parses a time that is one number. The count of its digits shows what it is.
+fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
+    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
+    if !whole
+        .bytes()
+        .chain(fraction.bytes())
+        .all(|byte| byte.is_ascii_digit())
+    {
+        return None;
+    }
+    let number: i64 = whole.parse().ok()?;
+    let fraction: f64 = format!("0.{fraction}0").parse().ok()?;
+
+    match whole.len() {
+        // Serial days from 1954 to 2119, with the time of day as the fraction.
+        5 if (20_000..=80_000).contains(&number) => {
+            let seconds = number * 86_400 + (fraction * 86_400.0).round() as i64;
+            let midnight = SERIAL_DAY_ZERO.to_datetime(Time::midnight());
+            let datetime = midnight.checked_add(SignedDuration::from_secs(seconds)).ok()?;
+            zone.to_timestamp(datetime).ok()
+        }
+        // `20210625`, and `20210625083000`.
+        8 => zone.to_timestamp(whole.parse().ok()?).ok(),
+        14 => {
+            let (date, time) = whole.split_at(8);
+            zone.to_timestamp(format!("{date}T{time}").parse().ok()?).ok()
+        }
+        // Unix time.
+        9 | 10 => Timestamp::new(number, (fraction * 1e9) as i32).ok(),
+        12 | 13 => Timestamp::from_millisecond(number).ok(),
+        16 => Timestamp::from_microsecond(number).ok(),
+        _ => None,
+    }
+}
+
+/// Parses a date in lower case: three numbers, or two and the name of a month.
+fn parse_date(text: &str, order: DateOrder) -> Option<Date> {
+    let words: Vec<&str> = text
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty() && !FILLERS.iter().any(|filler| abbreviates(word, filler)))
+        .map(strip_number_suffix)
+        .collect();
+    let [first, second, third] = words[..] else {
+        return None;
+    };
+
+    let (year, month, day) = match (month_by_name(first), month_by_name(second)) {
+        (Some(month), _) => (third, month, second),
+        (_, Some(month)) if first.len() == 4 => (first, month, third),
+        (_, Some(month)) => (third, month, first),
+        _ if first.len() == 4 => (first, second.parse().ok()?, third),
+        // In `21-06-25`, the year may be at either end.
+        _ if third.len() == 2 && text.contains('-') => return None,
+        _ if order == DateOrder::DayFirst => (third, second.parse().ok()?, first),
+        _ => (third, first.parse().ok()?, second),
+    };
+
+    Date::new(parse_year(year)?, month, day.parse().ok()?).ok()
+}
+
+/// Removes the letters of `25th`, and the `t` that ISO 8601 puts between the day and the time.
+fn strip_number_suffix(word: &str) -> &str {
+    let suffix = word.trim_start_matches(|c: char| c.is_ascii_digit());
+    if suffix.len() < word.len() && ["st", "nd", "rd", "th", "t"].contains(&suffix) {
+        &word[..word.len() - suffix.len()]
+    } else {
+        word
+    }
+}
+
+fn abbreviates(word: &str, name: &str) -> bool {
+    word == name || (word.len() >= 3 && name.starts_with(word))
+}
+
+fn month_by_name(word: &str) -> Option<i8> {
+    let mut months = (1..).zip(MONTHS);
+    let (month, _) = months.find(|(_, names)| names.iter().any(|name| abbreviates(word, name)))?;
+    Some(month)
+}
+
+/// A year of two digits is between 1969 and 2068, as in POSIX.
+fn parse_year(text: &str) -> Option<i16> {
+    match (text.len(), text.parse().ok()?) {
+        (2, year @ ..69) => Some(2000 + year),
+        (2, year) => Some(1900 + year),
+        (4, year @ 1000..) => Some(year),
+        _ => None,
+    }
+}
+
+/// Parses `8:30`, `08:30:15.25` or `8:30 pm`, and returns the text that follows.
+fn parse_time_of_day(text: &str) -> Option<(Time, &str)> {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ','));
+    let (hour, minutes_and_seconds) = text[..text.len() - rest.len()].split_once(':')?;
+    let hour: u8 = hour.parse().ok()?;
+
+    let rest = rest.trim_start();
+    let after_am = rest.strip_prefix("am").or_else(|| rest.strip_prefix("a.m."));
+    let after_pm = rest.strip_prefix("pm").or_else(|| rest.strip_prefix("p.m."));
+    let (hour, rest) = match (after_am, after_pm) {
+        (None, None) => (hour, rest),
+        _ if hour > 12 => return None,
+        (Some(rest), _) => (hour % 12, rest),
+        (_, Some(rest)) => (hour % 12 + 12, rest),
+    };
+
+    let time = format!("{hour:02}:{minutes_and_seconds}").parse().ok()?;
+    Some((time, rest.trim_start()))
+}
+
+/// Parses `z`, `utc`, `+02`, `+02:00`, `gmt+0200` or `+0200 cest`. A name like `cst` alone is refused, since
+/// several zones have it.
+fn parse_offset(text: &str) -> Option<Offset> {
+    let after_name = ["utc", "gmt", "z"]
+        .iter()
+        .find_map(|name| text.strip_prefix(name));
+    let Some(offset) = after_name.unwrap_or(text).split_whitespace().next() else {
+        return Some(Offset::UTC);
+    };
+
+    let (sign, digits) = match offset.split_at_checked(1)? {
+        ("+", digits) => (1, digits),
+        ("-", digits) => (-1, digits),
+        _ => return None,
+    };
+    let (hours, minutes) = match digits.split_once(':') {
+        Some(parts) => parts,
+        None if digits.len() == 4 => digits.split_at_checked(2)?,
+        None => (digits, "0"),
+    };
+
+    let hours: u8 = hours.parse().ok()?;
+    let minutes: u8 = minutes.parse().ok().filter(|minutes| *minutes < 60)?;
+    Offset::from_seconds(sign * (i32::from(hours) * 3600 + i32::from(minutes) * 60)).ok()
+}

@@ -1,0 +1,200 @@
+//! Who may send what: tokens, the login, other sites, and unknown parameters.
+
+use std::net::SocketAddr;
+
+use axum::{
+    Router,
+    body::{Body, to_bytes},
+    extract::ConnectInfo,
+    http::{HeaderMap, Request, Response},
+    routing::{delete, get},
+};
+use service::{Access, Problem, PublicUrl, Role, Tokens, openapi::refuse_unknown_parameters, request};
+use tower_service::Service;
+
+const ANN: &str = "authorization: Bearer ann-0123456789abcdef";
+const BROWSER: &str = "accept: text/html,application/xhtml+xml,*/*;q=0.8";
+const DESCRIPTION: &str = r##"{
+    "paths": {
+        "/boards/{board}": {"parameters": [{"$ref": "#/components/parameters/Season"}], "delete": {}},
+        "/boards/any": {"delete": {"x-ignores-unknown-parameters": true}}
+    },
+    "components": {"parameters": {"Season": {"name": "season", "in": "query"}}}
+}"##;
+
+fn router() -> Router {
+    let tokens = Tokens::parse("ann ann-0123456789abcdef\nben ben-0123456789abcdef read").unwrap();
+    let access = Access::new(PublicUrl::parse("https://example.com/play").unwrap(), "token").tokens(tokens);
+
+    let viewer = access.clone();
+    let may_write = get(async move |headers: HeaderMap| viewer.may(&headers, Role::Write).to_string());
+    let private = Router::new().route("/boards/{board}", may_write.clone().merge(delete(async || "")));
+    let public = Router::new().route("/public", may_write.post(async || ""));
+
+    let router = access
+        .guard(private, Role::Read, Role::Write)
+        .merge(
+            access
+                .clone()
+                .public_reading()
+                .guard(public, Role::Read, Role::Write),
+        )
+        .merge(access.login("Boards"));
+    refuse_unknown_parameters(router, DESCRIPTION)
+}
+
+/// Sends a request such as `GET /path`, with headers such as `name: value`.
+async fn send(router: &Router, line: &str, headers: &[&str], body: &str) -> Response<String> {
+    let (method, uri) = line.split_once(' ').unwrap();
+    let peer = ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 1)));
+    let mut request = Request::builder().method(method).uri(uri).extension(peer);
+    for header in headers {
+        let (name, value) = header.split_once(": ").unwrap();
+        request = request.header(name, value);
+    }
+
+    let request = request.body(Body::from(body.to_owned())).unwrap();
+    let (parts, body) = router.clone().call(request).await.unwrap().into_parts();
+    let body = to_bytes(body, usize::MAX).await.unwrap();
+    Response::from_parts(parts, String::from_utf8(body.into()).unwrap())
+}
+
+#[tokio::test]
+async fn a_write_refuses_parameters_that_its_description_lacks() {
+    let router = router();
+    for (line, status, detail) in [
+        ("DELETE /boards/a?season=1", 200, ""),
+        ("DELETE /boards/a?", 200, ""),
+        ("DELETE /boards/any?x=1", 200, ""),
+        ("GET /boards/a?x=1", 200, ""),
+        ("DELETE /boards/a?saeson=1", 400, "takes season"),
+        ("DELETE /boards/a?season=1&season=2", 400, "twice"),
+        ("POST /public?season=1", 400, "takes none"),
+        ("POST /nothing?x=1", 404, ""),
+    ] {
+        let response = send(&router, line, &[ANN], "").await;
+        assert!(
+            response.status() == status && response.body().contains(detail),
+            "{line}: {response:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_login_returns_to_the_page_and_never_to_another_site() {
+    let router = router();
+    let response = send(&router, "GET /boards/a?season=2", &[BROWSER], "").await;
+    assert_eq!(
+        response.headers()["location"],
+        "/play/login?next=%2Fplay%2Fboards%2Fa%3Fseason%3D2"
+    );
+
+    let form = send(&router, "GET /login?next=/play/boards/a", &[BROWSER], "").await;
+    assert!(form.body().contains("name=\"next\" value=\"/play/boards/a\""));
+
+    for (next, expected) in [
+        ("/play/boards/a%3Fseason%3D2", "/play/boards/a?season=2"),
+        ("https://other.example/play/", "/play/"),
+        ("//other.example/play/x", "/play/"),
+        ("/%5Cother.example/play/x", "/play/"),
+        ("/play/../admin", "/play/"),
+    ] {
+        let form = format!("token=ann-0123456789abcdef&next={next}");
+        let response = send(&router, "POST /login", &[], &form).await;
+        assert_eq!(response.headers()["location"], expected, "{next}");
+    }
+
+    assert_eq!(send(&router, "GET /login/check", &[], "").await.status(), 401);
+    assert_eq!(send(&router, "GET /login/check", &[ANN], "").await.status(), 204);
+}
+
+#[tokio::test]
+async fn another_site_cannot_log_a_user_in_or_out() {
+    let router = router();
+    for line in ["POST /login", "POST /logout"] {
+        for (header, status) in [
+            ("sec-fetch-site: cross-site", 403),
+            ("origin: https://other.example", 403),
+            ("origin: https://example.com", 303),
+        ] {
+            let response = send(&router, line, &[header], "token=ann-0123456789abcdef").await;
+            assert_eq!(response.status(), status, "{line} {header}");
+            assert_eq!(response.headers().contains_key("set-cookie"), status == 303);
+        }
+    }
+}
+
+#[tokio::test]
+async fn programs_get_401_and_not_the_login_page() {
+    for accept in [
+        "accept: text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2",
+        "accept: text/html, image/gif, image/jpeg, */*; q=0.2",
+        "accept: application/json, text/html",
+        "accept: */*",
+    ] {
+        assert_eq!(
+            send(&router(), "GET /boards/a", &[accept], "").await.status(),
+            401,
+            "{accept}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_old_cookie_is_one_guess_but_different_tokens_are_many() {
+    let router = router();
+    for _ in 0..200 {
+        assert_eq!(
+            send(&router, "GET /boards/a", &["cookie: token=old"], "")
+                .await
+                .status(),
+            401
+        );
+    }
+    assert_eq!(send(&router, "GET /boards/a", &[ANN], "").await.status(), 200);
+
+    let mut refused = 0;
+    for guess in 0..200 {
+        let response = send(&router, "GET /public", &[&format!("cookie: token={guess}")], "").await;
+        refused += u32::from(response.status() == 429);
+    }
+    assert!(refused > 0);
+}
+
+#[tokio::test]
+async fn public_routes_are_read_by_anyone_and_pages_know_the_role_of_their_viewer() {
+    let router = router();
+    let response = send(&router, "GET /public", &[], "").await;
+    assert_eq!(response.headers()["access-control-allow-origin"], "*");
+    assert_eq!(response.body(), "false");
+    assert_eq!(send(&router, "POST /public", &[], "").await.status(), 401);
+
+    for (header, may_write) in [(ANN, "true"), ("cookie: token=ben-0123456789abcdef", "false")] {
+        let response = send(&router, "GET /boards/a", &[header], "").await;
+        assert_eq!(response.body(), may_write);
+        assert!(!response.headers().contains_key("access-control-allow-origin"));
+    }
+}
+
+#[test]
+fn bodies_are_understood_or_refused_in_few_words() {
+    assert_eq!(request::json::<u8>(b"\xef\xbb\xbf7").unwrap(), 7);
+    let long = format!("\"{}\"", "é ".repeat(10_000));
+    assert!(request::json::<u8>(long.as_bytes()).unwrap_err().detail().len() <= 400);
+    assert!(Problem::bad_request(long).detail().len() <= 4096);
+    assert!(Problem::bad_request("x".repeat(1000)).detail().len() < 210);
+
+    assert_eq!(request::form(b"id=J%C3%BCrg", &["id"]).unwrap()["id"], "Jürg");
+    for (form, reason) in [
+        ("id=a&id=b", "twice"),
+        ("id=J%FCrg", "UTF-8"),
+        ("ib=a", "unknown"),
+    ] {
+        assert!(
+            request::form(form.as_bytes(), &["id"])
+                .unwrap_err()
+                .detail()
+                .contains(reason)
+        );
+    }
+}
