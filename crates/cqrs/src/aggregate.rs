@@ -59,7 +59,7 @@ pub trait Snapshot: Aggregate {
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Done<E> {
+pub struct CommandResult<E> {
     /// The events of the command. Empty if there was nothing to do. A repeated command returns all events of
     /// its first execution. If an earlier release of this crate has stored them, only the last one is
     /// returned.
@@ -72,7 +72,7 @@ pub struct Done<E> {
     pub repeated: bool,
 }
 
-impl<E> Done<E> {
+impl<E> CommandResult<E> {
     pub(crate) const fn new(events: Vec<E>, at: Appended) -> Self {
         Self {
             events,

@@ -1,4 +1,8 @@
 //! The write side: executes commands on aggregates of one type.
+//!
+//! [`Aggregates::execute`] takes one of two paths. `immediate.rs` serves stores that never wait, on the
+//! thread of the caller. `task.rs` serves all others by a task for each aggregate, which batches its
+//! commands. Both use optimistic concurrency: an append names the version that the decision was based on.
 
 use std::{any::type_name, fmt, panic::resume_unwind, sync::Arc};
 
@@ -6,12 +10,12 @@ use backends::{Error, ErrorKind, Result, Retry};
 use tokio::{task::coop::consume_budget, time::sleep};
 
 use crate::{
-    Aggregate, CommandError, CommandId, Current, Done, EventStore, Memory, Metadata, Registers, Snapshot,
-    StreamId, telemetry,
+    Aggregate, CheckpointStore, CommandError, CommandId, CommandResult, Current, EventStore, Memory,
+    Metadata, Snapshot, StreamId, telemetry,
 };
 
+mod immediate;
 mod loaded;
-mod now;
 mod snapshots;
 mod state_cache;
 mod task;
@@ -25,6 +29,36 @@ use state_cache::StateCache;
 /// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on
 /// the length of the stream. If another writer has appended meanwhile, the append fails, and the command is
 /// decided again on the new state.
+///
+/// ```
+/// # use cqrs::*;
+/// # struct Added;
+/// # impl Event for Added {
+/// #     fn kind(&self) -> Kind { Kind::new("added", 1) }
+/// #     fn encode(&self, _: &mut Vec<u8>) -> Result<(), EventError> { Ok(()) }
+/// #     fn decode(_: &str, _: u32, _: &[u8]) -> Result<Self, EventError> { Ok(Self) }
+/// # }
+/// #[derive(Clone, Default)]
+/// struct Counter(u32);
+///
+/// impl Aggregate for Counter {
+///     const CATEGORY: &'static str = "counter";
+///     type Command = ();
+///     type Event = Added;
+///     type Error = &'static str;
+///
+///     fn handle(&self, _: &()) -> Result<Vec<Added>, &'static str> { Ok(vec![Added]) }
+///     fn apply(&mut self, _: &Added) { self.0 += 1 }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<()> {
+/// let counters = Aggregates::<Counter>::new(&Memory::new());
+/// assert_eq!(counters.execute("visits", ()).await?.version, 1);
+/// assert_eq!(counters.current("visits").await?.state.0, 1);
+/// # Ok(())
+/// # }
+/// ```
 pub struct Aggregates<A: Aggregate, S = Memory> {
     inner: Arc<Inner<A, S>>,
     /// The stored form of the metadata for new events.
@@ -34,7 +68,7 @@ pub struct Aggregates<A: Aggregate, S = Memory> {
 struct Inner<A: Aggregate, S> {
     store: S,
     backend: &'static str,
-    /// Whether the store answers without waiting.
+    /// Whether the store responds without waiting.
     is_immediate: bool,
     /// How often a command is decided again after a conflict.
     retries: u32,
@@ -42,8 +76,8 @@ struct Inner<A: Aggregate, S> {
     states: StateCache<A>,
 }
 
-/// The answer to a command.
-type Answer<A> = Result<Done<<A as Aggregate>::Event>, CommandError<<A as Aggregate>::Error>>;
+/// The response to a command.
+type Response<A> = Result<CommandResult<<A as Aggregate>::Event>, CommandError<<A as Aggregate>::Error>>;
 
 /// Settings of [`Aggregates`].
 pub struct AggregatesBuilder<A: Aggregate, S> {
@@ -109,13 +143,13 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// If the future is dropped, the command was done, is still done later, or is not done. Give it an id to
     /// repeat it safely.
-    pub async fn execute(&self, key: &str, command: A::Command) -> Answer<A> {
+    pub async fn execute(&self, key: &str, command: A::Command) -> Response<A> {
         self.send(key, command, None).await
     }
 
     /// Executes a command only once, however often it is sent with this id. Later calls return the result of
     /// the first, with its events. A command that was refused, or that had nothing to do, is decided again.
-    /// Later commands may have reversed those events, which the [current state](Self::current) tells.
+    /// Later commands may have reversed those events, which the [current state](Self::current) shows.
     ///
     /// # Errors
     ///
@@ -129,11 +163,11 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// If the future is dropped, the command was done, is still done later, or is not done. It is safe to
     /// send it again.
-    pub async fn execute_once(&self, id: CommandId, key: &str, command: A::Command) -> Answer<A> {
+    pub async fn execute_once(&self, id: CommandId, key: &str, command: A::Command) -> Response<A> {
         self.send(key, command, Some(id)).await
     }
 
-    async fn send(&self, key: &str, command: A::Command, id: Option<CommandId>) -> Answer<A> {
+    async fn send(&self, key: &str, command: A::Command, id: Option<CommandId>) -> Response<A> {
         // A future that is always ready would starve the other tasks of its thread.
         consume_budget().await;
         let inner = &self.inner;
@@ -142,11 +176,11 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
             return Err(Error::new(ErrorKind::Unsupported, inner.backend, "execute", text).into());
         }
 
-        let mut answer = if inner.is_immediate {
-            inner.execute_now(key, &command, id, self.metadata.as_deref().unwrap_or_default())
+        let mut response = if inner.is_immediate {
+            inner.execute_immediately(key, &command, id, self.metadata.as_deref().unwrap_or_default())
         } else {
-            match inner.ask(key, command, id, self.metadata.clone())?.await {
-                Ok(Ok(answer)) => answer,
+            match inner.enqueue(key, command, id, self.metadata.clone())?.await {
+                Ok(Ok(response)) => response,
                 Ok(Err(panic)) => resume_unwind(panic),
                 Err(_) => {
                     let text = "the task that executes the commands of this aggregate has ended";
@@ -156,23 +190,22 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
             }
         };
 
-        if let (Ok(done), Some(id)) = (&mut answer, id)
+        // The store reports only where a repeated command ended, so its events are read here.
+        if let (Ok(done), Some(id)) = (&mut response, id)
             && done.repeated
         {
             done.events = inner.events_of(key, id, done.version).await?;
         }
 
-        telemetry::command(
-            inner.backend,
-            match &answer {
-                Ok(done) if done.repeated => "repeated",
-                Ok(_) => "ok",
-                Err(CommandError::Refused(_)) => "refused",
-                Err(CommandError::Failed(error)) => error.kind().as_str(),
-            },
-        );
+        let outcome = match &response {
+            Ok(done) if done.repeated => "repeated",
+            Ok(_) => "ok",
+            Err(CommandError::Refused(_)) => "refused",
+            Err(CommandError::Failed(error)) => error.kind().as_str(),
+        };
+        telemetry::command(inner.backend, outcome);
 
-        answer
+        response
     }
 
     /// Returns the state of an aggregate, including all events that were acknowledged before. An aggregate
@@ -182,7 +215,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// # Errors
     ///
-    /// The errors of the store; `Corrupt` if an event cannot be read.
+    /// The errors of the store; [`Corrupt`](crate::ErrorKind::Corrupt) if an event cannot be read.
     pub async fn current(&self, key: &str) -> Result<Current<A>> {
         let inner = &*self.inner;
         let stream = StreamId::new(A::CATEGORY, key)?;
@@ -203,7 +236,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
     /// that fail, like an append whose outcome is unknown.
     async fn events_of(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let mut backoff = task::BACKOFF;
-        for _ in 0..task::LOOKS {
+        for _ in 0..task::MAX_RETRIES_IN_DOUBT {
             match self.read_command(key, id, last).await {
                 Err(error) if error.retry() != Retry::Never => sleep(backoff.pause()).await,
                 read => return read,
@@ -215,6 +248,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
 
     async fn read_command(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let stream = StreamId::new(A::CATEGORY, key)?;
+        // Only a command with several events has an id for its first one.
         let first = self
             .store
             .find(&stream, id.of_first_event())
@@ -252,15 +286,16 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             snapshots.load(stream, loaded).await;
         }
 
-        let mut is_anew = loaded.at.version == 0;
+        let mut is_from_start = loaded.at.version == 0;
         loop {
             let batch = match self.store.read(stream, loaded.at.version, 1_024).await {
-                Err(error) if error.kind() == ErrorKind::Corrupt && !is_anew => {
+                // The stream is shorter than the state, so the store has lost events.
+                Err(error) if error.kind() == ErrorKind::Corrupt && !is_from_start => {
                     *loaded = LoadedState {
                         revision: loaded.revision,
                         ..LoadedState::default()
                     };
-                    is_anew = true;
+                    is_from_start = true;
                     continue;
                 }
                 read => read?,
@@ -288,15 +323,15 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
         Self { retries, ..self }
     }
 
-    /// Stores the state of an aggregate in `registers` after every `every` events. The snapshots are a cache:
-    /// if one is missing or not valid, the events are read instead.
+    /// Stores the state of an aggregate in `checkpoints` after every `every` events. The snapshots are a
+    /// cache: if one is missing or not valid, the events are read instead.
     #[must_use]
-    pub fn snapshots(self, registers: &(impl Registers + Clone + 'static), every: u64) -> Self
+    pub fn snapshots(self, checkpoints: &(impl CheckpointStore + Clone + 'static), every: u64) -> Self
     where
         A: Snapshot,
     {
         Self {
-            snapshots: Some(Snapshots::new(Arc::new(registers.clone()), every)),
+            snapshots: Some(Snapshots::new(Arc::new(checkpoints.clone()), every)),
             ..self
         }
     }

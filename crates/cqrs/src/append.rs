@@ -41,8 +41,8 @@ impl CommandId {
     pub fn following(source: &str, position: Position, index: u16) -> Self {
         // The position and the index are stored unhashed, so ids of the same source cannot collide.
         let source = u128::from(xxh3_128(source.as_bytes()) as u32);
-        let place = u128::from(position.shard & 0xffff) << 64 | u128::from(position.number);
-        Self(source << 96 | u128::from(index) << 80 | place)
+        let event = u128::from(position.shard & 0xffff) << 64 | u128::from(position.number);
+        Self(source << 96 | u128::from(index) << 80 | event)
     }
 
     /// The id under which the first event of this command is found, if it has several.
@@ -72,7 +72,7 @@ struct EventBounds {
 
 impl NewEvents {
     /// The largest event in its stored form, in bytes.
-    pub const MOST_BYTES: usize = 1 << 20;
+    pub const MAX_BYTES: usize = 1 << 20;
 
     /// An empty list.
     #[must_use]
@@ -84,8 +84,8 @@ impl NewEvents {
     ///
     /// # Errors
     ///
-    /// `Invalid` if an event cannot be encoded, if it has more than [`MOST_BYTES`](Self::MOST_BYTES), or if
-    /// the list already contains the command. Nothing is added then.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if an event cannot be encoded, if it has more than
+    /// [`MAX_BYTES`](Self::MAX_BYTES), or if the list already contains the command. Nothing is added then.
     pub fn add<E: Event>(&mut self, events: &[E], command: Option<CommandId>) -> Result<()> {
         self.add_encoded(events, command, &[])
     }
@@ -95,7 +95,8 @@ impl NewEvents {
     ///
     /// # Errors
     ///
-    /// The errors of [`add`](Self::add); `Invalid` if the metadata has more than [`Metadata::MAX_BYTES`].
+    /// The errors of [`add`](Self::add); [`Invalid`](crate::ErrorKind::Invalid) if the metadata has more than
+    /// [`Metadata::MAX_BYTES`].
     pub fn add_with_metadata<E: Event>(
         &mut self,
         events: &[E],
@@ -124,44 +125,8 @@ impl NewEvents {
         let bytes = self.payload.len();
         let metadata_range = self.metadata.len()..self.metadata.len() + metadata.len();
 
-        let mut add = || {
-            if command.is_some_and(|command| self.has(command)) {
-                return Err("the command was appended already".to_owned());
-            }
-
-            for event in events {
-                let start = self.payload.len();
-                event
-                    .encode(&mut self.payload)
-                    .map_err(|error| error.to_string())?;
-
-                let end = self.payload.len();
-                let kind = event.kind();
-
-                if end - start > Self::MOST_BYTES {
-                    let most = Self::MOST_BYTES;
-                    return Err(format!(
-                        "an event {} has {} bytes: at most {most}",
-                        kind.name(),
-                        end - start
-                    ));
-                }
-
-                if kind.name().len() > usize::from(u8::MAX) {
-                    return Err("the name of an event has more than 255 bytes".to_owned());
-                }
-
-                self.events.push(EventBounds {
-                    kind,
-                    end,
-                    metadata: metadata_range.clone(),
-                });
-            }
-
-            Ok(())
-        };
-
-        if let Err(why) = add() {
+        // After an error, the events that were added before it are removed again.
+        if let Err(why) = self.encode_events(events, command, &metadata_range) {
             self.events.truncate(count);
             self.payload.truncate(bytes);
             return Err(Error::new(ErrorKind::Invalid, "event", "append", why));
@@ -178,7 +143,51 @@ impl NewEvents {
         Ok(())
     }
 
-    /// The same as [`add`](Self::add), for a command whose events are to be found later.
+    /// Checks and encodes events. `metadata_range` is where their metadata will be.
+    fn encode_events<E: Event>(
+        &mut self,
+        events: &[E],
+        command: Option<CommandId>,
+        metadata_range: &Range<usize>,
+    ) -> Result<(), String> {
+        if command.is_some_and(|command| self.has(command)) {
+            return Err("the command was appended already".to_owned());
+        }
+
+        for event in events {
+            let start = self.payload.len();
+            event
+                .encode(&mut self.payload)
+                .map_err(|error| error.to_string())?;
+
+            let end = self.payload.len();
+            let kind = event.kind();
+
+            if end - start > Self::MAX_BYTES {
+                let max = Self::MAX_BYTES;
+                return Err(format!(
+                    "an event {} has {} bytes: at most {max}",
+                    kind.name(),
+                    end - start
+                ));
+            }
+
+            if kind.name().len() > usize::from(u8::MAX) {
+                return Err("the name of an event has more than 255 bytes".to_owned());
+            }
+
+            self.events.push(EventBounds {
+                kind,
+                end,
+                metadata: metadata_range.clone(),
+            });
+        }
+
+        Ok(())
+    }
+
+    /// Adds the events of a command so that a repetition can find all of them: if there are several, the
+    /// first one gets an id, too.
     pub(crate) fn add_command<E: Event>(
         &mut self,
         events: &[E],
@@ -267,7 +276,7 @@ impl NewEvents {
     }
 
     /// Returns an id by which the whole append can be found. Gives the last command an id if it has none.
-    pub(crate) fn sign(&mut self) -> CommandId {
+    pub(crate) fn ensure_id(&mut self) -> CommandId {
         match self
             .commands
             .iter()

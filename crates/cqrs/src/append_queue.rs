@@ -1,4 +1,7 @@
-//! Appends that wait for their turn, so that concurrent ones go into the log of a shard together.
+//! The queue of appends to one shard, for stores that write concurrent appends in one transaction (group
+//! commit).
+//!
+//! The first caller starts a worker task, which takes batches from the queue until it is empty.
 
 use backends::{
     Error, ErrorKind, Result,
@@ -8,56 +11,56 @@ use tokio::sync::oneshot;
 
 use crate::{AppendError, Appended, NewEvents, StreamId};
 
-/// The most appends that wait for one shard.
-const MOST_WAITING: usize = 16_384;
+/// The maximum number of appends that wait for one shard.
+const MAX_WAITING: usize = 16_384;
 
-pub(crate) type Answer = Result<Appended, AppendError>;
+pub(crate) type Response = Result<Appended, AppendError>;
 
 pub(crate) struct PendingAppend {
     pub(crate) stream: StreamId,
     pub(crate) expected: u64,
     pub(crate) events: NewEvents,
-    pub(crate) answer: oneshot::Sender<Answer>,
+    pub(crate) response: oneshot::Sender<Response>,
 }
 
 pub(crate) type AppendQueue = Queue<PendingAppend>;
 pub(crate) type AppendWorker = Worker<PendingAppend>;
 
-/// Adds an append to the queue of a shard, and waits for its answer. Calls `spawn` if no task executes the
+/// Adds an append to the queue of a shard, and waits for its response. Calls `spawn` if no task executes the
 /// appends.
 pub(crate) async fn append(
     backend: &'static str,
     (shard, queue): (u32, &AppendQueue),
     (stream, expected, events): (&StreamId, u64, &NewEvents),
     spawn: impl FnOnce(AppendWorker),
-) -> Answer {
-    let (answer, answered) = oneshot::channel();
+) -> Response {
+    let (response, reply) = oneshot::channel();
     let job = PendingAppend {
         stream: stream.clone(),
         expected,
         events: events.clone(),
-        answer,
+        response,
     };
 
-    match queue.push(job, MOST_WAITING) {
+    match queue.push(job, MAX_WAITING) {
         Ok(Some(worker)) => spawn(worker),
         Ok(None) => {}
         Err(Full) => {
-            let text = format!("{MOST_WAITING} appends wait for shard {shard}");
+            let text = format!("{MAX_WAITING} appends wait for shard {shard}");
             return Err(Error::new(ErrorKind::Overloaded, backend, "append", text).into());
         }
     }
 
-    answered
+    reply
         .await
         .unwrap_or_else(|_| Err(abandoned(backend, "append").into()))
 }
 
-/// Answers all jobs with the same error.
+/// Responds to all jobs with the same error.
 pub(crate) fn fail(jobs: Vec<PendingAppend>, backend: &'static str, error: &Error) {
     let text = error.to_string();
     for job in jobs {
         let again = Error::new(error.kind(), backend, "append", &*text).with_retry(error.retry());
-        let _ = job.answer.send(Err(again.into()));
+        let _ = job.response.send(Err(again.into()));
     }
 }

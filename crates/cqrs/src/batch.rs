@@ -1,4 +1,8 @@
 //! Batches of events in shared memory.
+//!
+//! A [`Batch`] is a range of a [`Chunk`], which packs many events into one buffer. The in-memory store
+//! shares its chunks with readers without a copy; other stores fill a [`BatchBuilder`]. A [`Recorded`] is
+//! a view of one event. It has a *number* in the log of its shard, and a *version* in its stream.
 
 use std::{fmt, num::NonZeroU64, ops::Range, sync::Arc};
 
@@ -40,6 +44,7 @@ pub(crate) struct Chunk {
     metadata_lengths: Vec<u32>,
 }
 
+/// The fixed-size part of an event in a chunk.
 #[derive(Clone, Copy)]
 pub(crate) struct Record {
     pub(crate) version: u64,
@@ -49,7 +54,9 @@ pub(crate) struct Record {
     end: u32,
     /// For the in-memory log: the distance to the previous event of the stream; 0 for the first.
     pub(crate) back: u32,
+    /// The length of the name of the stream.
     name: u16,
+    /// An index into the kinds of the chunk.
     kind: u16,
 }
 
@@ -128,9 +135,9 @@ impl Batch {
 
     /// Returns the event at this index of the batch.
     #[must_use]
-    pub fn get(&self, place: usize) -> Option<Recorded<'_>> {
+    pub fn get(&self, index: usize) -> Option<Recorded<'_>> {
         let chunk = self.chunk.as_ref()?;
-        (place < self.len()).then(|| chunk.recorded(self.shard, self.range.start + place))
+        (index < self.len()).then(|| chunk.recorded(self.shard, self.range.start + index))
     }
 
     /// The events after a number. The numbers must have no gaps.
@@ -174,8 +181,8 @@ impl BatchBuilder {
         self.push_with_metadata(number, stream, version, kind, payload, &[])
     }
 
-    /// Like [`push`](Self::push), with what [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata)
-    /// returned for the event.
+    /// Adds an event with the bytes that [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata) returned
+    /// for it. Returns `false` if the batch is full.
     #[must_use]
     pub fn push_with_metadata(
         &mut self,
@@ -215,17 +222,17 @@ impl BatchBuilder {
         }
     }
 
-    /// Adds at most `most` events of another batch, and returns how many fitted.
+    /// Adds at most `limit` events of another batch, and returns how many fitted.
     #[cfg(feature = "kafka")]
-    pub(crate) fn extend(&mut self, batch: &Batch, most: usize) -> usize {
+    pub(crate) fn extend(&mut self, batch: &Batch, limit: usize) -> usize {
         batch
             .iter()
-            .take(most)
+            .take(limit)
             .take_while(|event| self.push_copy(event))
             .count()
     }
 
-    /// Like [`push`](Self::push), for an event of another batch.
+    /// Adds an event of another batch. Returns `false` if this one is full.
     pub(crate) fn push_copy(&mut self, event: &Recorded<'_>) -> bool {
         let Recorded {
             position,
@@ -248,7 +255,7 @@ impl BatchBuilder {
     }
 }
 
-/// The place of an event in its log and its stream.
+/// The position of an event in its log and its stream.
 #[derive(Clone, Copy)]
 pub(crate) struct EventPosition {
     pub(crate) from_base: u32,
@@ -257,7 +264,7 @@ pub(crate) struct EventPosition {
 }
 
 impl Chunk {
-    /// An empty chunk with room for this many records and bytes.
+    /// An empty chunk with capacity for this many records and bytes.
     pub(crate) fn with_capacity(base: u64, records: usize, bytes: usize) -> Self {
         let records = Vec::with_capacity(records);
         let text = Vec::with_capacity(bytes);
@@ -285,7 +292,7 @@ impl Chunk {
     /// Adds an event. `new` creates the kind if the chunk does not contain it yet.
     pub(crate) fn push(
         &mut self,
-        place: EventPosition,
+        position: EventPosition,
         stream: &[u8],
         kind: (&str, u32),
         new: impl FnOnce() -> Kind,
@@ -311,10 +318,10 @@ impl Chunk {
         }
 
         self.records.push(Record {
-            version: place.version,
-            number: place.from_base,
+            version: position.version,
+            number: position.from_base,
             end: self.text.len() as u32,
-            back: place.back,
+            back: position.back,
             name: stream.len() as u16,
             kind: kind as u16,
         });
@@ -334,7 +341,9 @@ impl Chunk {
             .collect();
 
         let mut records = self.records[range].to_vec();
-        records.iter_mut().for_each(|record| record.end -= from as u32);
+        for record in &mut records {
+            record.end -= from as u32;
+        }
 
         Self {
             base: self.base,

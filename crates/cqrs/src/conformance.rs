@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use backends::conformance::{done, kind_of};
 
 use crate::{
-    AppendError, Appended, Batch, BoxFuture, Capability, CommandId, DynRegisters, DynStore, Event,
+    AppendError, Appended, Batch, BoxFuture, Capability, CommandId, DynCheckpointStore, DynStore, Event,
     EventError, Kind, NewEvents, Result, StreamId,
 };
 
@@ -22,7 +22,7 @@ mod registers;
 mod writers;
 
 /// The time limit of each step.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The store that a case uses.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct Fixture {
     store: Arc<dyn DynStore>,
     /// A second handle, as another process would have it.
     other: Arc<dyn DynStore>,
-    registers: Arc<dyn DynRegisters>,
+    registers: Arc<dyn DynCheckpointStore>,
     hold: Arc<Hold>,
 }
 
@@ -65,7 +65,7 @@ impl Fixture {
     pub fn new(
         store: Arc<dyn DynStore>,
         other: Arc<dyn DynStore>,
-        registers: Arc<dyn DynRegisters>,
+        registers: Arc<dyn DynCheckpointStore>,
         hold: Arc<Hold>,
     ) -> Self {
         Self {
@@ -78,7 +78,11 @@ impl Fixture {
 
     /// Appends strings as events, and panics if that fails.
     async fn append(&self, stream: &str, expected: u64, texts: &[&str]) -> Appended {
-        done(self.store.append(&id(stream), expected, &new(texts, None)).await)
+        done(
+            self.store
+                .append(&id(stream), expected, &new_events(texts, None))
+                .await,
+        )
     }
 
     /// Returns the strings of a stream.
@@ -86,7 +90,7 @@ impl Fixture {
         texts(&done(self.store.read(&id(stream), 0, 1_000).await))
     }
 
-    /// Returns the events of all logs, by shard.
+    /// Returns the events of all logs, by shard, each as its number, its stream and its version.
     async fn logs(&self) -> Vec<Vec<(u64, String, u64)>> {
         let mut logs = Vec::new();
         for shard in 0..self.store.capability().shards {
@@ -141,11 +145,13 @@ impl Event for Text {
     }
 }
 
+/// The stream with this key in the category `case`.
 fn id(stream: &str) -> StreamId {
     done(StreamId::new("case", stream))
 }
 
-fn new(texts: &[&str], command: Option<CommandId>) -> NewEvents {
+/// Encodes strings as the events of one command.
+fn new_events(texts: &[&str], command: Option<CommandId>) -> NewEvents {
     let texts: Vec<Text> = texts.iter().map(|text| Text((*text).to_owned())).collect();
     let mut events = NewEvents::new();
     done(events.add(&texts, command));
@@ -172,7 +178,7 @@ fn repeated(result: Result<Appended, AppendError>) -> (CommandId, Appended) {
     }
 }
 
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    let waited = tokio::time::timeout(SOON, future).await;
-    waited.unwrap_or_else(|_| panic!("{what}: not within {SOON:?}"))
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    let waited = tokio::time::timeout(TIMEOUT, future).await;
+    waited.unwrap_or_else(|_| panic!("{what}: not within {TIMEOUT:?}"))
 }

@@ -1,4 +1,7 @@
-//! Events in a local folder. Feature `disk`.
+//! Events in a local directory. Feature `disk`.
+//!
+//! The store is one log in an SQLite database; `disk/sql.rs` has its tables. An append wakes the readers
+//! of this process. Appends of other processes are found by polling.
 
 use std::{
     sync::{
@@ -16,8 +19,8 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::{
-    AppendError, Appended, Batch, Capability, CommandId, DynRegisters, EventStore, Feed, NewEvents, Register,
-    Registers, StreamId, Token,
+    AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, DynCheckpointStore,
+    EventStore, Feed, NewEvents, Register, StreamId,
     memory::{closed, revision_conflict},
     notifier::Notifier,
 };
@@ -29,9 +32,9 @@ pub(crate) mod tables;
 pub(crate) const BACKEND: &str = "disk";
 
 /// How often the store checks for events of other processes, which do not announce them.
-const OTHERS: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A store in a local folder. Acknowledged events survive `kill -9` and a power cut.
+/// A store in a local directory. Acknowledged events survive `kill -9` and a power cut.
 ///
 /// All events of a store have one order. Concurrent writes share one synchronisation of the disk. Several
 /// processes may use the same store.
@@ -50,17 +53,17 @@ struct Inner {
 }
 
 impl DiskStore {
-    /// Opens the store `name` in a folder, and creates it if it does not exist. Stores of different names are
-    /// separate.
+    /// Opens the store `name` in a directory, and creates it if it does not exist. Stores of different names
+    /// are separate.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`Disk::migrate`], such as for a folder that a later release has written.
+    /// The errors of [`Disk::migrate`], such as for a directory that a later release has written.
     pub async fn open(disk: &Disk, name: &str) -> Result<Self> {
-        disk.migrate("cqrs", sql::STEPS).await?;
-        disk.migrate("cqrs-metadata", sql::METADATA_STEPS).await?;
+        disk.migrate("cqrs", sql::MIGRATIONS).await?;
+        disk.migrate("cqrs-metadata", sql::METADATA_MIGRATIONS).await?;
         let owned = name.to_owned();
         let log = disk
             .write("open", move |connection| sql::log(connection, &owned))
@@ -80,7 +83,7 @@ impl DiskStore {
     }
 
     /// Appends like [`EventStore::append`], within your own transaction: your rows and the events are
-    /// committed together. Call it inside [`Disk::write`] on the folder of this store. Feature
+    /// committed together. Call it inside [`Disk::write`] on the directory of this store. Feature
     /// `rusqlite-0_39`.
     ///
     /// # Errors
@@ -115,8 +118,8 @@ impl DiskStore {
         }
     }
 
-    /// Notes that an event of this number exists, and wakes waiting readers.
-    fn saw(&self, number: u64) {
+    /// Records that an event of this number exists, and wakes waiting readers.
+    fn observe(&self, number: u64) {
         let mut head = self.0.head.lock();
         *head = number.max(*head);
         drop(head);
@@ -159,15 +162,16 @@ impl Feed for DiskStore {
         .await
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    /// Waits until there are events that `seen` does not cover.
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let seen = seen.at(0);
         loop {
-            let look = || self.check("news").map(|()| *self.0.head.lock() > seen);
-            if let Ok(found) = timeout(OTHERS, self.0.notifier.until_true(look)).await {
+            let is_ready = || self.check("news").map(|()| *self.0.head.lock() > seen);
+            if let Ok(found) = timeout(POLL_INTERVAL, self.0.notifier.until_true(is_ready)).await {
                 return found;
             }
             let head = self.read_by("news", sql::head).await?;
-            self.saw(head);
+            self.observe(head);
         }
     }
 
@@ -176,10 +180,10 @@ impl Feed for DiskStore {
         self.0.disk.health().await
     }
 
-    /// The folder stays open for its other users.
+    /// The directory stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
-        self.saw(0);
+        self.observe(0);
         Ok(())
     }
 }
@@ -200,7 +204,7 @@ impl EventStore for DiskStore {
             move |connection: &Connection| sql::append(connection, log, stream.as_str(), expected, &events);
 
         let appended = self.0.disk.write("append", append).await??;
-        self.saw(appended.position.number);
+        self.observe(appended.position.number);
         Ok(appended)
     }
 
@@ -223,12 +227,12 @@ impl EventStore for DiskStore {
         .await
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
         Some(Arc::new(self.clone()))
     }
 }
 
-impl Registers for DiskStore {
+impl CheckpointStore for DiskStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         let name = self.register(name);
         self.read_by("load", move |connection, _| sql::load(connection, &name))

@@ -18,7 +18,7 @@ pub trait Event: Sized + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// If the event cannot be encoded. Its command then fails with `Invalid`.
+    /// If the event cannot be encoded. Its command then fails with [`Invalid`](crate::ErrorKind::Invalid).
     fn encode(&self, payload: &mut Vec<u8>) -> Result<(), EventError>;
 
     /// Decodes the stored form of this name and version, after the [upcasts](Self::UPCASTS).

@@ -1,5 +1,10 @@
 //! The common part of all readers of a log: they follow it in the background, report their progress, and let
 //! callers wait for it.
+//!
+//! A background task reads batches from each shard of a feed, and hands them to the *target*, an
+//! [`EventSink`]: a view, a reactor or SQL tables. The target keeps the [`Progress`]. If it cannot apply
+//! an event, it *parks* the stream of that event, and continues with the others. Parked streams are
+//! retried in *rounds*: once after the start, and at each [`Follower::replay`].
 
 use std::{
     future::{pending, ready},
@@ -14,23 +19,23 @@ use backends::{Backoff, Error, ErrorKind, Result};
 use futures_util::future::{Either, join_all, select};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Mutex as Turn, MutexGuard, Notify},
+    sync::{Mutex as AsyncMutex, MutexGuard, Notify},
     task::AbortHandle,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
 use crate::{
-    Batch, BoxFuture, Capability, DynFeed, Position, Token,
+    Batch, BoxFuture, Capability, Checkpoint, DynFeed, Position,
     history::History,
     notifier::Notifier,
-    progress::{Parked, Pass, Progress, first},
+    progress::{Parked, Pass, Progress, first_per_shard},
     telemetry,
 };
 
-/// The most events that are read and applied together.
+/// The maximum number of events that are read and applied together.
 pub(crate) const BATCH: usize = 1_024;
 /// The number of shards that are read at the same time if reads take time.
-pub(crate) const TOGETHER: usize = 16;
+pub(crate) const CONCURRENCY: usize = 16;
 /// How long a reader that is up to date lets events accumulate while no caller waits for it.
 const LINGER: Duration = Duration::from_millis(1);
 /// The pauses after a failure.
@@ -38,8 +43,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 
 /// The receiver of the events.
 pub(crate) trait EventSink: Send + Sync + 'static {
-    /// Passes the progress to `look`.
-    fn read_progress(&self, look: &mut dyn FnMut(&Progress));
+    /// Passes the progress to `inspect`.
+    fn read_progress(&self, inspect: &mut dyn FnMut(&Progress));
 
     /// Applies the admitted events, and stores the progress with the results, atomically.
     fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>>;
@@ -79,20 +84,22 @@ struct Inner {
     feed: Arc<dyn DynFeed>,
     target: Arc<dyn EventSink>,
     /// Hold this lock to change the target.
-    turn: Turn<()>,
+    pause_lock: AsyncMutex<()>,
     /// Notifies callers of the progress of the target.
     reached: Notifier,
     /// Notified when a caller waits.
     caller_waits: Notify,
-    trouble: Mutex<Option<Arc<str>>>,
+    /// Why the last pass failed, if it did.
+    last_error: Mutex<Option<Arc<str>>>,
     /// The last events that the target has seen. It is replaced together with the model of a view.
     history: Mutex<Arc<History>>,
     /// When to retry the streams that were parked before the start.
-    trial: Instant,
+    retry_parked_at: Instant,
     /// Whether they have been retried.
-    was_tried: AtomicBool,
+    has_retried_parked: AtomicBool,
     /// Whether a pass over all shards has once reached their ends.
     has_caught_up: AtomicBool,
+    /// Whether the background task has ended, because the store was closed.
     is_over: AtomicBool,
 }
 
@@ -110,23 +117,25 @@ impl Drop for Task {
 #[non_exhaustive]
 pub struct Status {
     /// The last positions that it has seen.
-    pub seen: Token,
+    pub seen: Checkpoint,
     /// The number of parked streams.
     pub parked: usize,
     /// The number of streams of a [`Reactor`](crate::Reactor) that wait for another attempt, or catch up
     /// after one. All others continue.
     pub waiting: usize,
     /// The error that delays the reader, or one of its streams.
+    #[doc(alias = "last_error")]
     pub trouble: Option<Arc<str>>,
 }
 
 impl Follower {
-    /// Starts a reader, which retries its parked streams once after `trial`. Needs a Tokio runtime.
+    /// Starts a reader, which retries its parked streams once after `retry_parked_after`. Needs a Tokio
+    /// runtime.
     pub(crate) fn start(
         name: &str,
         feed: Arc<dyn DynFeed>,
         target: Arc<dyn EventSink>,
-        trial: Duration,
+        retry_parked_after: Duration,
     ) -> Self {
         telemetry::begin(name);
 
@@ -134,13 +143,13 @@ impl Follower {
             name: name.into(),
             feed,
             target,
-            turn: Turn::new(()),
+            pause_lock: AsyncMutex::new(()),
             reached: Notifier::default(),
             caller_waits: Notify::new(),
-            trouble: Mutex::default(),
+            last_error: Mutex::default(),
             history: Mutex::default(),
-            trial: Instant::now() + trial,
-            was_tried: AtomicBool::new(false),
+            retry_parked_at: Instant::now() + retry_parked_after,
+            has_retried_parked: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
             is_over: AtomicBool::new(false),
         });
@@ -152,20 +161,21 @@ impl Follower {
         }
     }
 
-    /// Waits until this reader has seen `goal`: the position of a write, or a [`Token`] of several. Later
-    /// reads include these writes.
+    /// Waits until this reader has seen `goal`: the position of a write, or a [`Checkpoint`] of several.
+    /// Later reads include these writes.
     ///
     /// If a stream of a [`Reactor`](crate::Reactor) waits for another attempt, it delays callers that wait
-    /// for one of its events. It also delays callers that wait for a token of several writes with later
+    /// for one of its events. It also delays callers that wait for a checkpoint of several writes with later
     /// positions in its shard.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Timeout` if the reader has not seen the goal `within` this time; `Corrupt` if the stream of the event
-    /// is parked, or if the reader has seen events that the store has lost; `Closed` if the store was closed.
-    pub async fn wait(&self, goal: impl Into<Token>, within: Duration) -> Result<()> {
+    /// [`Timeout`](crate::ErrorKind::Timeout) if the reader has not seen the goal `within` this time;
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the stream of the event is parked, or if the reader has seen
+    /// events that the store has lost; [`Closed`](crate::ErrorKind::Closed) if the store was closed.
+    pub async fn wait(&self, goal: impl Into<Checkpoint>, within: Duration) -> Result<()> {
         let goal = goal.into();
         let shared = &*self.shared;
         let start = Instant::now();
@@ -187,34 +197,37 @@ impl Follower {
 
             timeout(within, reached)
                 .await
-                .unwrap_or_else(|_| Err(shared.too_late(&goal, within)))?;
+                .unwrap_or_else(|_| Err(shared.timeout_error(&goal, within)))?;
         }
 
-        if shared.look(|progress| progress.parked().is_empty()) {
+        if shared.with_progress(|progress| progress.parked().is_empty()) {
             return Ok(());
         }
 
+        // The checkpoint has passed the goal, but the event itself may wait in a parked stream.
         let events = shared.streams_at(&goal).await?;
         let settled = shared.reached.until(|| {
-            let was_tried = shared.was_tried.load(Ordering::Acquire);
-            let settled = shared.look(|progress| progress.settled(&goal, &events));
-            settled.filter(|settled| was_tried || goal.is_one() && settled.is_ok())
+            let has_retried_parked = shared.has_retried_parked.load(Ordering::Acquire);
+            let settled = shared.with_progress(|progress| progress.settled(&goal, &events));
+            // A failure counts only after the parked streams were retried once since the start.
+            settled.filter(|settled| has_retried_parked || goal.is_single_write() && settled.is_ok())
         });
 
         match timeout(within.saturating_sub(start.elapsed()), settled).await {
             Ok(settled) => settled.map_err(|why| shared.error(ErrorKind::Corrupt, &why)),
-            Err(_) => Err(shared.too_late(&goal, within)),
+            Err(_) => Err(shared.timeout_error(&goal, within)),
         }
     }
 
     /// Waits until this reader has caught up with the store for the first time since its start. A service
-    /// calls it before it answers from a new [`View`](crate::View), which is empty at first.
+    /// calls it before it serves reads from a new [`View`](crate::View), which is empty at first.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// `Timeout` if the reader is still behind `within` this time; `Closed` if the store was closed.
+    /// [`Timeout`](crate::ErrorKind::Timeout) if the reader is still behind `within` this time;
+    /// [`Closed`](crate::ErrorKind::Closed) if the store was closed.
     pub async fn ready(&self, within: Duration) -> Result<()> {
         let shared = &*self.shared;
         let caught_up = shared.reached.until(|| {
@@ -230,10 +243,10 @@ impl Follower {
         });
 
         timeout(within, caught_up).await.unwrap_or_else(|_| {
-            let trouble = shared
-                .trouble()
-                .map_or_else(String::new, |trouble| format!("; {trouble}"));
-            let text = format!("has not caught up after {within:?}{trouble}");
+            let last_error = shared
+                .last_error()
+                .map_or_else(String::new, |last_error| format!("; {last_error}"));
+            let text = format!("has not caught up after {within:?}{last_error}");
             Err(shared
                 .error(ErrorKind::Timeout, &text)
                 .with_retry(backends::Retry::Safe))
@@ -243,8 +256,8 @@ impl Follower {
     /// Returns the state of this reader.
     #[must_use]
     pub fn status(&self) -> Status {
-        let trouble = self.shared.trouble();
-        self.shared.look(|progress| {
+        let last_error = self.shared.last_error();
+        self.shared.with_progress(|progress| {
             let parked = progress
                 .parked()
                 .values()
@@ -256,7 +269,7 @@ impl Follower {
                 seen: progress.seen().clone(),
                 parked,
                 waiting,
-                trouble: trouble.clone(),
+                trouble: last_error.clone(),
             }
         })
     }
@@ -264,7 +277,7 @@ impl Follower {
     /// Returns the streams that are parked because one of their events cannot be read or applied.
     #[must_use]
     pub fn parked(&self) -> Vec<(String, Parked)> {
-        self.shared.look(|progress| {
+        self.shared.with_progress(|progress| {
             let parked = progress
                 .parked()
                 .iter()
@@ -289,7 +302,7 @@ impl Follower {
         if let Some(round) = shared.target.retry() {
             let tried = || {
                 let is_over = shared.is_over.load(Ordering::Acquire);
-                (is_over || shared.look(|progress| progress.is_tried(round))).then_some(is_over)
+                (is_over || shared.with_progress(|progress| progress.is_tried(round))).then_some(is_over)
             };
 
             if shared.reached.until(tried).await {
@@ -299,12 +312,12 @@ impl Follower {
             shared.offer_parked().await?;
         }
 
-        Ok(shared.look(|progress| progress.parked().len()))
+        Ok(shared.with_progress(|progress| progress.parked().len()))
     }
 
     /// Stops the reader until the guard is dropped.
-    pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
-        self.shared.turn.lock().await
+    pub(crate) async fn pause(&self) -> MutexGuard<'_, ()> {
+        self.shared.pause_lock.lock().await
     }
 
     /// Continues with the history of a new target. Call it after the target was replaced.
@@ -319,36 +332,20 @@ impl Follower {
 }
 
 impl Inner {
+    /// The background task: follows the feed until it is closed, and backs off after errors.
     async fn run(self: Arc<Self>) {
         let mut backoff = BACKOFF;
-        loop {
-            let went = match self.pass().await {
-                Ok(moved) if moved > 0 => {
-                    self.linger(moved).await;
-                    Ok(())
-                }
-                Ok(_) => {
-                    let seen = self.look(|progress| progress.seen().clone());
-                    let woken = select(self.target.work_ready(), Box::pin(self.trial_due()));
-                    match select(self.feed.news(&seen), woken).await {
-                        Either::Left((notifier, _)) => notifier,
-                        Either::Right(_) => Ok(()),
-                    }
-                }
-                Err(error) => Err(error),
-            };
 
-            match went {
+        loop {
+            match self.apply_then_wait().await {
                 Ok(()) => {
                     backoff = BACKOFF;
-                    if self.trouble.lock().is_some() {
-                        *self.trouble.lock() = None;
-                    }
+                    *self.last_error.lock() = None;
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => break,
                 Err(error) => {
                     telemetry::held_up(&self.name, &error);
-                    *self.trouble.lock() = Some(error.to_string().into());
+                    *self.last_error.lock() = Some(error.to_string().into());
                     self.reached.notify();
                     sleep(backoff.pause()).await;
                 }
@@ -359,21 +356,41 @@ impl Inner {
         self.reached.notify();
     }
 
+    /// Applies the new events, and waits until there may be more to do.
+    async fn apply_then_wait(&self) -> Result<()> {
+        let applied = self.pass().await?;
+        if applied > 0 {
+            self.linger(applied).await;
+            return Ok(());
+        }
+
+        let seen = self.with_progress(|progress| progress.seen().clone());
+        let other_work = select(self.target.work_ready(), Box::pin(self.retry_parked_due()));
+        match select(self.feed.news(&seen), other_work).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Ok(()),
+        }
+    }
+
     /// Returns when the streams that were parked before the start are to be retried.
-    async fn trial_due(&self) {
-        if self.was_tried.load(Ordering::Acquire) {
+    async fn retry_parked_due(&self) {
+        if self.has_retried_parked.load(Ordering::Acquire) {
             pending::<()>().await;
         }
-        sleep_until(self.trial).await;
+        sleep_until(self.retry_parked_at).await;
     }
 
     /// Offers the events of parked streams again.
     async fn offer_parked(&self) -> Result<()> {
-        let _turn = self.turn.lock().await;
+        let _paused = self.pause_lock.lock().await;
         let pass = self.target.begin_round();
 
-        let (first, seen) =
-            self.look(|progress| (first(progress.parked().values()), progress.seen().clone()));
+        let (first, seen) = self.with_progress(|progress| {
+            (
+                first_per_shard(progress.parked().values()),
+                progress.seen().clone(),
+            )
+        });
         for Position { shard, number } in first {
             let mut after = number - 1;
             while after < seen.at(shard) {
@@ -393,31 +410,32 @@ impl Inner {
         let Capability {
             shards, immediate, ..
         } = self.feed.capability();
-        let together = if immediate { 1 } else { TOGETHER };
-        let is_parked = self.look(|progress| !progress.parked().is_empty());
-        let is_due = !self.was_tried.load(Ordering::Acquire) && (!is_parked || Instant::now() >= self.trial);
+        let concurrency = if immediate { 1 } else { CONCURRENCY };
+        let is_parked = self.with_progress(|progress| !progress.parked().is_empty());
+        let is_due = !self.has_retried_parked.load(Ordering::Acquire)
+            && (!is_parked || Instant::now() >= self.retry_parked_at);
 
         // This release may be able to apply events that an earlier one has parked.
         if is_due && is_parked && self.target.retry().is_none() {
             self.offer_parked().await?;
         }
 
-        let mut moved = {
-            let _turn = self.turn.lock().await;
+        let mut applied = {
+            let _paused = self.pause_lock.lock().await;
             self.target.resume_waiting().await?
         };
 
         if is_due {
-            self.was_tried.store(true, Ordering::Release);
+            self.has_retried_parked.store(true, Ordering::Release);
         }
 
         self.reached.notify();
         let mut is_behind = false;
-        for first in (0..shards).step_by(together) {
-            let all = first..shards.min(first + together as u32);
+        for first in (0..shards).step_by(concurrency) {
+            let all = first..shards.min(first + concurrency as u32);
             // In this order, a new history never meets the positions of a replaced target.
             let history = Arc::clone(&self.history.lock());
-            let seen = self.look(|progress| progress.seen().clone());
+            let seen = self.with_progress(|progress| progress.seen().clone());
 
             let reads = all.map(|shard| history.read(&*self.feed, shard, seen.at(shard), BATCH));
             for batch in join_all(reads).await {
@@ -427,9 +445,9 @@ impl Inner {
                 if !batch.is_empty() {
                     // The lock is released between batches for other users. Events that were applied
                     // meanwhile are not applied again.
-                    let _turn = self.turn.lock().await;
+                    let _paused = self.pause_lock.lock().await;
                     self.target.take(Pass::Next, &batch).await?;
-                    moved += batch.len();
+                    applied += batch.len();
                     self.reached.notify();
                 }
             }
@@ -439,21 +457,22 @@ impl Inner {
             fence(Ordering::SeqCst);
             self.reached.notify();
         }
-        Ok(moved)
+        Ok(applied)
     }
 
     /// Waits for more events: waking once for many costs writers less than waking for each.
-    async fn linger(&self, moved: usize) {
-        if moved < BATCH && !self.reached.is_awaited() {
+    async fn linger(&self, applied: usize) {
+        if applied < BATCH && !self.reached.is_awaited() {
             let _ = timeout(LINGER, self.caller_waits.notified()).await;
         }
     }
 
-    fn look<T>(&self, mut look: impl FnMut(&Progress) -> T) -> T {
+    /// Calls `inspect` with the progress of the target, under its lock.
+    fn with_progress<T>(&self, mut inspect: impl FnMut(&Progress) -> T) -> T {
         let mut seen = None;
         self.target
-            .read_progress(&mut |progress| seen = Some(look(progress)));
-        seen.unwrap_or_else(|| look(&Progress::default()))
+            .read_progress(&mut |progress| seen = Some(inspect(progress)));
+        seen.unwrap_or_else(|| inspect(&Progress::default()))
     }
 
     /// Positions of new events say nothing to a reader that has seen lost ones there.
@@ -462,13 +481,13 @@ impl Inner {
         loss.map_or(Ok(()), |why| Err(self.error(ErrorKind::Corrupt, &why)))
     }
 
-    fn covers(&self, goal: &Token) -> bool {
-        self.look(|progress| progress.seen().covers(goal))
+    fn covers(&self, goal: &Checkpoint) -> bool {
+        self.with_progress(|progress| progress.seen().covers(goal))
     }
 
     /// The streams of the events at `goal` itself, if a parked stream may be among them.
-    async fn streams_at(&self, goal: &Token) -> Result<Vec<(Position, String)>> {
-        let first = self.look(|progress| first(progress.parked().values()));
+    async fn streams_at(&self, goal: &Checkpoint) -> Result<Vec<(Position, String)>> {
+        let first = self.with_progress(|progress| first_per_shard(progress.parked().values()));
         let is_behind = |at: &Position| {
             first
                 .iter()
@@ -485,23 +504,23 @@ impl Inner {
     }
 
     /// The error that delays the reader, or one of its streams.
-    fn trouble(&self) -> Option<Arc<str>> {
-        let trouble = self.trouble.lock().clone();
-        trouble.or_else(|| self.look(Progress::trouble).map(Arc::from))
+    fn last_error(&self) -> Option<Arc<str>> {
+        let last_error = self.last_error.lock().clone();
+        last_error.or_else(|| self.with_progress(Progress::last_error).map(Arc::from))
     }
 
-    fn too_late(&self, goal: &Token, within: Duration) -> Error {
-        let behind: u64 = self.look(|progress| {
+    fn timeout_error(&self, goal: &Checkpoint, within: Duration) -> Error {
+        let behind: u64 = self.with_progress(|progress| {
             let seen = progress.seen();
             goal.positions()
                 .map(|at| at.number.saturating_sub(seen.at(at.shard)))
                 .sum()
         });
 
-        let trouble = self
-            .trouble()
-            .map_or_else(String::new, |trouble| format!("; {trouble}"));
-        let text = format!("still {behind} events behind after {within:?}{trouble}");
+        let last_error = self
+            .last_error()
+            .map_or_else(String::new, |last_error| format!("; {last_error}"));
+        let text = format!("still {behind} events behind after {within:?}{last_error}");
         self.error(ErrorKind::Timeout, &text)
             .with_retry(backends::Retry::Safe)
     }

@@ -5,7 +5,7 @@
     reason = "each function panics if its property is broken"
 )]
 
-use crate::{Token, progress::Progress};
+use crate::{Checkpoint, progress::Progress};
 
 /// The stored progress of a reader is refused, or is stored again without a change.
 pub fn progress(bytes: &[u8]) {
@@ -15,9 +15,9 @@ pub fn progress(bytes: &[u8]) {
     assert_eq!(Progress::decode(&progress.encode()), Some(progress));
 }
 
-/// A token from a client is refused, or is read back from its own text.
+/// A checkpoint from a client is refused, or is read back from its own text.
 pub fn token(bytes: &[u8]) {
-    let Ok(Ok(token)) = str::from_utf8(bytes).map(str::parse::<Token>) else {
+    let Ok(Ok(token)) = str::from_utf8(bytes).map(str::parse::<Checkpoint>) else {
         return;
     };
     assert!(token.positions().all(|position| position.number <= token.total()));
@@ -47,7 +47,7 @@ mod tests {
             );
         }
 
-        // The format, a digit of the token, and a letter of the stream.
+        // The format, a digit of the checkpoint, and a letter of the stream.
         for (offset, byte) in [(0, 0xff), (13, b'x'), (25, 0xff)] {
             let mut damaged = STORED.to_vec();
             damaged[offset] = byte;

@@ -23,7 +23,7 @@ use rdkafka::{
 };
 use tokio::time::timeout;
 
-use crate::{Batch, Capability, Feed, Token, follower::Task, memory::closed};
+use crate::{Batch, Capability, Checkpoint, Feed, follower::Task, memory::closed};
 
 mod history;
 mod partition;
@@ -32,7 +32,7 @@ mod relay;
 mod tail;
 
 use history::History;
-use partition::{LAST, waiting};
+use partition::{TAIL_RECORDS, blocking};
 pub use relay::KafkaRelay;
 use tail::{Lookup, Tail};
 
@@ -73,7 +73,8 @@ impl KafkaFeed {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if the topic does not exist, because no relay has created it; the errors of the brokers.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the topic does not exist, because no relay has
+    /// created it; the errors of the brokers.
     pub async fn open(kafka: Kafka, topic: &str) -> Result<Self> {
         let Some(shards) = Topic {
             kafka: &kafka,
@@ -88,23 +89,25 @@ impl KafkaFeed {
         };
 
         let config = partition::config(kafka.client_config(), topic);
-        let patience = kafka.request_deadline();
+        let request_timeout = kafka.request_deadline();
 
         // Unlike the other consumers, this one waits for new records.
         let consumer: KafkaResult<StreamConsumer> = config.clone().set("fetch.wait.max.ms", "500").create();
         let consumer = consumer.map_err(|error| kafka_error("open", error))?;
         let consumer = Arc::new(consumer);
         let name = topic.to_owned();
-        let asked = Arc::clone(&consumer);
+        let blocking_consumer = Arc::clone(&consumer);
 
-        let ends: Vec<(i64, i64)> = waiting(move || {
-            let ends = (0..shards.cast_signed()).map(|shard| asked.fetch_watermarks(&name, shard, patience));
+        let ends: Vec<(i64, i64)> = blocking(move || {
+            let ends = (0..shards.cast_signed())
+                .map(|shard| blocking_consumer.fetch_watermarks(&name, shard, request_timeout));
             ends.collect::<KafkaResult<_>>()
                 .map_err(|error| kafka_error("open", error).of_read())
         })
         .await?;
 
-        let starts = || ends.iter().map(|(low, high)| *low.max(&(high - LAST)));
+        // The consumer starts a few records before the end, which tell it the last event of each shard.
+        let starts = || ends.iter().map(|(low, high)| *low.max(&(high - TAIL_RECORDS)));
         let mut partitions = TopicPartitionList::new();
         for (shard, start) in (0..).zip(starts()) {
             let added = partitions.add_partition_offset(topic, shard, Offset::Offset(start));
@@ -132,9 +135,9 @@ impl KafkaFeed {
             )
         };
 
-        let passed = timeout(patience, tail.notifier.until(is_there)).await;
+        let passed = timeout(request_timeout, tail.notifier.until(is_there)).await;
         passed.map_err(|_| tail.take_fault().unwrap_or_else(late).of_read())?;
-        let history = Arc::new(History::new(config, topic, patience));
+        let history = Arc::new(History::new(config, topic, request_timeout));
 
         Ok(Self(Arc::new(Inner {
             kafka,
@@ -191,9 +194,10 @@ impl Feed for KafkaFeed {
             .ok_or_else(gone)
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    /// Waits until there are events that `seen` does not cover.
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
-        let look = || {
+        let is_ready = || {
             let fault = inner.tail.take_fault();
             if let Err(error) = inner.check("news") {
                 return Some(Err(error));
@@ -201,10 +205,10 @@ impl Feed for KafkaFeed {
 
             fault
                 .map(Err)
-                .or_else(|| inner.tail.has_news(seen).then_some(Ok(())))
+                .or_else(|| inner.tail.has_new_events(seen).then_some(Ok(())))
         };
 
-        inner.tail.notifier.until(look).await
+        inner.tail.notifier.until(is_ready).await
     }
 
     async fn health(&self) -> Result<()> {

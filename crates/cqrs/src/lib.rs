@@ -1,19 +1,33 @@
-// How a command travels: `Aggregates::execute` loads the state of the aggregate, calls `Aggregate::handle`,
-// and appends the new events to the `EventStore`. After a conflict with another writer, it decides again.
-// Each `View`, `Reactor` and `Tables` is a `Follower`, which reads the log of every shard in batches, and
-// stores its progress together with the results.
-//
-// The example in the README needs this feature.
+//! [event store]: crate::EventStore
+//! [feed]: crate::Feed
+//! [checkpoint store]: crate::CheckpointStore
+//!
+// The examples in the README need these features.
 #![cfg_attr(any(not(doctest), feature = "json"), doc = include_str!("../README.md"))]
+//!
+//! ## How a command travels
+//!
+//! 1. [`Aggregates::execute`] takes the state of the aggregate from its cache, or loads it from the
+//!    events.
+//! 2. [`Aggregate::handle`] decides on the new events, and the [`EventStore`] appends them if the stream
+//!    is still at the version of that state. After a conflict with another writer, the command is decided
+//!    again.
+//! 3. Each [`View`] and [`Reactor`] is a [`Follower`]: it reads the log of every shard in batches, and
+//!    stores its progress together with the results.
+//! 4. [`View::read_after`] waits until the view has passed the [`Position`] that the command returned.
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod aggregate;
 mod aggregates;
 mod append;
 #[cfg(any(feature = "scylla", feature = "postgres"))]
 mod append_queue;
+pub mod backend;
 mod batch;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
 mod event;
@@ -62,22 +76,26 @@ pub use crate::postgres::PostgresStore;
 pub use crate::redis::RedisStore;
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlStore;
-pub use aggregate::{Aggregate, CommandError, Current, Done, Snapshot};
+pub use aggregate::{Aggregate, CommandError, CommandResult, Current, Snapshot};
 pub use aggregates::{Aggregates, AggregatesBuilder};
 pub use append::{AppendError, Appended, CommandId, NewEvents};
-pub use batch::{Batch, BatchBuilder, Recorded};
+#[doc(hidden)]
+pub use batch::BatchBuilder;
+pub use batch::{Batch, Recorded};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use event::{Event, EventError, Kind, Upcast, read_event};
 pub use follower::{Follower, Status};
 pub use memory::Memory;
 pub use metadata::Metadata;
 pub use open::open;
-pub use position::{Position, Token};
+pub use position::{Checkpoint, Position};
 pub use progress::Parked;
 pub use reactor::{CommandIds, Reaction, Reactor};
 pub use reexports::*;
 pub use scenario::{Outcome, Scenario};
-pub use store::{
-    BoxFuture, Capability, DynFeed, DynRegisters, DynStore, EventStore, Feed, Register, Registers,
-};
+#[doc(hidden)]
+pub use store::{BoxFuture, Capability, DynCheckpointStore, DynFeed, Register};
+pub use store::{CheckpointStore, DynStore, EventStore, Feed};
 pub use stream_id::StreamId;
 pub use view::{Projection, View};

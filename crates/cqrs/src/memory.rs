@@ -1,4 +1,7 @@
 //! Events in the memory of this process.
+//!
+//! A hash of its name assigns each stream to a shard, which has a lock and a log of its own. The end of
+//! this file has errors and checks that all stores share.
 
 use std::sync::{
     Arc,
@@ -10,8 +13,8 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use crate::{
-    AppendError, Appended, Batch, Capability, CommandId, DynRegisters, EventStore, Feed, NewEvents, Position,
-    Register, Registers, StreamId, Token, notifier::Notifier,
+    AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, DynCheckpointStore,
+    EventStore, Feed, NewEvents, Position, Register, StreamId, notifier::Notifier,
 };
 
 mod log;
@@ -50,13 +53,13 @@ impl Memory {
         Self::with_shards(Self::SHARDS)
     }
 
-    /// An empty store with this number of shards, from 1 to [`Token::MOST_SHARDS`]. Other numbers are
+    /// An empty store with this number of shards, from 1 to [`Checkpoint::MAX_SHARDS`]. Other numbers are
     /// replaced by the nearest valid one. With one shard, all events have one order.
     #[must_use]
     pub fn with_shards(shards: u32) -> Self {
         static TAGS: AtomicU32 = AtomicU32::new(1);
 
-        let shards = shards.clamp(1, Token::MOST_SHARDS);
+        let shards = shards.clamp(1, Checkpoint::MAX_SHARDS);
         Self(Arc::new(Inner {
             tag: TAGS.fetch_add(1, Ordering::Relaxed),
             shards: (0..shards)
@@ -138,7 +141,7 @@ impl Memory {
     }
 
     /// Returns whether there are events that `seen` does not cover.
-    fn has_news(&self, seen: &Token) -> Result<bool> {
+    fn has_new_events(&self, seen: &Checkpoint) -> Result<bool> {
         for (number, CachePadded(shard)) in (0..).zip(&self.0.shards) {
             if shard.lock().head()? > seen.at(number) {
                 return Ok(true);
@@ -169,19 +172,19 @@ impl Feed for Memory {
         self.read_shard_now(shard, after, limit)
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
-        self.0.notifier.until_true(|| self.has_news(seen)).await
+    /// Waits until there are events that `seen` does not cover.
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
+        self.0.notifier.until_true(|| self.has_new_events(seen)).await
     }
 
     async fn health(&self) -> Result<()> {
-        self.has_news(&Token::default()).map(|_| ())
+        self.has_new_events(&Checkpoint::default()).map(|_| ())
     }
 
     async fn close(&self) -> Result<()> {
-        self.0
-            .shards
-            .iter()
-            .for_each(|CachePadded(shard)| shard.lock().close());
+        for CachePadded(shard) in &self.0.shards {
+            shard.lock().close();
+        }
         self.0.notifier.notify();
         Ok(())
     }
@@ -205,12 +208,12 @@ impl EventStore for Memory {
         self.shard_of(stream).lock().find(self.0.tag, stream, command)
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
         Some(Arc::new(self.clone()))
     }
 }
 
-impl Registers for Memory {
+impl CheckpointStore for Memory {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         Ok(self.0.registers.lock().get(name).cloned())
     }
@@ -242,10 +245,10 @@ pub(crate) fn check_store(backend: &'static str, name: &str, shards: u32) -> Res
     let invalid = |text| Error::new(ErrorKind::Invalid, backend, "open", text);
     backends::text::check_name("a store", name).map_err(invalid)?;
 
-    if !(1..=Token::MOST_SHARDS).contains(&shards) {
+    if !(1..=Checkpoint::MAX_SHARDS).contains(&shards) {
         return Err(invalid(format!(
             "{shards} shards: use 1 to {}",
-            Token::MOST_SHARDS
+            Checkpoint::MAX_SHARDS
         )));
     }
 
@@ -259,7 +262,7 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
 
 /// Returns the end of a command within an append of `of` events that ends at `last`. The command ends with
 /// the event `count`.
-pub(crate) fn within(last: Appended, of: usize, count: usize) -> Appended {
+pub(crate) fn command_end(last: Appended, of: usize, count: usize) -> Appended {
     let after = (of - count) as u64;
     let Position { shard, number } = last.position;
 

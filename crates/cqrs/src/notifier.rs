@@ -15,8 +15,8 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Wakes the waiting callers. Make the change under the lock that their `look` takes: then either `look`
-    /// sees the change, or this call sees the waiting caller.
+    /// Wakes the waiting callers. Make the change under the lock that their `check` takes: then either
+    /// `check` sees the change, or this call sees the waiting caller.
     pub(crate) fn notify(&self) {
         if self.is_awaited() {
             self.notify.notify_waiters();
@@ -27,9 +27,9 @@ impl Notifier {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Waits until `look` returns a result. Cancel safe.
-    pub(crate) async fn until<T>(&self, mut look: impl FnMut() -> Option<T> + Send) -> T {
-        if let Some(found) = look() {
+    /// Waits until `check` returns a result. Cancel safe.
+    pub(crate) async fn until<T>(&self, mut check: impl FnMut() -> Option<T> + Send) -> T {
+        if let Some(found) = check() {
             return found;
         }
 
@@ -39,7 +39,7 @@ impl Notifier {
         let mut notified = pin!(self.notify.notified());
         loop {
             notified.as_mut().enable();
-            if let Some(found) = look() {
+            if let Some(found) = check() {
                 return found;
             }
             notified.as_mut().await;
@@ -47,9 +47,9 @@ impl Notifier {
         }
     }
 
-    /// Waits until `look` returns `true` or an error. Cancel safe.
-    pub(crate) async fn until_true(&self, mut look: impl FnMut() -> Result<bool> + Send) -> Result<()> {
-        self.until(|| look().map(|is_true| is_true.then_some(())).transpose())
+    /// Waits until `check` returns `true` or an error. Cancel safe.
+    pub(crate) async fn until_true(&self, mut check: impl FnMut() -> Result<bool> + Send) -> Result<()> {
+        self.until(|| check().map(|is_true| is_true.then_some(())).transpose())
             .await
     }
 }

@@ -1,3 +1,5 @@
+//! Opens an event store on a backend that is chosen at run time.
+
 use std::sync::Arc;
 
 use backends::{Backend, BoxFuture, Error, ErrorKind, Name, Result, Storage};
@@ -10,10 +12,10 @@ use crate::DiskStore;
 use crate::PostgresStore;
 #[cfg(feature = "redis")]
 use crate::RedisStore;
-use crate::{DynRegisters, DynStore, Memory, Register, Registers};
+use crate::{CheckpointStore, DynCheckpointStore, DynStore, Memory, Register};
 
-/// Opens the event store `name` where `backend` says: in memory, in a folder, on Redis, ScyllaDB, Cassandra
-/// or PostgreSQL. Stores of different names are separate.
+/// Opens the event store `name` where `backend` says: in memory, in a directory, on Redis, ScyllaDB,
+/// Cassandra or PostgreSQL. Stores of different names are separate.
 ///
 /// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name, or
 /// under its [substitute](Name::or_substitute) if they refuse the name.
@@ -35,8 +37,9 @@ use crate::{DynRegisters, DynStore, Memory, Register, Registers};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold events, or its feature of this crate is not enabled; `Invalid` for a
-/// name that is no valid [`Name`]; the errors of the storage.
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold events, or its feature of this crate
+/// is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`]; the errors of
+/// the storage.
 ///
 /// # Cancel safety
 ///
@@ -53,7 +56,7 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let storage = backend.choose("events", &["memory", "disk", "redis", "scylla", "postgres"])?;
     let name = match (Name::new(name), storage) {
-        // Earlier releases accepted any name in a folder.
+        // Earlier releases accepted any name in a directory.
         #[cfg(feature = "disk")]
         (Err(_), Storage::Disk(disk)) if has_store(disk, name).await => {
             return Ok(Arc::new(DiskStore::open(disk, name).await?));
@@ -82,7 +85,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
     })
 }
 
-/// Whether the folder has a store of this name. One without any store lacks the table.
+/// Whether the directory has a store of this name. One without any store lacks the table.
 #[cfg(feature = "disk")]
 async fn has_store(disk: &backends::Disk, name: &str) -> bool {
     let name = name.to_owned();
@@ -96,7 +99,7 @@ async fn has_store(disk: &backends::Disk, name: &str) -> bool {
 }
 
 /// For reactors and snapshots. `Unsupported` if the store has no registers.
-impl Registers for Arc<dyn DynStore> {
+impl CheckpointStore for Arc<dyn DynStore> {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         registers(self, "load")?.load(name).await
     }
@@ -106,7 +109,7 @@ impl Registers for Arc<dyn DynStore> {
     }
 }
 
-fn registers(store: &Arc<dyn DynStore>, op: &'static str) -> Result<Arc<dyn DynRegisters>> {
+fn registers(store: &Arc<dyn DynStore>, op: &'static str) -> Result<Arc<dyn DynCheckpointStore>> {
     let store = store.as_ref();
     store.registers().ok_or_else(|| {
         Error::new(

@@ -1,4 +1,7 @@
-//! Positions of events, and tokens of how much was seen.
+//! Positions of events, and checkpoints.
+//!
+//! A store is split into shards, each with a log whose events are numbered from 1. A [`Position`] names
+//! one event. A [`Checkpoint`] has a position for each shard, and so says how much of a store was seen.
 
 use std::{fmt, str::FromStr};
 
@@ -19,16 +22,16 @@ pub struct Position {
 ///
 /// Its text fits into a header or a cookie: `3:1202,7:99`.
 #[derive(Clone, Debug, Default)]
-pub struct Token {
+pub struct Checkpoint {
     seen: Vec<u64>,
     /// Whether it was made from a single position. Otherwise it may stand for any number of writes up to its
     /// positions.
-    is_one: bool,
+    is_single_write: bool,
 }
 
-impl Token {
-    /// The most shards that a store can have.
-    pub const MOST_SHARDS: u32 = 1_024;
+impl Checkpoint {
+    /// The maximum number of shards that a store can have.
+    pub const MAX_SHARDS: u32 = 1_024;
 
     /// The number of the last event that was seen in a shard; 0 for none.
     #[must_use]
@@ -36,18 +39,18 @@ impl Token {
         self.seen.get(shard as usize).copied().unwrap_or(0)
     }
 
-    /// Returns whether the token stands for a single write.
-    pub(crate) const fn is_one(&self) -> bool {
-        self.is_one
+    /// Returns whether the checkpoint stands for a single write.
+    pub(crate) const fn is_single_write(&self) -> bool {
+        self.is_single_write
     }
 
     /// Marks `position` as seen, with all events before it in its shard. Ignores shards beyond
-    /// [`MOST_SHARDS`](Self::MOST_SHARDS).
-    pub fn see(&mut self, position: Position) {
+    /// [`MAX_SHARDS`](Self::MAX_SHARDS).
+    pub fn advance(&mut self, position: Position) {
         let Position { shard, number } = position;
-        self.is_one = false;
+        self.is_single_write = false;
 
-        if shard >= Self::MOST_SHARDS || number <= self.at(shard) {
+        if shard >= Self::MAX_SHARDS || number <= self.at(shard) {
             return;
         }
 
@@ -60,10 +63,12 @@ impl Token {
 
     /// Marks everything as seen that `other` has seen.
     pub fn merge(&mut self, other: &Self) {
-        other.positions().for_each(|position| self.see(position));
+        for position in other.positions() {
+            self.advance(position);
+        }
     }
 
-    /// Returns whether this token has seen everything that `other` has seen.
+    /// Returns whether this checkpoint has seen everything that `other` has seen.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         other
@@ -82,35 +87,37 @@ impl Token {
     /// The number of events that were seen in all shards.
     #[must_use]
     pub fn total(&self) -> u64 {
-        // A token may come from a client, with any numbers.
+        // A checkpoint may come from a client, with any numbers.
         self.seen
             .iter()
             .fold(0, |total, number| total.saturating_add(*number))
     }
 }
 
-impl From<Position> for Token {
+impl From<Position> for Checkpoint {
     fn from(position: Position) -> Self {
-        let mut token = Self::default();
-        token.see(position);
-        token.is_one = true;
-        token
+        let mut checkpoint = Self::default();
+        checkpoint.advance(position);
+        checkpoint.is_single_write = true;
+        checkpoint
     }
 }
 
-impl PartialEq for Token {
+impl PartialEq for Checkpoint {
     fn eq(&self, other: &Self) -> bool {
         self.seen == other.seen
     }
 }
 
-impl Eq for Token {}
+impl Eq for Checkpoint {}
 
-impl FromIterator<Position> for Token {
+impl FromIterator<Position> for Checkpoint {
     fn from_iter<I: IntoIterator<Item = Position>>(positions: I) -> Self {
-        let mut token = Self::default();
-        positions.into_iter().for_each(|position| token.see(position));
-        token
+        let mut checkpoint = Self::default();
+        for position in positions {
+            checkpoint.advance(position);
+        }
+        checkpoint
     }
 }
 
@@ -120,7 +127,7 @@ impl fmt::Display for Position {
     }
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.positions().enumerate().try_for_each(|(i, position)| {
             let comma = if i == 0 { "" } else { "," };
@@ -129,8 +136,8 @@ impl fmt::Display for Token {
     }
 }
 
-/// Parses a token. The text may come from any client, so parsing is cheap for every input.
-impl FromStr for Token {
+/// Parses a checkpoint. The text may come from any client, so parsing is cheap for every input.
+impl FromStr for Checkpoint {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
@@ -138,7 +145,7 @@ impl FromStr for Token {
             let (shard, number) = part.split_once(':')?;
             let shard = shard.parse().ok()?;
             let number = number.parse().ok()?;
-            (shard < Self::MOST_SHARDS).then_some(Position { shard, number })
+            (shard < Self::MAX_SHARDS).then_some(Position { shard, number })
         };
 
         let parts = text.split(',').filter(|part| !part.is_empty());

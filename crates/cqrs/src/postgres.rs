@@ -1,4 +1,9 @@
 //! Events in PostgreSQL. Feature `postgres`.
+//!
+//! A hash of its name assigns each stream to a shard, whose events are numbered without gaps. Appends
+//! wait in a queue for their shard, and `postgres/append_batch.rs` executes them together. Readers poll
+//! for the events of other processes. A *register* is a named value with a revision, for checkpoints and
+//! snapshots. The SQL files in `postgres/` have the tables and functions.
 
 use std::sync::{
     Arc,
@@ -16,8 +21,8 @@ use backends::{
 };
 
 use crate::{
-    AppendError, Appended, Batch, Capability, CommandId, DynRegisters, EventStore, Feed, Memory, NewEvents,
-    Position, Register, Registers, StreamId, Token,
+    AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, DynCheckpointStore,
+    EventStore, Feed, Memory, NewEvents, Position, Register, StreamId,
     append_queue::{self, AppendQueue},
     memory::{check_store, closed, revision_conflict},
     notifier::Notifier,
@@ -36,12 +41,12 @@ const BACKEND: &str = "postgres";
 const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[
+const MIGRATIONS: &[&str] = &[
     include_str!("postgres/events1.sql"),
     include_str!("postgres/events2.sql"),
 ];
 /// The column and the function for metadata.
-const METADATA_STEPS: &[&str] = &[include_str!("postgres/metadata1.sql")];
+const METADATA_MIGRATIONS: &[&str] = &[include_str!("postgres/metadata1.sql")];
 
 /// A store in PostgreSQL, shared by all processes that open the same name in a database. Clones share what
 /// they know of the logs.
@@ -81,25 +86,26 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and
-    /// underscores; the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name contains other characters than letters, digits,
+    /// dots, dashes, colons and underscores; the errors of the connection.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
-        Self::sized(postgres, name, Memory::SHARDS).await
+        Self::open_with_shards(postgres, name, Memory::SHARDS).await
     }
 
-    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to
-    /// [`Token::MOST_SHARDS`]. The number never changes: an existing store keeps its own. With one shard, all
-    /// events have one order. With more, more transactions can append at the same time.
+    /// Opens the store `name`, and creates it if it does not exist, with this number of shards, from 1 to
+    /// [`Checkpoint::MAX_SHARDS`]. The number never changes: an existing store keeps its own. With one shard,
+    /// all events have one order. With more, more transactions can append at the same time.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open); `Invalid` if the number of shards is out of range.
-    pub async fn sized(postgres: Postgres, name: &str, shards: u32) -> Result<Self> {
+    /// The errors of [`open`](Self::open); [`Invalid`](crate::ErrorKind::Invalid) if the number of shards is
+    /// out of range.
+    pub async fn open_with_shards(postgres: Postgres, name: &str, shards: u32) -> Result<Self> {
         check_store(BACKEND, name, shards)?;
-        postgres.migrate("cqrs", STEPS).await?;
-        postgres.migrate("cqrs-metadata", METADATA_STEPS).await?;
+        postgres.migrate("cqrs", MIGRATIONS).await?;
+        postgres.migrate("cqrs-metadata", METADATA_MIGRATIONS).await?;
 
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&shards.cast_signed(), Type::INT4)];
         let sql = format!("SELECT store, shards, {SERVER} FROM patterns.event_store1($1, $2)");
@@ -134,7 +140,7 @@ impl PostgresStore {
     /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "cqrs", STEPS) + &migration(schema, "cqrs-metadata", METADATA_STEPS)
+        migration(schema, "cqrs", MIGRATIONS) + &migration(schema, "cqrs-metadata", METADATA_MIGRATIONS)
     }
 
     /// Deletes the store with all its events and registers, for all its users. No process may use it
@@ -172,7 +178,7 @@ impl PostgresStore {
     /// # Errors
     ///
     /// Those of [`EventStore::append`]. Roll the transaction back after an error of the connection, and after
-    /// a `Conflict` that is `Safe`, which means to repeat all of it.
+    /// a [`Conflict`](crate::ErrorKind::Conflict) that is `Safe`, which means to repeat all of it.
     ///
     /// # Cancel safety
     ///
@@ -224,7 +230,7 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// `Closed`; the errors of the server. Roll the transaction back then.
+    /// [`Closed`](crate::ErrorKind::Closed); the errors of the server. Roll the transaction back then.
     ///
     /// # Cancel safety
     ///
@@ -242,12 +248,12 @@ impl PostgresStore {
             .map(drop)
     }
 
-    /// Writes a register like [`Registers::save`], in the transaction `tx`: your rows and the progress are
-    /// committed together.
+    /// Writes a register like [`CheckpointStore::save`], in the transaction `tx`: your rows and the progress
+    /// are committed together.
     ///
     /// # Errors
     ///
-    /// Those of [`Registers::save`]. Roll the transaction back then.
+    /// Those of [`CheckpointStore::save`]. Roll the transaction back then.
     ///
     /// # Cancel safety
     ///
@@ -287,9 +293,9 @@ impl Inner {
         part_of(stream.as_str().as_bytes(), self.queues.len() as u32)
     }
 
-    /// Notes that an event of this number exists.
-    fn saw(&self, position: Position) {
-        self.ends.saw(position.shard, position.number);
+    /// Records that an event of this number exists.
+    fn observe(&self, position: Position) {
+        self.ends.observe(position.shard, position.number);
         self.notifier.notify();
     }
 }
@@ -311,20 +317,21 @@ impl Feed for PostgresStore {
         inner.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    /// Waits until there are events that `seen` does not cover.
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
         // Another server may have other events at the positions that were seen.
         let server = inner.last_server.load(Ordering::Relaxed);
 
-        let look = || {
+        let is_ready = || {
             inner.check("news")?;
-            Ok(inner.ends.has_news(seen) || inner.last_server.load(Ordering::Relaxed) != server)
+            Ok(inner.ends.has_new_events(seen) || inner.last_server.load(Ordering::Relaxed) != server)
         };
 
         inner
             .ends
-            .pace
-            .until(&inner.notifier, look, || inner.look())
+            .throttle
+            .until(&inner.notifier, is_ready, || inner.refresh_ends())
             .await
     }
 
@@ -391,12 +398,12 @@ impl EventStore for PostgresStore {
             .transpose()
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
         Some(Arc::new(self.clone()))
     }
 }
 
-impl Registers for PostgresStore {
+impl CheckpointStore for PostgresStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         let inner = &*self.0;
         inner.check("load")?;
@@ -450,13 +457,13 @@ fn saved(name: &str, rows: &[Row]) -> Result<u64> {
 }
 
 /// Reads a version from this column, and a number from the next.
-fn appended(op: &'static str, row: &Row, place: usize, shard: u32) -> Result<Appended> {
-    let number = |place| column::<i64>(op, row, place).map(i64::cast_unsigned);
+fn appended(op: &'static str, row: &Row, index: usize, shard: u32) -> Result<Appended> {
+    let number = |index| column::<i64>(op, row, index).map(i64::cast_unsigned);
     Ok(Appended {
-        version: number(place)?,
+        version: number(index)?,
         position: Position {
             shard,
-            number: number(place + 1)?,
+            number: number(index + 1)?,
         },
     })
 }

@@ -1,11 +1,19 @@
 //! The rule of all readers: which event is next, and which streams wait because an event failed.
+//!
+//! A reader has a checkpoint, up to which it has seen the logs. A stream whose event failed is *parked*
+//! at that event, and lags behind the checkpoint. Events are offered in a [`Pass`]: new ones, or earlier
+//! ones again for parked streams. A *round* retries each parked stream once; in a reactor, a stream is on
+//! *trial* until its result is known.
+//!
+//! The stored form is [`FORMAT`], the round, the checkpoint as text, and for each parked stream its name,
+//! reason, position and round. Numbers are little-endian, and a text follows its length.
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::{EventError, Position, Recorded, Token, parts::take};
+use crate::{Checkpoint, EventError, Position, Recorded, parts::take};
 
-/// The most parked streams. More of them have another cause than a few faulty events.
-pub(crate) const MOST_PARKED: usize = 1_000;
+/// The maximum number of parked streams. More of them have another cause than a few faulty events.
+pub(crate) const MAX_PARKED: usize = 1_000;
 
 /// The version of the format, stored in the first byte.
 const FORMAT: u8 = 1;
@@ -16,7 +24,7 @@ const FORMAT: u8 = 1;
 /// streams continue. Only the position of the event is stored, since the events are in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    seen: Token,
+    seen: Checkpoint,
     parked: BTreeMap<Box<str>, Parked>,
     /// Counts how often parked streams were retried.
     round: u64,
@@ -57,7 +65,7 @@ pub(crate) enum Pass {
     Late,
 }
 
-/// The error for a stream that fails while [`MOST_PARKED`] are parked.
+/// The error for a stream that fails while [`MAX_PARKED`] are parked.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TooManyParked;
 
@@ -70,7 +78,7 @@ impl Parked {
 
     /// Why the event failed.
     #[must_use]
-    pub fn why(&self) -> &str {
+    pub fn reason(&self) -> &str {
         &self.why
     }
 
@@ -85,7 +93,7 @@ impl Parked {
 }
 
 impl Progress {
-    pub(crate) const fn seen(&self) -> &Token {
+    pub(crate) const fn seen(&self) -> &Checkpoint {
         &self.seen
     }
 
@@ -99,12 +107,12 @@ impl Progress {
     }
 
     /// How many more streams can be parked.
-    pub(crate) fn room(&self) -> usize {
-        MOST_PARKED.saturating_sub(self.parked.len())
+    pub(crate) fn free_slots(&self) -> usize {
+        MAX_PARKED.saturating_sub(self.parked.len())
     }
 
     /// The errors that delay streams which are retried automatically.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn last_error(&self) -> Option<String> {
         let mut failing = self
             .parked
             .iter()
@@ -119,7 +127,11 @@ impl Progress {
 
     /// Returns whether everything up to `goal` was applied, or `None` while that may still change. `events`
     /// are the streams at the exact positions of `goal`. Returns an error if one of them is parked.
-    pub(crate) fn settled(&self, goal: &Token, events: &[(Position, String)]) -> Option<Result<(), String>> {
+    pub(crate) fn settled(
+        &self,
+        goal: &Checkpoint,
+        events: &[(Position, String)],
+    ) -> Option<Result<(), String>> {
         for (at, stream) in events {
             if let Some(parked) = self.parked.get(stream.as_str())
                 && parked.position.number <= at.number
@@ -128,12 +140,13 @@ impl Progress {
             }
         }
 
-        // The token may stand for any write up to its positions, so every waiting stream before them counts.
+        // The checkpoint may stand for any write up to its positions, so every waiting stream before them
+        // counts.
         let is_open = |parked: &Parked| {
             let Position { shard, number } = parked.position;
             matches!(parked.wait, ParkedUntil::Retry | ParkedUntil::CatchUp) && number <= goal.at(shard)
         };
-        (goal.is_one() || !self.parked.values().any(is_open)).then_some(Ok(()))
+        (goal.is_single_write() || !self.parked.values().any(is_open)).then_some(Ok(()))
     }
 
     /// Starts the round `round`, in which each parked stream is retried once.
@@ -244,9 +257,9 @@ impl Progress {
         let stream = event.stream();
         let position = event.position();
 
-        if self.parked.len() >= MOST_PARKED && !self.parked.contains_key(stream) {
-            // The event is offered again when there is room.
-            self.seen.see(Position {
+        if self.parked.len() >= MAX_PARKED && !self.parked.contains_key(stream) {
+            // The event is offered again when a slot is free.
+            self.seen.advance(Position {
                 number: position.number - 1,
                 ..position
             });
@@ -273,7 +286,7 @@ impl Progress {
     /// again.
     pub(crate) fn end(&mut self, pass: Pass, last: Position) {
         match pass {
-            Pass::Next => self.seen.see(last),
+            Pass::Next => self.seen.advance(last),
             Pass::Again(round) => {
                 if last.number >= self.seen.at(last.shard) {
                     self.parked
@@ -346,7 +359,7 @@ impl Progress {
 }
 
 /// The first position in each shard.
-pub(crate) fn first<'a>(parked: impl Iterator<Item = &'a Parked>) -> Vec<Position> {
+pub(crate) fn first_per_shard<'a>(parked: impl Iterator<Item = &'a Parked>) -> Vec<Position> {
     let mut first = Vec::<Position>::new();
     for at in parked.map(Parked::position) {
         match first.iter_mut().find(|first| first.shard == at.shard) {

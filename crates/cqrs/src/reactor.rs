@@ -1,4 +1,7 @@
 //! Reactions to events outside of read models: messages to publish, and commands to send.
+//!
+//! A [`Reactor`] is a follower of the store. `reactor/state.rs` tracks its progress, which is saved in
+//! the register `reactor/NAME`, and `reactor/attempts.rs` calls the [`Reaction`].
 
 use std::{
     fmt,
@@ -11,7 +14,8 @@ use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 
 use crate::{
-    CommandId, DynFeed, DynRegisters, Feed, Follower, Position, Recorded, Registers, progress::Progress,
+    CheckpointStore, CommandId, DynCheckpointStore, DynFeed, Feed, Follower, Position, Recorded,
+    progress::Progress,
 };
 
 mod attempts;
@@ -22,7 +26,7 @@ use state::ReactorState;
 
 /// When a reactor retries the streams that were parked before its start. New events come first, and a process
 /// that ends at once repeats no reaction.
-const TRIAL: Duration = Duration::from_secs(1);
+const RETRY_PARKED_AFTER: Duration = Duration::from_secs(1);
 
 /// Reacts to events: publishes them, or sends commands to other aggregates.
 pub trait Reaction: Send + Sync + 'static {
@@ -30,8 +34,8 @@ pub trait Reaction: Send + Sync + 'static {
     /// time.
     ///
     /// After a crash, some events arrive again. So a message should contain the position of the event, and a
-    /// command should have its id from `ids`. Calls need a time-out of their own. After 5 s without an
-    /// answer, the other streams continue, but this one still waits.
+    /// command should have its id from `ids`. Calls need a timeout of their own. After 5 s without a result,
+    /// the other streams continue, but this one still waits.
     ///
     /// # Errors
     ///
@@ -60,6 +64,24 @@ impl CommandIds<'_> {
 ///
 /// It is a [`Follower`], whose documentation says how to wait for it, and what happens to events that fail
 /// for good.
+///
+/// ```
+/// use cqrs::{CommandIds, Memory, Reaction, Reactor, Recorded};
+///
+/// struct Announce;
+///
+/// impl Reaction for Announce {
+///     async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> cqrs::Result<()> {
+///         println!("{} is at version {}", event.stream(), event.version());
+///         Ok(())
+///     }
+/// }
+///
+/// /// The reactor runs until it is dropped. The store also keeps its progress.
+/// async fn start(store: &Memory) -> cqrs::Result<Reactor> {
+///     Reactor::start("announce", store, store, Announce).await
+/// }
+/// ```
 pub struct Reactor {
     follower: Follower,
 }
@@ -71,50 +93,49 @@ struct StoredProgress {
 }
 
 impl Reactor {
-    /// Starts a reaction that stores its progress in `registers` under `name`. Run each name in only one
+    /// Starts a reaction that stores its progress in `checkpoints` under `name`. Run each name in only one
     /// process at a time. Needs a Tokio runtime.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the registers; `Corrupt` if the register contains something else.
+    /// The errors of the registers; [`Corrupt`](crate::ErrorKind::Corrupt) if the register contains something
+    /// else.
     pub async fn start<R: Reaction>(
         name: &str,
         store: &(impl Feed + Clone + 'static),
-        registers: &(impl Registers + Clone + 'static),
+        checkpoints: &(impl CheckpointStore + Clone + 'static),
         reaction: R,
     ) -> Result<Self> {
-        let registers: Arc<dyn DynRegisters> = Arc::new(registers.clone());
+        let checkpoints: Arc<dyn DynCheckpointStore> = Arc::new(checkpoints.clone());
         let register = format!("reactor/{name}");
-        let kept = StoredProgress::load(&registers, &register).await?;
+        let stored = StoredProgress::load(&checkpoints, &register).await?;
         let feed: Arc<dyn DynFeed> = Arc::new(store.clone());
         let name: Arc<str> = Arc::from(name);
         let attempts = Attempts::new(Arc::clone(&name), reaction, Arc::clone(&feed));
-        let round = AtomicU64::new(kept.progress.round());
-        let feed_again = Arc::clone(&feed);
+        let round = AtomicU64::new(stored.progress.round());
 
-        let kept = Mutex::new(kept);
-        let work = ReactorState {
+        let state = ReactorState {
             name: Arc::clone(&name),
             register,
-            registers,
-            feed: feed_again,
-            stored: kept,
+            checkpoints,
+            feed: Arc::clone(&feed),
+            stored: Mutex::new(stored),
             attempts,
             round,
             in_progress: Mutex::default(),
         };
 
         Ok(Self {
-            follower: Follower::start(&name, feed, Arc::new(work), TRIAL),
+            follower: Follower::start(&name, feed, Arc::new(state), RETRY_PARKED_AFTER),
         })
     }
 }
 
 impl StoredProgress {
-    async fn load(registers: &Arc<dyn DynRegisters>, register: &str) -> Result<Self> {
-        match registers.load(register).await? {
+    async fn load(checkpoints: &Arc<dyn DynCheckpointStore>, register: &str) -> Result<Self> {
+        match checkpoints.load(register).await? {
             None => Ok(Self::default()),
             Some(found) => match Progress::decode(&found.value) {
                 Some(progress) => Ok(Self {

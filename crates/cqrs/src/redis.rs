@@ -28,8 +28,8 @@ use backends::{
 };
 
 use crate::{
-    AppendError, Appended, Batch, BatchBuilder, Capability, CommandId, DynRegisters, EventStore, Feed,
-    Memory, NewEvents, Register, Registers, StreamId, Token,
+    AppendError, Appended, Batch, BatchBuilder, Capability, Checkpoint, CheckpointStore, CommandId,
+    DynCheckpointStore, EventStore, Feed, Memory, NewEvents, Register, StreamId,
     memory::{check_store, closed, revision_conflict},
     notifier::Notifier,
     shard_ends::ShardEnds,
@@ -41,8 +41,8 @@ mod reply;
 use keys::Keys;
 use reply::Append;
 
-/// The most events that a script reads: the server handles no other request meanwhile.
-const MOST_READ: usize = 1_024;
+/// The maximum number of events that a script reads: the server handles no other request meanwhile.
+const MAX_READ: usize = 1_024;
 
 /// A store on Redis or Valkey, shared by all processes that open the same name there. Clones share what they
 /// know of the logs.
@@ -67,7 +67,7 @@ struct Inner {
     log: Script,
     read: Script,
     save: Script,
-    heads: ShardEnds,
+    ends: ShardEnds,
     notifier: Notifier,
     is_closed: AtomicBool,
 }
@@ -80,22 +80,23 @@ impl RedisStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and
-    /// underscores; the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name contains other characters than letters, digits,
+    /// dots, dashes, colons and underscores; the errors of the connection.
     pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
-        Self::sized(redis, name, Memory::SHARDS).await
+        Self::open_with_shards(redis, name, Memory::SHARDS).await
     }
 
-    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to
-    /// [`Token::MOST_SHARDS`]. The number never changes: an existing store keeps its own. With one shard, all
-    /// events have one order. On a cluster, each shard is on one node.
+    /// Opens the store `name`, and creates it if it does not exist, with this number of shards, from 1 to
+    /// [`Checkpoint::MAX_SHARDS`]. The number never changes: an existing store keeps its own. With one shard,
+    /// all events have one order. On a cluster, each shard is on one node.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open); `Invalid` if the number of shards is out of range.
-    pub async fn sized(redis: impl Into<Arc<Redis>>, name: &str, shards: u32) -> Result<Self> {
+    /// The errors of [`open`](Self::open); [`Invalid`](crate::ErrorKind::Invalid) if the number of shards is
+    /// out of range.
+    pub async fn open_with_shards(redis: impl Into<Arc<Redis>>, name: &str, shards: u32) -> Result<Self> {
         let redis = redis.into();
         let backend = redis.backend();
 
@@ -106,7 +107,7 @@ impl RedisStore {
         let mut found = shards_of(&redis, &head).await?;
         if found.is_none() {
             // If several processes create the store, one of them succeeds.
-            let begin = ask(&redis, "open", cmd("SET").arg(&head).arg(shards).arg("NX")).await;
+            let begin = query(&redis, "open", cmd("SET").arg(&head).arg(shards).arg("NX")).await;
             begin.map_err(Error::of_read)?;
             found = shards_of(&redis, &head).await?;
         }
@@ -114,7 +115,7 @@ impl RedisStore {
         let keys = Keys::new(name, found.ok_or_else(|| Error::unlike(backend, "open"))?);
         Ok(Self(Arc::new(Inner {
             name: name.into(),
-            heads: ShardEnds::new(keys.shards()),
+            ends: ShardEnds::new(keys.shards()),
             keys,
             append: Script::new("append", include_str!("redis/lua/append.lua")),
             log: Script::new("read", include_str!("redis/lua/log.lua")),
@@ -148,7 +149,7 @@ impl RedisStore {
             unlinked.into_iter().try_for_each(|unlinked| unlinked.map(drop))?;
         }
 
-        ask(&inner.redis, "remove", cmd("UNLINK").arg(Keys::head(&inner.name)))
+        query(&inner.redis, "remove", cmd("UNLINK").arg(Keys::head(&inner.name)))
             .await
             .map(drop)
     }
@@ -167,7 +168,7 @@ impl Inner {
         }
     }
 
-    fn unlike(&self, op: &'static str) -> Error {
+    fn unexpected_reply(&self, op: &'static str) -> Error {
         Error::unlike(self.backend(), op)
     }
 
@@ -180,12 +181,13 @@ impl Inner {
     /// Returns the end of a log, and entries after `after`.
     async fn read_log(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
         let log = &self.keys.logs()[shard as usize];
-        let Some(room) = self.heads.room(shard, after) else {
+        // Plain commands are faster, but only the script can limit the size of a reply with large events.
+        let Some(safe_read_count) = self.ends.safe_read_count(shard, after) else {
             let reply = self
                 .log
                 .run(&self.redis, &[log], &(after, limit, BatchBuilder::FULL))
                 .await;
-            return reply::pair(reply.map_err(Error::of_read)?).ok_or_else(|| self.unlike("read"));
+            return reply::pair(reply.map_err(Error::of_read)?).ok_or_else(|| self.unexpected_reply("read"));
         };
 
         let mut read = Commands::with_capacity(3);
@@ -200,7 +202,7 @@ impl Inner {
                 .arg(first)
                 .arg("+")
                 .arg("COUNT")
-                .arg(limit.min(room)),
+                .arg(limit.min(safe_read_count)),
         );
 
         let replies = self.redis.connection()?.send("read", &read).await;
@@ -209,16 +211,16 @@ impl Inner {
             .map(|reply| Ok(reply.map_err(Error::of_read)?.into_value()));
         let replies: Result<Vec<Value>> = replies.collect();
 
-        let [end, large, entries] = replies?.try_into().map_err(|_| self.unlike("read"))?;
+        let [end, large, entries] = replies?.try_into().map_err(|_| self.unexpected_reply("read"))?;
         if let (Some(large), Some(end)) = (reply::stored(&large), number(&end)) {
-            self.heads.are_small(shard, large, end);
+            self.ends.set_small_range(shard, large, end);
         }
         Ok([end, entries])
     }
 
-    /// Asks the server for the ends of the logs.
-    async fn look(&self) -> Result<()> {
-        let before = self.heads.all();
+    /// Reads the ends of the logs from the server.
+    async fn refresh_ends(&self) -> Result<()> {
+        let before = self.ends.all();
         let mut lengths = Commands::with_capacity(before.len());
         for log in self.keys.logs() {
             lengths.push(cmd("XLEN").arg(log));
@@ -227,8 +229,8 @@ impl Inner {
         let replies = self.redis.connection()?.send("news", &lengths).await;
         for (shard, (reply, before)) in (0..).zip(replies.into_iter().zip(before)) {
             let head = number(&reply.map_err(Error::of_read)?.into_value());
-            self.heads
-                .apply_reply(shard, before, head.ok_or_else(|| self.unlike("news"))?);
+            self.ends
+                .apply_reply(shard, before, head.ok_or_else(|| self.unexpected_reply("news"))?);
         }
 
         self.notifier.notify();
@@ -252,27 +254,28 @@ impl Feed for RedisStore {
             return Ok(Batch::empty(shard));
         }
 
-        let before = inner.heads.at(shard);
-        let [end, entries] = inner.read_log(shard, after, limit.min(MOST_READ) as u64).await?;
+        let before = inner.ends.at(shard);
+        let [end, entries] = inner.read_log(shard, after, limit.min(MAX_READ) as u64).await?;
         let Some((head, batch)) = reply::log(&end, &entries, shard, after) else {
-            return Err(inner.unlike("read"));
+            return Err(inner.unexpected_reply("read"));
         };
 
-        inner.heads.apply_reply(shard, before, head);
+        inner.ends.apply_reply(shard, before, head);
         if after > head {
             return Err(inner.lost(format_args!("the log of shard {shard}"), head, after));
         }
         Ok(batch)
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    /// Waits until there are events that `seen` does not cover.
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
-        let look = || inner.check("news").map(|()| inner.heads.has_news(seen));
+        let is_ready = || inner.check("news").map(|()| inner.ends.has_new_events(seen));
 
         inner
-            .heads
-            .pace
-            .until(&inner.notifier, look, || inner.look())
+            .ends
+            .throttle
+            .until(&inner.notifier, is_ready, || inner.refresh_ends())
             .await
     }
 
@@ -324,16 +327,22 @@ impl EventStore for RedisStore {
 
         match reply::append(&reply, shard) {
             Some(Append::Done(appended)) => {
-                inner.heads.saw(shard, appended.position.number);
+                inner.ends.observe(shard, appended.position.number);
                 inner.notifier.notify();
                 Ok(appended)
             }
             Some(Append::Conflict(version)) => Err(AppendError::Conflict { version }),
-            Some(Append::Repeated(place, first)) => match events.commands().nth(place) {
+            Some(Append::Repeated(index, first)) => match events.commands().nth(index) {
                 Some((command, _)) => Err(AppendError::Repeated { command, first }),
-                None => Err(inner.unlike("append").with_retry(Retry::Ambiguous).into()),
+                None => Err(inner
+                    .unexpected_reply("append")
+                    .with_retry(Retry::Ambiguous)
+                    .into()),
             },
-            None => Err(inner.unlike("append").with_retry(Retry::Ambiguous).into()),
+            None => Err(inner
+                .unexpected_reply("append")
+                .with_retry(Retry::Ambiguous)
+                .into()),
         }
     }
 
@@ -348,7 +357,7 @@ impl EventStore for RedisStore {
         }
 
         let keys = [&inner.keys.logs()[shard as usize], &inner.keys.numbers(name)];
-        let wanted = (after, limit.min(MOST_READ), BatchBuilder::FULL);
+        let wanted = (after, limit.min(MAX_READ), BatchBuilder::FULL);
 
         let reply = inner
             .read
@@ -356,13 +365,13 @@ impl EventStore for RedisStore {
             .await
             .map_err(Error::of_read)?;
 
-        let [end, entries] = reply::pair(reply).ok_or_else(|| inner.unlike("read"))?;
+        let [end, entries] = reply::pair(reply).ok_or_else(|| inner.unexpected_reply("read"))?;
         match reply::stream(&end, &entries, shard, after) {
             Some((version, _)) if after > version => {
                 Err(inner.lost(format_args!("the stream {stream}"), version, after))
             }
             Some((_, batch)) => Ok(batch),
-            None => Err(inner.unlike("read")),
+            None => Err(inner.unexpected_reply("read")),
         }
     }
 
@@ -373,24 +382,24 @@ impl EventStore for RedisStore {
         let mut find = cmd("HGET");
         find.arg(inner.keys.commands(stream)).arg(digits(command));
 
-        let reply = ask(&inner.redis, "find", &find).await.map_err(Error::of_read)?;
+        let reply = query(&inner.redis, "find", &find).await.map_err(Error::of_read)?;
         found(inner.backend(), "find", &reply, |reply| {
             reply::command(reply, inner.keys.shard(stream))
         })
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
         Some(Arc::new(self.clone()))
     }
 }
 
-impl Registers for RedisStore {
+impl CheckpointStore for RedisStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         let inner = &*self.0;
         inner.check("load")?;
         let mut load = cmd("HMGET");
         load.arg(inner.keys.register(name)).arg("r").arg("v");
-        let reply = ask(&inner.redis, "load", &load).await.map_err(Error::of_read)?;
+        let reply = query(&inner.redis, "load", &load).await.map_err(Error::of_read)?;
         found(inner.backend(), "load", &reply, reply::register)
     }
 
@@ -402,7 +411,8 @@ impl Registers for RedisStore {
             .save
             .run(&inner.redis, &[inner.keys.register(name)], &arguments)
             .await?;
-        let saved = reply::saved(&reply).ok_or_else(|| inner.unlike("save").with_retry(Retry::Ambiguous))?;
+        let saved = reply::saved(&reply)
+            .ok_or_else(|| inner.unexpected_reply("save").with_retry(Retry::Ambiguous))?;
 
         saved.map_err(|found| revision_conflict(inner.backend(), name, found))
     }
@@ -446,7 +456,7 @@ fn digits(command: CommandId) -> String {
 }
 
 async fn shards_of(redis: &Redis, head: &str) -> Result<Option<u32>> {
-    let reply = ask(redis, "open", cmd("GET").arg(head))
+    let reply = query(redis, "open", cmd("GET").arg(head))
         .await
         .map_err(Error::of_read)?;
     found(redis.backend(), "open", &reply, reply::shards)
@@ -465,7 +475,7 @@ fn found<T>(
     read(reply).map(Some).ok_or_else(|| Error::unlike(backend, op))
 }
 
-async fn ask(redis: &Redis, op: &'static str, command: &Cmd) -> Result<Value> {
+async fn query(redis: &Redis, op: &'static str, command: &Cmd) -> Result<Value> {
     let reply = command.query_async(&mut redis.connection()?).await;
     reply.map_err(|error| redis_error(redis.backend(), op, error))
 }

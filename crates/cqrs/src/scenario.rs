@@ -11,7 +11,7 @@ use crate::{Aggregate, read_event};
 /// # #[derive(Clone, Default)] struct Door { is_open: bool }
 /// # #[derive(Debug, PartialEq)] enum DoorEvent { Opened, Closed }
 /// # #[derive(Debug, PartialEq)] struct IsOpen;
-/// # enum Ask { Open }
+/// # enum DoorCommand { Open }
 /// # impl Event for DoorEvent {
 /// #     fn kind(&self) -> Kind { Kind::new(if *self == Self::Opened { "opened" } else { "closed" }, 1) }
 /// #     fn encode(&self, _: &mut Vec<u8>) -> Result<(), EventError> { Ok(()) }
@@ -20,16 +20,16 @@ use crate::{Aggregate, read_event};
 /// #     }
 /// # }
 /// # impl Aggregate for Door {
-/// #     const CATEGORY: &'static str = "door"; type Command = Ask; type Event = DoorEvent; type Error = IsOpen;
-/// #     fn handle(&self, _: &Ask) -> Result<Vec<DoorEvent>, IsOpen> {
+/// #     const CATEGORY: &'static str = "door"; type Command = DoorCommand; type Event = DoorEvent; type Error = IsOpen;
+/// #     fn handle(&self, _: &DoorCommand) -> Result<Vec<DoorEvent>, IsOpen> {
 /// #         if self.is_open { Err(IsOpen) } else { Ok(vec![DoorEvent::Opened]) }
 /// #     }
 /// #     fn apply(&mut self, event: &DoorEvent) { self.is_open = *event == DoorEvent::Opened; }
 /// # }
 /// use cqrs::Scenario;
 ///
-/// Scenario::<Door>::given([DoorEvent::Opened, DoorEvent::Closed]).when(Ask::Open).then([DoorEvent::Opened]);
-/// Scenario::<Door>::given([DoorEvent::Opened]).when(Ask::Open).then_refused(IsOpen);
+/// Scenario::<Door>::given([DoorEvent::Opened, DoorEvent::Closed]).when(DoorCommand::Open).then([DoorEvent::Opened]);
+/// Scenario::<Door>::given([DoorEvent::Opened]).when(DoorCommand::Open).then_refused(IsOpen);
 /// ```
 ///
 /// Each event is also encoded and decoded, so a scenario finds events that could not be read again.
@@ -60,7 +60,7 @@ where
     pub fn given(events: impl IntoIterator<Item = A::Event>) -> Self {
         let mut state = A::default();
         for event in events {
-            survives(&event);
+            assert_round_trip(&event);
             state.apply(&event);
         }
         Self { state }
@@ -74,7 +74,9 @@ where
     pub fn when(self, command: A::Command) -> Outcome<A> {
         let mut state = self.state;
         let decided = state.handle(&command);
-        decided.iter().flatten().for_each(|event| state.apply(event));
+        for event in decided.iter().flatten() {
+            state.apply(event);
+        }
         Outcome { state, decided }
     }
 }
@@ -95,7 +97,9 @@ where
         match &self.decided {
             Ok(events) => {
                 assert_eq!(*events, expected, "other events than expected");
-                events.iter().for_each(survives);
+                for event in events {
+                    assert_round_trip(event);
+                }
             }
             Err(error) => panic!("expected {expected:?}, and the command was refused: {error:?}"),
         }
@@ -127,12 +131,12 @@ where
     ///
     /// If it does not.
     #[track_caller]
-    pub fn then_state(self, is_so: impl FnOnce(&A) -> bool)
+    pub fn then_state(self, condition: impl FnOnce(&A) -> bool)
     where
         A: Debug,
     {
         assert!(
-            is_so(&self.state),
+            condition(&self.state),
             "the state is not as expected: {:?}",
             self.state
         );
@@ -140,7 +144,7 @@ where
 }
 
 #[track_caller]
-fn survives<E: crate::Event + Debug + PartialEq>(event: &E) {
+fn assert_round_trip<E: crate::Event + Debug + PartialEq>(event: &E) {
     let mut payload = Vec::new();
     let kind = event.kind();
     let read = event

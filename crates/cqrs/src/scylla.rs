@@ -1,40 +1,60 @@
 //! Events in ScyllaDB and Cassandra. Feature `scylla`.
 //!
-//! The log of a shard is authoritative. A writer adds a batch of appends (the column `lot` of the tables) to
-//! the end of the log by a transaction: `INSERT .. IF NOT EXISTS` at the next number. If that succeeds, the
-//! writer had read everything before the batch, so the versions and commands that it checked were current. If
-//! it fails, another writer was first: the writer reads the new batches, and decides again.
+//! # Terms
 //!
-//! | table | a row is | written by |
-//! |---|---|---|
-//! | `events1_log` | a batch, by the number of its first event in the shard; the number of its events | a transaction, once |
-//! | `events1_index` | `name` is a stream, `part` has 8 bytes: events, by the version of the last one; its number in the log | any process, always with the same values |
-//! | | `name` is a stream, `part` has 16 bytes: the command with this id; version and number of its last event | the same |
-//! | | `name` is `large`: a piece of a batch of more than 32 KiB; `part` is the id of the batch | the writer, before the batch is in the log |
-//! | | `name` is `ends`: the number up to which the index is complete for a shard, its `place` | any process; the highest number wins |
-//! | `events1_registers` | a register, its revision and the id of its last write | a transaction each time |
-//! | | with `store` 0, a store: 8 bytes with its number in the other columns `store`, 4 with the number of its shards | a transaction, once |
+//! - The *shard* of a stream is the 64-bit XXH3 of its name, modulo the number of shards.
+//! - Each shard has a *log*. An event has a *number* in that log, and a *version* in its stream. Both
+//!   begin at 1. The *end* of a log is the number of its last event.
+//! - A *batch* is the appends that one transaction adds to a log. `stored_append.rs` has its format.
+//! - The *index* finds events by stream, and commands by id. It is derived from the logs.
 //!
-//! `stored_append.rs` describes the format of a batch. A partition has the batches of a log, or the entries
-//! of a stream, that begin within 4,096 events: `segment`, or `part` as a big-endian number, is the number or
-//! version less one, divided by 4,096. The shard of a stream is the 64-bit XXH3 of its name, modulo the
-//! number of shards. Only the pieces of batches that did not get into the log are deleted, so there are
-//! hardly any tombstones.
+//! # Appends
+//!
+//! The log is authoritative. A writer adds a batch by a lightweight transaction: `INSERT .. IF NOT
+//! EXISTS` at the next number. If that succeeds, the writer had read everything before the batch, so the
+//! versions and commands that it checked were current. If it fails, another writer was first: the writer
+//! reads the new batches, and decides again.
+//!
+//! # Tables
+//!
+//! Logs and streams are split into partitions, called *segments*: events 1 to 4,096 are in segment 0, the
+//! next 4,096 in segment 1, and so on.
+//!
+//! `events1_log` has a row for each batch, in the segment of its first event. The row has the `number` of
+//! that event, the `count` of events, and the batch in the column `lot`.
+//!
+//! `events1_index` has four kinds of rows, which are written without transactions:
+//!
+//! | kind | `name` | `part` | `place` | `number` | `lot` |
+//! |---|---|---|---|---|---|
+//! | an append | the stream | the segment, 8 bytes, big-endian | the version of its last event | the number of that event | the append |
+//! | a command | the stream | its id, 16 bytes | the version of its last event | the number of that event | empty |
+//! | a piece of a batch above 32 KiB | `large` | the id of the batch | the index of the piece | 0 | the piece |
+//! | a *published end* | `ends` | empty | the shard | how far its index is complete | empty |
+//!
+//! Only the pieces of batches that did not get into the log are deleted, so there are hardly any
+//! tombstones.
+//!
+//! `events1_registers` has named values for checkpoints and snapshots, each with its revision and the id
+//! of its last write. The registers of store 0 list the stores: each has the number of a store (8 bytes),
+//! and the number of its shards (4 bytes).
+//!
+//! # Failures
 //!
 //! **Crashes.** Writers index every known batch before they append, so only the newest one can be missing
 //! from the index. If a writer dies before its transaction, nothing has changed, except that pieces of a
 //! large batch may be left. If it dies after its transaction, the events count, but may not be in the index.
 //! The next process that appends to the shard, or reads one of its streams, finds the batch behind the end
 //! that it knows, and indexes it. The entries follow from the batch alone, so several processes can write
-//! them. The noted ends only say where to begin, and may be outdated.
+//! them. The published ends only say where to begin, and may be outdated.
 //!
-//! **Lost answers.** The writer inserts the same batch at the same number again. This succeeds at most once,
-//! and a read shows by the id of the batch whether it is there. A node that still works on an earlier attempt
-//! cannot do anything else either.
+//! **Lost responses.** The writer inserts the same batch at the same number again. This succeeds at most
+//! once, and a read shows by the id of the batch whether it is there. A node that still works on an earlier
+//! attempt cannot do anything else either.
 //!
 //! **Clocks.** No partition has both transactions and other writes. A value that is written without a
-//! transaction is always the same, or, for a noted end, has its number as timestamp. So no result depends on
-//! a clock.
+//! transaction is always the same, or, for a published end, has its number as timestamp. So no result depends
+//! on a clock.
 //!
 //! **Readers.** A read asks a majority of the replicas, and ends at the first gap: a replica may have a batch
 //! but not yet the previous one.
@@ -50,8 +70,8 @@ use tokio::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    AppendError, Appended, Batch, Capability, CommandId, DynRegisters, EventStore, Feed, Memory, NewEvents,
-    Register, Registers, StreamId, Token,
+    AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, DynCheckpointStore,
+    EventStore, Feed, Memory, NewEvents, Register, StreamId,
     append_queue::{self, AppendQueue, AppendWorker},
     memory::{check_store, closed},
     notifier::Notifier,
@@ -71,9 +91,10 @@ use tables::Tables;
 use writer::{Writer, batch_size};
 
 const BACKEND: &str = "scylla";
-/// The name of the noted ends in the index. It cannot be the name of a stream.
+/// The name of the published ends in the index. It cannot be the name of a stream.
 const ENDS: &str = "ends";
-const NOTHING: &[u8] = &[];
+/// The value of a blob column that a row does not use.
+const EMPTY: &[u8] = &[];
 
 /// A store in ScyllaDB or Cassandra, shared by all processes that open the same name in a keyspace. Clones
 /// share what they know of the logs.
@@ -96,18 +117,21 @@ struct Inner {
     name: Box<str>,
     tables: Tables,
     shards: Box<[Shard]>,
+    /// The last known event of each log.
     ends: ShardEnds,
+    /// Wakes the readers that wait for new events.
     notifier: Notifier,
     is_closed: AtomicBool,
 }
 
+/// What this process keeps for one shard.
 struct Shard {
     queue: AppendQueue,
     writer: Mutex<Writer>,
     /// The index is complete up to this number.
     indexed: AtomicU64,
     /// The value of `indexed` that was stored for other processes.
-    noted: AtomicU64,
+    published: AtomicU64,
 }
 
 impl CqlStore {
@@ -116,41 +140,42 @@ impl CqlStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name contains other characters than letters, digits, dots, dashes, colons and
-    /// underscores; the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name contains other characters than letters, digits,
+    /// dots, dashes, colons and underscores; the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, tables may have been created.
     pub async fn open(cql: Cql, name: &str) -> Result<Self> {
-        Self::sized(cql, name, Memory::SHARDS).await
+        Self::open_with_shards(cql, name, Memory::SHARDS).await
     }
 
-    /// Like [`open`](Self::open), but creates the store with this number of shards, from 1 to
-    /// [`Token::MOST_SHARDS`]. The number never changes: an existing store keeps its own. With one shard, all
-    /// events have one order. With more, more transactions can run at the same time.
+    /// Opens the store `name`, and creates it if it does not exist, with this number of shards, from 1 to
+    /// [`Checkpoint::MAX_SHARDS`]. The number never changes: an existing store keeps its own. With one shard,
+    /// all events have one order. With more, more transactions can run at the same time.
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open); `Invalid` if the number of shards is out of range.
+    /// The errors of [`open`](Self::open); [`Invalid`](crate::ErrorKind::Invalid) if the number of shards is
+    /// out of range.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, tables may have been created.
-    pub async fn sized(cql: Cql, name: &str, shards: u32) -> Result<Self> {
+    pub async fn open_with_shards(cql: Cql, name: &str, shards: u32) -> Result<Self> {
         check_store(BACKEND, name, shards)?;
         let (tables, shards) = Tables::open(&cql, name, shards).await?;
         let ends = ShardEnds::new(shards);
 
-        for (shard, end) in noted_ends(&tables).await? {
-            ends.saw(shard, end);
+        for (shard, end) in published_ends(&tables).await? {
+            ends.observe(shard, end);
         }
 
         let shard = |shard| Shard {
             queue: AppendQueue::default(),
             writer: Mutex::new(Writer::new(shard, ends.at(shard))),
             indexed: AtomicU64::new(ends.at(shard)),
-            noted: AtomicU64::new(ends.at(shard)),
+            published: AtomicU64::new(ends.at(shard)),
         };
 
         Ok(Self(Arc::new(Inner {
@@ -179,28 +204,32 @@ impl Inner {
         (xxh3_64(stream.as_str().as_bytes()) % self.shards.len() as u64) as u32
     }
 
-    /// Notes that an event of this number exists.
-    fn saw(&self, shard: u32, number: u64) {
-        self.ends.saw(shard, number);
+    /// Records that an event of this number exists.
+    fn observe(&self, shard: u32, number: u64) {
+        self.ends.observe(shard, number);
         self.notifier.notify();
     }
 
-    /// The number up to which the index of a shard is complete, as noted by any process.
-    async fn noted_end(&self, shard: u32) -> Result<Option<u64>> {
-        let noted = noted_ends(&self.tables).await?;
-        Ok(noted.into_iter().find(|(of, _)| *of == shard).map(|(_, end)| end))
+    /// The number up to which the index of a shard is complete, as published by any process.
+    async fn published_end(&self, shard: u32) -> Result<Option<u64>> {
+        let published = published_ends(&self.tables).await?;
+        Ok(published
+            .into_iter()
+            .find(|(other, _)| *other == shard)
+            .map(|(_, end)| end))
     }
 
     /// Reads the ends of the logs from the servers.
     async fn refresh_ends(&self) -> Result<()> {
-        for (shard, number) in noted_ends(&self.tables).await? {
-            self.ends.saw(shard, number);
+        for (shard, number) in published_ends(&self.tables).await? {
+            self.ends.observe(shard, number);
         }
 
-        if self.ends.is_thorough() {
+        // A writer may have died before it published its end, so some polls read the logs themselves.
+        if self.ends.should_scan_logs() {
             let ends = (0..self.shards.len() as u32).map(async |shard| {
-                self.ends
-                    .saw(shard, self.tables.end(shard, self.ends.at(shard)).await?);
+                let end = self.tables.end(shard, self.ends.at(shard)).await?;
+                self.ends.observe(shard, end);
                 Ok::<_, Error>(())
             });
             try_join_all(ends).await?;
@@ -212,38 +241,41 @@ impl Inner {
 
     /// Stores the number up to which the index of a shard is complete. If the write fails, a later one
     /// replaces it.
-    async fn store_end(&self, number: u32) {
-        let shard = &self.shards[number as usize];
-        let end = shard.indexed.load(Ordering::Acquire);
-        if shard.noted.fetch_max(end, Ordering::AcqRel) < end {
-            let end = end.cast_signed();
-            let place = i64::from(number);
-            let values = (self.tables.store, ENDS, NOTHING, place, end, NOTHING, end);
-
-            let _ = self
-                .tables
-                .cql
-                .write("append", &self.tables.by.renew_entry, values)
-                .await;
+    async fn publish_end(&self, shard: u32) {
+        let state = &self.shards[shard as usize];
+        let end = state.indexed.load(Ordering::Acquire);
+        if state.published.fetch_max(end, Ordering::AcqRel) >= end {
+            return;
         }
+
+        // With the end as the timestamp of the write, the highest end wins, in whatever order writes arrive.
+        let end = end.cast_signed();
+        let timestamp = end;
+        let tables = &self.tables;
+        let values = (tables.store, ENDS, EMPTY, i64::from(shard), end, EMPTY, timestamp);
+        let _ = tables
+            .cql
+            .write("append", &tables.statements.renew_entry, values)
+            .await;
     }
 
     /// Completes the index of a shard for all events that were in the log when this was called. Returns the
     /// number up to which the index is complete.
-    async fn complete_index(&self, number: u32) -> Result<u64> {
-        let shard = &self.shards[number as usize];
-        let indexed = || shard.indexed.load(Ordering::Acquire);
+    async fn complete_index(&self, shard: u32) -> Result<u64> {
+        let state = &self.shards[shard as usize];
+        let indexed = || state.indexed.load(Ordering::Acquire);
 
-        let end = self.tables.end(number, indexed()).await?;
+        let end = self.tables.end(shard, indexed()).await?;
         if end > indexed() {
-            let mut writer = shard.writer.lock().await;
+            let mut writer = state.writer.lock().await;
+            // Another caller may have caught up while this one waited for the lock.
             if end > indexed() {
                 writer.catch_up(self).await?;
-                self.store_end(number).await;
+                self.publish_end(shard).await;
             }
         }
 
-        Ok(shard.indexed.load(Ordering::Acquire))
+        Ok(state.indexed.load(Ordering::Acquire))
     }
 
     /// Reads from the index. `read` gets the number up to which the index is complete.
@@ -255,8 +287,8 @@ impl Inner {
         let known = self.shards[shard as usize].indexed.load(Ordering::Acquire);
         // There are rarely new events, so the check and the read run at the same time, and the read is
         // repeated if necessary.
-        let (settled, found) = join(self.complete_index(shard), read(known)).await;
-        let end = settled?;
+        let (end, found) = join(self.complete_index(shard), read(known)).await;
+        let end = end?;
         if end == known { found } else { read(end).await }
     }
 }
@@ -291,14 +323,15 @@ impl Feed for CqlStore {
         batch.ok_or_else(lost)
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    /// Waits until there are events that `seen` does not cover.
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
-        let look = || inner.check("news").map(|()| inner.ends.has_news(seen));
+        let is_ready = || inner.check("news").map(|()| inner.ends.has_new_events(seen));
 
         inner
             .ends
-            .pace
-            .until(&inner.notifier, look, || inner.refresh_ends())
+            .throttle
+            .until(&inner.notifier, is_ready, || inner.refresh_ends())
             .await
     }
 
@@ -324,10 +357,11 @@ impl EventStore for CqlStore {
     ) -> Result<Appended, AppendError> {
         let inner = &self.0;
         inner.check("append")?;
-        let number = inner.shard_of(stream);
-        let queue = (number, &inner.shards[number as usize].queue);
+
+        let shard = inner.shard_of(stream);
+        let queue = (shard, &inner.shards[shard as usize].queue);
         append_queue::append(BACKEND, queue, (stream, expected, events), |worker| {
-            tokio::spawn(run_appends(Arc::clone(inner), number, worker));
+            tokio::spawn(run_appends(Arc::clone(inner), shard, worker));
         })
         .await
     }
@@ -341,9 +375,9 @@ impl EventStore for CqlStore {
             return Ok(Batch::empty(shard));
         }
 
-        let at = (shard, stream.as_str());
+        let source = (shard, stream.as_str());
         inner
-            .query_index(shard, |end| inner.tables.read_stream(at, after, limit, end))
+            .query_index(shard, |end| inner.tables.read_stream(source, after, limit, end))
             .await
     }
 
@@ -358,12 +392,12 @@ impl EventStore for CqlStore {
         Ok(found.map(|last| last.of_shard(shard)))
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
         Some(Arc::new(self.clone()))
     }
 }
 
-impl Registers for CqlStore {
+impl CheckpointStore for CqlStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         self.0.check("load")?;
         Ok(registers::load(&self.0.tables, name)
@@ -378,33 +412,37 @@ impl Registers for CqlStore {
 }
 
 /// The shards, each with the number up to which its index is complete.
-async fn noted_ends(tables: &Tables) -> Result<Vec<(u32, u64)>> {
+async fn published_ends(tables: &Tables) -> Result<Vec<(u32, u64)>> {
     let values = (
         tables.store,
         ENDS,
-        NOTHING,
+        EMPTY,
         0_i64,
-        Token::MOST_SHARDS.cast_signed(),
+        Checkpoint::MAX_SHARDS.cast_signed(),
     );
 
-    let ends = tables.cql.rows("read", &tables.by.entries, values).await?;
+    let ends = tables
+        .cql
+        .rows("read", &tables.statements.entries, values)
+        .await?;
     let end = |(shard, number, _): (i64, i64, Vec<u8>)| (shard as u32, number.cast_unsigned());
     Ok(ends.into_iter().map(end).collect())
 }
 
-/// Executes the appends to a shard until none are left, and the end of its log is noted.
-async fn run_appends(inner: Arc<Inner>, number: u32, mut worker: AppendWorker) {
-    let shard = &inner.shards[number as usize];
-    let has_end_to_note = || shard.noted.load(Ordering::Acquire) != shard.indexed.load(Ordering::Acquire);
-    while let Some(jobs) = worker.next_batch_or_empty(batch_size, has_end_to_note) {
-        // The end of one batch is noted while the next one is appended.
+/// Executes the appends to a shard until none are left, and the end of its log is published.
+async fn run_appends(inner: Arc<Inner>, shard: u32, mut worker: AppendWorker) {
+    let state = &inner.shards[shard as usize];
+    let has_end_to_publish =
+        || state.published.load(Ordering::Acquire) != state.indexed.load(Ordering::Acquire);
+    while let Some(jobs) = worker.next_batch_or_empty(batch_size, has_end_to_publish) {
+        // The end of one batch is published while the next one is appended.
         let serve = async {
             if !jobs.is_empty() {
-                shard.writer.lock().await.serve(&inner, jobs).await;
+                state.writer.lock().await.serve(&inner, jobs).await;
             }
         };
 
-        join(inner.store_end(number), serve).await;
+        join(inner.publish_end(shard), serve).await;
     }
 }
 

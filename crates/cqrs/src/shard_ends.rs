@@ -1,15 +1,19 @@
-//! The known ends of the logs.
+//! Caches the *end* of the log of each shard, the number of its last event, for the stores on Redis and
+//! PostgreSQL.
+//!
+//! A waiting reader compares its checkpoint with these ends, so most waits need no request. An end moves
+//! back if the server has lost events.
 
 use parking_lot::Mutex;
 
-use crate::{Token, throttle::Throttle};
+use crate::{Checkpoint, throttle::Throttle};
 
 /// The last known event of each shard, shared by the clones of a handle.
 #[derive(Debug)]
 pub(crate) struct ShardEnds {
     known: Mutex<Box<[ShardEnd]>>,
-    /// Limits how often the server is asked for all ends.
-    pub(crate) pace: Throttle,
+    /// Limits how often the server is polled for all ends.
+    pub(crate) throttle: Throttle,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,13 +31,13 @@ struct ShardEnd {
 
 /// How many events are read at a time if their size is unknown, since all may be large.
 #[cfg(feature = "redis")]
-const UNKNOWN: u64 = 32;
+const UNKNOWN_SIZE_COUNT: u64 = 32;
 
 impl ShardEnds {
     pub(crate) fn new(shards: u32) -> Self {
         Self {
             known: Mutex::new((0..shards).map(|_| ShardEnd::default()).collect()),
-            pace: Throttle::default(),
+            throttle: Throttle::default(),
         }
     }
 
@@ -45,8 +49,8 @@ impl ShardEnds {
         self.known.lock().iter().map(|head| head.number).collect()
     }
 
-    /// Notes that an event of this number exists.
-    pub(crate) fn saw(&self, shard: u32, number: u64) {
+    /// Records that an event of this number exists.
+    pub(crate) fn observe(&self, shard: u32, number: u64) {
         let head = &mut self.known.lock()[shard as usize];
         head.number = head.number.max(number);
     }
@@ -66,23 +70,23 @@ impl ShardEnds {
         }
     }
 
-    /// Notes that no event after `large` and up to `number` has more than 8 KiB. 1,024 such events fit into a
-    /// reply.
+    /// Records that no event after `large` and up to `number` has more than 8 KiB. 1,024 such events fit into
+    /// a reply.
     #[cfg(feature = "redis")]
-    pub(crate) fn are_small(&self, shard: u32, large: u64, number: u64) {
+    pub(crate) fn set_small_range(&self, shard: u32, large: u64, number: u64) {
         self.known.lock()[shard as usize].small = (large, number);
     }
 
     /// How many events after `after` can be read without exceeding the size of a reply; `None` if there may
     /// be a large one.
     #[cfg(feature = "redis")]
-    pub(crate) fn room(&self, shard: u32, after: u64) -> Option<u64> {
+    pub(crate) fn safe_read_count(&self, shard: u32, after: u64) -> Option<u64> {
         let (large, number) = self.known.lock()[shard as usize].small;
-        (after >= large).then(|| number.saturating_sub(after) + UNKNOWN)
+        (after >= large).then(|| number.saturating_sub(after) + UNKNOWN_SIZE_COUNT)
     }
 
     /// Returns whether a reader at `seen` lacks events, or has seen events that were lost.
-    pub(crate) fn has_news(&self, seen: &Token) -> bool {
+    pub(crate) fn has_new_events(&self, seen: &Checkpoint) -> bool {
         (0..).zip(&**self.known.lock()).any(|(shard, head)| {
             let seen = seen.at(shard);
             head.number > seen || head.has_shrunk && head.number < seen
@@ -97,16 +101,20 @@ mod tests {
 
     #[test]
     fn a_reader_that_has_seen_lost_events_is_notified() {
-        let heads = ShardEnds::new(2);
-        let seen = |number| Token::from(Position { shard: 1, number });
-        heads.apply_reply(1, 0, 5);
-        assert!(heads.has_news(&seen(4)) && !heads.has_news(&seen(5)) && !heads.has_news(&seen(6)));
+        let ends = ShardEnds::new(2);
+        let seen = |number| Checkpoint::from(Position { shard: 1, number });
+        ends.apply_reply(1, 0, 5);
+        assert!(
+            ends.has_new_events(&seen(4)) && !ends.has_new_events(&seen(5)) && !ends.has_new_events(&seen(6))
+        );
 
         // A reply that was sent before the sixth event.
-        heads.saw(1, 6);
-        heads.apply_reply(1, 5, 5);
-        assert!(heads.has_news(&seen(5)) && !heads.has_news(&seen(6)));
-        heads.apply_reply(1, 6, 3);
-        assert!(heads.has_news(&seen(6)) && heads.has_news(&seen(2)) && !heads.has_news(&seen(3)));
+        ends.observe(1, 6);
+        ends.apply_reply(1, 5, 5);
+        assert!(ends.has_new_events(&seen(5)) && !ends.has_new_events(&seen(6)));
+        ends.apply_reply(1, 6, 3);
+        assert!(
+            ends.has_new_events(&seen(6)) && ends.has_new_events(&seen(2)) && !ends.has_new_events(&seen(3))
+        );
     }
 }

@@ -1,10 +1,17 @@
 //! The contracts of a backend.
+//!
+//! - [`EventStore`] appends to *streams*, the events of one aggregate each, and reads them.
+//! - [`Feed`] reads the same events as *logs*, one for each shard, which read models follow.
+//! - [`CheckpointStore`] keeps *registers*: small named values for progress and snapshots.
+//!
+//! The macro `contract!` also defines a macro of the name of each trait, which repeats its methods for
+//! the object-safe twin.
 
 use std::{fmt, pin::Pin, sync::Arc};
 
 use backends::Result;
 
-use crate::{AppendError, Appended, Batch, CommandId, NewEvents, StreamId, Token};
+use crate::{AppendError, Appended, Batch, Checkpoint, CommandId, NewEvents, StreamId};
 
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -26,17 +33,18 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Self::close); the errors of the connection.
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close); the errors of the connection.
         fn read_shard(&self, shard: u32, after: u64, limit: usize) -> impl Future<Output = Result<Batch>> + Send;
 
-        /// Returns as soon as there are events that `seen` does not cover. Cancel safe.
+        /// Waits for new events: returns as soon as there are any that `seen` does not cover. Cancel safe.
         ///
         /// # Errors
         ///
         /// The errors of [`read_shard`](Self::read_shard).
-        fn news(&self, seen: &Token) -> impl Future<Output = Result<()>> + Send;
+        #[doc(alias = "wait_for_events")]
+        fn news(&self, seen: &Checkpoint) -> impl Future<Output = Result<()>> + Send;
 
-        /// Checks that the backend answers. Cancel safe.
+        /// Checks that the backend responds. Cancel safe.
         ///
         /// # Errors
         ///
@@ -103,7 +111,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Feed::close); the errors of the connection.
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Feed::close); the errors of the connection.
         fn read(&self, stream: &StreamId, after: u64, limit: usize)
         -> impl Future<Output = Result<Batch>> + Send;
 
@@ -119,9 +127,9 @@ backends::contract! {
             command: CommandId,
         ) -> impl Future<Output = Result<Option<Appended>>> + Send;
 
-        /// Returns the [`Registers`] of this store, for a store that is chosen at run time. `None` by
+        /// Returns the [`CheckpointStore`] of this store, for a store that is chosen at run time. `None` by
         /// default, for stores without them.
-        fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
+        fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
             None
         }
     }
@@ -147,7 +155,7 @@ impl<S: EventStore> EventStore for Arc<S> {
 
 backends::contract! {
     /// Small values by name, for progress and snapshots. A write names the revision that it replaces.
-    pub trait Registers: fmt::Debug + Send + Sync {
+    pub trait CheckpointStore: fmt::Debug + Send + Sync {
         /// Reads a register. Cancel safe.
         ///
         /// # Errors
@@ -160,7 +168,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Conflict` if the register is at another revision; the errors of the connection.
+        /// [`Conflict`](crate::ErrorKind::Conflict) if the register is at another revision; the errors of the
+        /// connection.
         ///
         /// # Cancel safety
         ///
@@ -169,13 +178,13 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`Registers`]. Every implementation of `Registers` implements it.
-pub trait DynRegisters: fmt::Debug + Send + Sync {
-    Registers!(declared);
+/// The object-safe twin of [`CheckpointStore`]. Every implementation of `CheckpointStore` implements it.
+pub trait DynCheckpointStore: fmt::Debug + Send + Sync {
+    CheckpointStore!(declared);
 }
 
-impl<T: Registers> DynRegisters for T {
-    Registers!(boxed);
+impl<T: CheckpointStore> DynCheckpointStore for T {
+    CheckpointStore!(boxed);
 }
 
 /// The content of a register.

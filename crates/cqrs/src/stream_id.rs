@@ -16,49 +16,50 @@ use hashbrown::DefaultHashBuilder;
 static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::default);
 
 /// Names of up to this many bytes need no allocation of their own. `account-` with a UUID fits.
-const SHORT: usize = 46;
+const MAX_INLINE_LEN: usize = 46;
 
 /// The name of a stream: a category and a key, as in `account-alice`. A stream contains the events of one
 /// aggregate.
 ///
-/// Clones are cheap, and share the place of the stream in a store.
+/// Clones are cheap, and share the cached index of the stream in an in-memory store.
 #[derive(Clone)]
 pub struct StreamId(Arc<Name>);
 
 struct Name {
     hash: u64,
-    /// The place of the stream in an in-memory store: the tag of the store, and the index there.
-    place: AtomicU64,
+    /// Where an in-memory store keeps the stream: the tag of the store in the high half, and the index there
+    /// in the low half.
+    slot: AtomicU64,
     /// The length of the category in bytes.
     category: u16,
     text: Text,
 }
 
 enum Text {
-    Short(u8, [u8; SHORT]),
+    Short(u8, [u8; MAX_INLINE_LEN]),
     Long(Box<[u8]>),
 }
 
 impl StreamId {
     /// The longest name in bytes.
-    pub const MOST_BYTES: usize = 512;
+    pub const MAX_BYTES: usize = 512;
 
     /// Creates the name of the stream of `key` in `category`.
     ///
     /// # Errors
     ///
-    /// `Invalid` if one of them is empty, if the category contains a `-`, or if the name is longer than
-    /// [`MOST_BYTES`](Self::MOST_BYTES).
+    /// [`Invalid`](crate::ErrorKind::Invalid) if one of them is empty, if the category contains a `-`, or if
+    /// the name is longer than [`MAX_BYTES`](Self::MAX_BYTES).
     pub fn new(category: &str, key: &str) -> Result<Self> {
         let length = category.len() + 1 + key.len();
         let why = if category.is_empty() || key.is_empty() {
             "a stream has a category and a key, and one of them is empty".to_owned()
         } else if category.contains('-') {
             format!("the category {category:?} has a -, which ends it")
-        } else if length > Self::MOST_BYTES {
+        } else if length > Self::MAX_BYTES {
             format!(
                 "the name of a stream has {length} bytes: at most {}",
-                Self::MOST_BYTES
+                Self::MAX_BYTES
             )
         } else {
             let text = Text::new([category.as_bytes(), b"-", key.as_bytes()], length);
@@ -66,7 +67,7 @@ impl StreamId {
 
             return Ok(Self(Arc::new(Name {
                 hash,
-                place: AtomicU64::new(0),
+                slot: AtomicU64::new(0),
                 category: category.len() as u16,
                 text,
             })));
@@ -109,16 +110,16 @@ impl StreamId {
     }
 
     /// Returns the index of the stream in the store with this tag, unless another store has replaced it.
-    pub(crate) fn place(&self, tag: u32) -> Option<u32> {
-        let place = self.0.place.load(Ordering::Relaxed);
-        (place >> 32 == u64::from(tag)).then_some(place as u32)
+    pub(crate) fn cached_index(&self, tag: u32) -> Option<u32> {
+        let slot = self.0.slot.load(Ordering::Relaxed);
+        (slot >> 32 == u64::from(tag)).then_some(slot as u32)
     }
 
     /// Stores the index of the stream in the store with this tag. Tags begin at 1.
-    pub(crate) fn set_place(&self, tag: u32, place: u32) {
+    pub(crate) fn cache_index(&self, tag: u32, slot: u32) {
         self.0
-            .place
-            .store(u64::from(tag) << 32 | u64::from(place), Ordering::Relaxed);
+            .slot
+            .store(u64::from(tag) << 32 | u64::from(slot), Ordering::Relaxed);
     }
 }
 
@@ -139,11 +140,11 @@ fn text(bytes: &[u8]) -> &str {
 
 impl Text {
     fn new(parts: [&[u8]; 3], length: usize) -> Self {
-        if length > SHORT {
+        if length > MAX_INLINE_LEN {
             return Self::Long(parts.concat().into());
         }
 
-        let mut bytes = [0; SHORT];
+        let mut bytes = [0; MAX_INLINE_LEN];
         let mut at = 0;
         for part in parts {
             bytes[at..at + part.len()].copy_from_slice(part);

@@ -1,4 +1,8 @@
 //! Read models in memory.
+//!
+//! A [`View`] keeps a [`Projection`] and its progress under one lock, and a follower applies new events
+//! to it. A stream whose event cannot be applied is *parked*: its later events wait, and other streams
+//! continue.
 
 use std::{
     any::type_name,
@@ -16,10 +20,10 @@ use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
 use crate::{
-    Batch, BoxFuture, DynFeed, EventError, Feed, Follower, Recorded, Token,
+    Batch, BoxFuture, Checkpoint, DynFeed, EventError, Feed, Follower, Recorded,
     follower::{BATCH, EventSink},
     history::History,
-    progress::{MOST_PARKED, Pass, Progress, TooManyParked},
+    progress::{MAX_PARKED, Pass, Progress, TooManyParked},
     telemetry,
 };
 
@@ -39,6 +43,26 @@ pub trait Projection: Send + Sync + 'static {
 ///
 /// It is a [`Follower`], whose documentation says how to wait for a write, and what happens to events that
 /// cannot be applied.
+///
+/// ```
+/// use std::time::Duration;
+/// use cqrs::{EventError, Memory, Position, Projection, Recorded, View};
+///
+/// struct EventCount(u64);
+///
+/// impl Projection for EventCount {
+///     fn apply(&mut self, _: &Recorded<'_>) -> Result<(), EventError> {
+///         self.0 += 1;
+///         Ok(())
+///     }
+/// }
+///
+/// /// Counts the events, including the one that a command has stored at `written`.
+/// async fn count(store: &Memory, written: Position) -> cqrs::Result<u64> {
+///     let view = View::follow(store, EventCount(0));
+///     view.read_after(written, Duration::from_secs(1), |count| count.0).await
+/// }
+/// ```
 pub struct View<P> {
     live: Arc<Inner<P>>,
     follower: Follower,
@@ -58,7 +82,7 @@ struct Model<P> {
 }
 
 /// A rebuild takes over once it is at most this many events behind.
-const CLOSE: u64 = 8 * BATCH as u64;
+const MAX_LAG_AT_SWITCH: u64 = 8 * BATCH as u64;
 
 impl<P: Projection> View<P> {
     /// Builds the model from all events of `store`, and follows the store. Needs a Tokio runtime.
@@ -89,7 +113,7 @@ impl<P: Projection> View<P> {
         read(&self.live.model.read().projection)
     }
 
-    /// Reads the model after it has seen `goal`: the position of a write, or a [`Token`] of several.
+    /// Reads the model after it has seen `goal`: the position of a write, or a [`Checkpoint`] of several.
     ///
     /// Cancel safe.
     ///
@@ -98,7 +122,7 @@ impl<P: Projection> View<P> {
     /// The errors of [`Follower::wait`].
     pub async fn read_after<T>(
         &self,
-        goal: impl Into<Token>,
+        goal: impl Into<Checkpoint>,
         within: Duration,
         read: impl FnOnce(&P) -> T,
     ) -> Result<T> {
@@ -116,44 +140,50 @@ impl<P: Projection> View<P> {
     ///
     /// # Errors
     ///
-    /// The errors of the store; `Overloaded` if too many streams would be parked.
+    /// The errors of the store; [`Overloaded`](crate::ErrorKind::Overloaded) if too many streams would be
+    /// parked.
     pub async fn rebuild(&self, projection: P) -> Result<u64> {
         let live = &*self.live;
-        let _alone = live.rebuilding.lock().await;
+        let _rebuilding = live.rebuilding.lock().await;
         let mut next = Model {
             projection,
             progress: Progress::default(),
         };
         let history = History::default();
-        let mut distance = u64::MAX;
+        let mut previous_lag = u64::MAX;
 
-        let mut paused = 0;
+        let mut paused_batches = 0;
         loop {
-            let behind = next.behind(&live.model.read().progress);
+            let lag = next.lag(&live.model.read().progress);
             // If the store has lost events, the new model ends before the old one.
-            if behind <= CLOSE || !live.catch_up(&mut next, &history).await? {
+            if lag <= MAX_LAG_AT_SWITCH || !live.catch_up(&mut next, &history).await? {
                 break;
             }
 
             // Where events arrive as fast as they are applied, the new model would never catch up. The old
             // one then pauses for more and more batches.
-            paused = if behind < distance { paused } else { 2 * paused + 1 };
-            distance = behind;
+            paused_batches = if lag < previous_lag {
+                paused_batches
+            } else {
+                2 * paused_batches + 1
+            };
+            previous_lag = lag;
 
-            if paused > 0 {
-                let _turn = self.follower.turn().await;
-                for _ in 0..paused {
+            if paused_batches > 0 {
+                let _paused = self.follower.pause().await;
+                for _ in 0..paused_batches {
                     live.catch_up(&mut next, &history).await?;
                 }
             }
         }
 
-        let turn = self.follower.turn().await;
-        while next.behind(&live.model.read().progress) > 0 && live.catch_up(&mut next, &history).await? {}
+        // The old model stands still while the new one applies the last events and replaces it.
+        let pause_guard = self.follower.pause().await;
+        while next.lag(&live.model.read().progress) > 0 && live.catch_up(&mut next, &history).await? {}
         let count = next.progress.seen().total();
         let before = mem::replace(&mut *live.model.write(), next);
         self.follower.set_history(history);
-        drop(turn);
+        drop(pause_guard);
         self.follower.notify();
         drop(before);
         Ok(count)
@@ -167,7 +197,7 @@ impl<P: Projection> Inner<P> {
         for shard in 0..self.feed.capability().shards {
             let after = model.progress.seen().at(shard);
             let batch = history.read(&*self.feed, shard, after, BATCH).await?;
-            model.take(&self.name, Pass::Next, &batch)?;
+            model.apply_batch(&self.name, Pass::Next, &batch)?;
             has_moved |= !batch.is_empty();
         }
 
@@ -177,7 +207,7 @@ impl<P: Projection> Inner<P> {
 }
 
 impl<P: Projection> Model<P> {
-    fn take(&mut self, name: &str, pass: Pass, batch: &Batch) -> Result<()> {
+    fn apply_batch(&mut self, name: &str, pass: Pass, batch: &Batch) -> Result<()> {
         let Self { projection, progress } = self;
         for event in batch.iter() {
             if !progress.admits(pass, &event) {
@@ -191,7 +221,7 @@ impl<P: Projection> Model<P> {
                     telemetry::parked(name, &event, 1, &why);
                     progress
                         .park(pass, &event, &why)
-                        .map_err(|TooManyParked| full(name))?;
+                        .map_err(|TooManyParked| too_many_parked(name))?;
                 }
             }
         }
@@ -203,7 +233,7 @@ impl<P: Projection> Model<P> {
     }
 
     /// The number of events by which this model is behind `other`.
-    fn behind(&self, other: &Progress) -> u64 {
+    fn lag(&self, other: &Progress) -> u64 {
         let seen = self.progress.seen();
         other
             .seen()
@@ -214,18 +244,18 @@ impl<P: Projection> Model<P> {
 }
 
 /// The error for more parked streams than a few faulty events can explain.
-pub(crate) fn full(name: &str) -> Error {
-    let text = format!("{name} has parked {MOST_PARKED} streams, and waits until some can continue");
+pub(crate) fn too_many_parked(name: &str) -> Error {
+    let text = format!("{name} has parked {MAX_PARKED} streams, and waits until some can continue");
     Error::new(ErrorKind::Overloaded, "view", "apply", text)
 }
 
 impl<P: Projection> EventSink for Inner<P> {
-    fn read_progress(&self, look: &mut dyn FnMut(&Progress)) {
-        look(&self.model.read().progress);
+    fn read_progress(&self, inspect: &mut dyn FnMut(&Progress)) {
+        inspect(&self.model.read().progress);
     }
 
     fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
-        Box::pin(ready(self.model.write().take(&self.name, pass, batch)))
+        Box::pin(ready(self.model.write().apply_batch(&self.name, pass, batch)))
     }
 
     fn begin_round(&self) -> Pass {

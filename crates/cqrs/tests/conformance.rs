@@ -69,7 +69,7 @@ fn disk() -> Setup<Case> {
     Setup::not_compiled("rusqlite-0_39")
 }
 
-/// Opens the same folder twice, as two processes would.
+/// Opens the same directory twice, as two processes would.
 #[cfg(feature = "rusqlite-0_39")]
 fn disk() -> Setup<Case> {
     use backends::Disk;

@@ -1,9 +1,15 @@
+//! The functions of steps and compensations ([`Action`]), and how their errors are classified
+//! ([`StepError`]).
+//!
+//! The class of an error decides what is undone: a *refused* call had no effect, and a call with an
+//! *unknown* outcome may have had one.
+
 use std::{any::type_name, error::Error, fmt::Write};
 
 use crate::{BoxFuture, Call};
 
 /// The result of a step. `Ok` means that the step is done.
-pub type StepResult = Result<(), Fail>;
+pub type StepResult = Result<(), StepError>;
 
 /// Why a step is not done.
 ///
@@ -13,36 +19,37 @@ pub type StepResult = Result<(), Fail>;
 ///
 /// `?` also takes an `anyhow::Error` and a `Box<dyn Error>`. The outermost [`Error`](crate::Error) or refused
 /// command in it decides, behind any context. A `Box<dyn Error + Send + Sync>` needs
-/// `.map_err(Fail::from_boxed)?`.
+/// `.map_err(StepError::from_boxed)?`.
 ///
 /// ```
 /// use anyhow::Context;
-/// use saga::{Error, Fail, StepResult};
+/// use saga::{Error, StepError, StepResult};
 ///
-/// fn charge(answer: saga::Result<()>) -> StepResult {
-///     answer.context("charging the card")?;
+/// fn charge(response: saga::Result<()>) -> StepResult {
+///     response.context("charging the card")?;
 ///     Ok(())
 /// }
 ///
-/// assert!(matches!(charge(Err(Error::never("declined"))), Err(Fail::Refused(_))));
-/// assert!(matches!(charge(Err(Error::later("no answer"))), Err(Fail::Unknown(_))));
+/// assert!(matches!(charge(Err(Error::never("declined"))), Err(StepError::Refused(_))));
+/// assert!(matches!(charge(Err(Error::later("no response"))), Err(StepError::Unknown(_))));
 /// ```
 ///
 /// If a step makes several calls, a refusal of a later one does not take back the earlier ones. Return
-/// `Unknown` for it: `.map_err(Fail::unknown)?`.
+/// `Unknown` for it: `.map_err(StepError::unknown)?`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fail {
+pub enum StepError {
     /// The step refused, and promises that this call had no effect, so it needs no compensation.
     ///
-    /// The promise covers this call alone. If an earlier call of the step got no answer, or a crash may have
-    /// interrupted one, its effect may be the reason for the refusal, and the refusal counts as `Unknown`.
+    /// The promise covers this call alone. If an earlier call of the step got no response, or a crash may
+    /// have interrupted one, its effect may be the reason for the refusal, and the refusal counts as
+    /// `Unknown`.
     Refused(String),
-    /// The step may or may not have had an effect, as after a time-out or a lost connection.
+    /// The step may or may not have had an effect, as after a timeout or a lost connection.
     Unknown(String),
 }
 
-impl Fail {
-    /// A refusal: `return Err(Fail::refused("sold out"))`.
+impl StepError {
+    /// A refusal: `return Err(StepError::refused("sold out"))`.
     #[must_use]
     pub fn refused(why: impl Into<String>) -> Self {
         Self::Refused(why.into())
@@ -63,7 +70,7 @@ impl Fail {
     }
 }
 
-impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Fail {
+impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for StepError {
     fn from(error: E) -> Self {
         let error: Box<dyn Error + 'a> = error.into();
         let why = text(&*error);

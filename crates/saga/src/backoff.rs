@@ -1,3 +1,6 @@
+//! The retry policy of a step or compensation: the number of attempts, and exponential backoff between
+//! them.
+
 use std::time::Duration;
 
 /// Limits the number of attempts, and sets the pauses between them. Each pause is twice as long as the
@@ -15,14 +18,14 @@ use std::time::Duration;
 pub struct Backoff {
     times: u32,
     first: Duration,
-    most: Duration,
+    max_delay: Duration,
 }
 
 impl Backoff {
     /// A single attempt.
     pub const ONCE: Self = Self::times(1);
     /// Ten attempts in about half a minute: the default of compensations, and of steps from the pivot on.
-    pub const PATIENT: Self = Self::times(10);
+    pub const STANDARD: Self = Self::times(10);
 
     /// At most `times` attempts, and at least one. The first pause is 100 ms, the longest 10 s.
     #[must_use]
@@ -31,7 +34,7 @@ impl Backoff {
         Self {
             times,
             first: Duration::from_millis(100),
-            most: Duration::from_secs(10),
+            max_delay: Duration::from_secs(10),
         }
     }
 
@@ -49,22 +52,22 @@ impl Backoff {
 
     /// Sets the longest pause.
     #[must_use]
-    pub const fn at_most(self, most: Duration) -> Self {
-        Self { most, ..self }
+    pub const fn max_delay(self, max_delay: Duration) -> Self {
+        Self { max_delay, ..self }
     }
 
     /// The pause after this many attempts, or `None` after the last one.
     pub(crate) fn pause(&self, attempts: u32) -> Option<Duration> {
         let doubled = || 2_u32.saturating_pow(attempts.saturating_sub(1));
         (attempts < self.times || self.times == u32::MAX)
-            .then(|| self.first.saturating_mul(doubled()).min(self.most))
+            .then(|| self.first.saturating_mul(doubled()).min(self.max_delay))
     }
 }
 
 #[test]
 fn pauses_double_up_to_the_longest_and_end() {
     let ms = Duration::from_millis;
-    let backoff = Backoff::times(5).first(ms(10)).at_most(ms(35));
+    let backoff = Backoff::times(5).first(ms(10)).max_delay(ms(35));
     let pauses: Vec<_> = (1..=5).map(|attempts| backoff.pause(attempts)).collect();
     assert_eq!(
         pauses,

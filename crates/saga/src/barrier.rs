@@ -1,8 +1,14 @@
+//! Makes steps idempotent in the service that they call, the *participant*.
+//!
+//! A participant may get a step twice, a compensation without its step, or a step after its compensation.
+//! A *barrier* stores a [`Mark`] for each step, by which [`admit`] decides what to do with a call.
+//! [`Barrier`] keeps the marks in memory.
+
 use std::collections::{HashMap, VecDeque};
 
 use parking_lot::Mutex;
 
-use crate::{Fail, Key, StepResult};
+use crate::{Key, StepError, StepResult};
 
 /// What a participant stores about a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -18,7 +24,7 @@ pub enum Mark {
 pub enum Admission {
     /// Apply the effect, and store the mark in the same transaction.
     Run,
-    /// The effect was applied before: return the same answer.
+    /// The effect was applied before: return the same response.
     Repeat,
     /// The step arrives after its compensation: refuse it.
     Late,
@@ -48,7 +54,7 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
 /// Guards the effects of a participant in this process: each is applied once and undone once, in whatever
 /// order and however often the calls arrive.
 ///
-/// `R` is the answer of a step, such as the number of a payment. The compensation gets it.
+/// `R` is the response of a step, such as the number of a payment. The compensation gets it.
 ///
 /// ```
 /// use saga::{Barrier, Key};
@@ -64,64 +70,64 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
 /// ```
 pub struct Barrier<R = ()> {
     marks: Mutex<StepResults<R>>,
-    most: usize,
+    capacity: usize,
 }
 
 struct StepResults<R> {
     /// `None` if the step was undone.
-    of: HashMap<Box<str>, Option<R>>,
+    by_step: HashMap<Box<str>, Option<R>>,
     /// In the order of their first calls.
     order: VecDeque<Box<str>>,
 }
 
 /// The reason of the refusal if a step arrives after its compensation.
-pub(crate) const LATE: &str = "the step was undone before it arrived";
+pub(crate) const LATE_STEP: &str = "the step was undone before it arrived";
 
 impl<R: Clone> Barrier<R> {
     /// Remembers the last million steps, which is meant to outlast any delayed call.
     #[must_use]
     pub fn new() -> Self {
-        Self::remembering(1_000_000)
+        Self::with_capacity(1_000_000)
     }
 
-    /// Remembers the last `most` steps. A call that is delayed until its step is forgotten counts as the
+    /// Remembers the last `capacity` steps. A call that is delayed until its step is forgotten counts as the
     /// first one.
     #[must_use]
-    pub fn remembering(most: usize) -> Self {
+    pub fn with_capacity(capacity: usize) -> Self {
         Self {
             marks: Mutex::new(StepResults {
-                of: HashMap::new(),
+                by_step: HashMap::new(),
                 order: VecDeque::new(),
             }),
-            most,
+            capacity,
         }
     }
 
-    /// Applies the effect of a step. If it was applied before, returns the same answer instead. `effect` runs
-    /// under a lock, which blocks the other calls.
+    /// Applies the effect of a step. If it was applied before, returns the same response instead. `effect`
+    /// runs under a lock, which blocks the other calls.
     ///
     /// # Errors
     ///
     /// The errors of `effect`, in which case the barrier stores nothing; a refusal if the step was undone
     /// before.
-    pub fn act(&self, key: Key<'_>, effect: impl FnOnce() -> Result<R, Fail>) -> Result<R, Fail> {
+    pub fn act(&self, key: Key<'_>, effect: impl FnOnce() -> Result<R, StepError>) -> Result<R, StepError> {
         let marks = &mut *self.marks.lock();
         let name = name(key);
 
-        let kept = marks.of.get(&name);
-        match (admit(kept.map(mark), false), kept) {
-            (Admission::Repeat, Some(Some(answer))) => Ok(answer.clone()),
-            (Admission::Late, _) => Err(Fail::refused(LATE)),
+        let stored = marks.by_step.get(&name);
+        match (admit(stored.map(mark), false), stored) {
+            (Admission::Repeat, Some(Some(response))) => Ok(response.clone()),
+            (Admission::Late, _) => Err(StepError::refused(LATE_STEP)),
             _ => {
-                let answer = effect()?;
-                marks.keep(name, Some(answer.clone()), self.most);
-                Ok(answer)
+                let response = effect()?;
+                marks.insert(name, Some(response.clone()), self.capacity);
+                Ok(response)
             }
         }
     }
 
-    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the answer of the
-    /// step, and runs under a lock, which blocks the other calls.
+    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the response of
+    /// the step, and runs under a lock, which blocks the other calls.
     ///
     /// # Errors
     ///
@@ -130,33 +136,37 @@ impl<R: Clone> Barrier<R> {
         let marks = &mut *self.marks.lock();
         let name = name(key);
 
-        let kept = marks.of.get(&name);
-        match (admit(kept.map(mark), true), kept) {
-            (Admission::Run, Some(Some(answer))) => effect(answer)?,
+        let stored = marks.by_step.get(&name);
+        match (admit(stored.map(mark), true), stored) {
+            (Admission::Run, Some(Some(response))) => effect(response)?,
             (Admission::Repeat, _) => return Ok(()),
             _ => {}
         }
 
-        marks.keep(name, None, self.most);
+        marks.insert(name, None, self.capacity);
         Ok(())
     }
 }
 
 impl<R> StepResults<R> {
-    fn keep(&mut self, name: Box<str>, answer: Option<R>, most: usize) {
-        if self.of.insert(name.clone(), answer).is_none() {
+    fn insert(&mut self, name: Box<str>, response: Option<R>, capacity: usize) {
+        if self.by_step.insert(name.clone(), response).is_none() {
             self.order.push_back(name);
-            if self.order.len() > most
+            if self.order.len() > capacity
                 && let Some(oldest) = self.order.pop_front()
             {
-                self.of.remove(&oldest);
+                self.by_step.remove(&oldest);
             }
         }
     }
 }
 
-fn mark<R>(kept: &Option<R>) -> Mark {
-    if kept.is_some() { Mark::Acted } else { Mark::Undone }
+fn mark<R>(stored: &Option<R>) -> Mark {
+    if stored.is_some() {
+        Mark::Acted
+    } else {
+        Mark::Undone
+    }
 }
 
 /// One name for a step and its compensation.
@@ -170,4 +180,4 @@ impl<R: Clone> Default for Barrier<R> {
     }
 }
 
-backends::impl_debug!(<R> Barrier { steps: marks.lock().of.len() });
+backends::impl_debug!(<R> Barrier { steps: marks.lock().by_step.len() });

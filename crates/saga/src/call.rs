@@ -1,3 +1,5 @@
+//! The context that a step is called with ([`Call`]), and the idempotency key of its effect ([`Key`]).
+
 use std::{fmt, ops::Deref, sync::Arc};
 
 use crate::{SagaId, plan::Plan};
@@ -8,7 +10,7 @@ use crate::{SagaId, plan::Plan};
 /// `shop.stock` is the stock of the `Shop`. Compensations get one, too.
 pub struct Call<S = ()> {
     pub(crate) saga: SagaId,
-    pub(crate) place: Arc<SagaContext<S>>,
+    pub(crate) context: Arc<SagaContext<S>>,
     pub(crate) step: usize,
     pub(crate) is_undo: bool,
     pub(crate) attempt: u32,
@@ -39,10 +41,10 @@ pub struct Key<'a> {
 impl<S> Call<S> {
     /// A call before the first step. A saga that runs its steps one after the other reuses it, since cloning
     /// the shared data costs more than the rest of a call.
-    pub(crate) fn new(saga: &SagaId, place: &Arc<SagaContext<S>>) -> Self {
+    pub(crate) fn new(saga: &SagaId, context: &Arc<SagaContext<S>>) -> Self {
         Self {
             saga: saga.clone(),
-            place: Arc::clone(place),
+            context: Arc::clone(context),
             step: 0,
             is_undo: false,
             attempt: 1,
@@ -63,7 +65,7 @@ impl<S> Call<S> {
     pub fn key(&self) -> Key<'_> {
         Key {
             saga: self.saga.as_str(),
-            step: self.place.plan.name(self.step),
+            step: self.context.plan.name(self.step),
             is_undo: self.is_undo,
         }
     }
@@ -81,17 +83,17 @@ impl<S> Call<S> {
     }
 
     /// Whether this is the first attempt of all, also counting those of processes that have ended. So no
-    /// earlier one can have had an effect, and a [refusal](crate::Fail::refused) needs no compensation.
+    /// earlier one can have had an effect, and a [refusal](crate::StepError::refused) needs no compensation.
     ///
     /// A step that finds the circuit of its service open refuses at once, and costs no refund. Later attempts
     /// are retried:
     ///
     /// ```
-    /// use saga::{Call, Fail};
+    /// use saga::{Call, StepError};
     ///
-    /// fn on_open_circuit<S>(call: &Call<S>) -> Fail {
-    ///     let why = "the bank does not answer";
-    ///     if call.is_first() { Fail::refused(why) } else { Fail::Unknown(why.to_owned()) }
+    /// fn on_open_circuit<S>(call: &Call<S>) -> StepError {
+    ///     let why = "the bank does not respond";
+    ///     if call.is_first() { StepError::refused(why) } else { StepError::Unknown(why.to_owned()) }
     /// }
     /// ```
     #[must_use]
@@ -102,7 +104,7 @@ impl<S> Call<S> {
     /// The services, which the call also dereferences to.
     #[must_use]
     pub fn services(&self) -> &S {
-        &self.place.services
+        &self.context.services
     }
 }
 

@@ -1,5 +1,6 @@
 //! The encoding of numbers and strings in records: LEB128, and a length before each field of variable size.
 
+/// Appends a number in LEB128: seven bits a byte, the lowest first. The high bit says that more follow.
 pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);

@@ -1,7 +1,7 @@
 //! The cases that every implementation of [`SagaLog`](crate::SagaLog) must pass.
 //!
-//! A case gets a [`Fixture`]: an empty log, a second handle on it, and a log of another name in the same
-//! place. It panics if the log breaks the [contract](crate::SagaLog).
+//! A case gets a [`Fixture`]: an empty log, a second handle on it, and a log of another name on the same
+//! backend. It panics if the log breaks the [contract](crate::SagaLog).
 
 #![expect(
     clippy::unwrap_used,
@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use crate::{Append, Capability, DynSagaLog, Head, Lease, Phase, SagaId, Which};
+use crate::{Append, Capability, DynSagaLog, Head, Lease, ListFilter, Phase, SagaId};
 
 mod lists;
 mod owners;
@@ -22,7 +22,7 @@ pub struct Fixture {
     log: Arc<dyn DynSagaLog>,
     /// A second handle on `log`, as another process would have it.
     other: Arc<dyn DynSagaLog>,
-    /// A log of another name in the same place.
+    /// A log of another name on the same backend.
     apart: Arc<dyn DynSagaLog>,
 }
 
@@ -73,10 +73,10 @@ fn lease(owner: &str, until: u64) -> Lease {
 }
 
 /// Appends a record in epoch 1, and changes nothing else.
-const fn record(place: u64, record: &[u8]) -> Append<'_> {
+const fn record(index: u64, record: &[u8]) -> Append<'_> {
     Append {
         epoch: 1,
-        place,
+        place: index,
         record: Some(record),
         phase: Phase::Running,
         until: None,
@@ -84,12 +84,12 @@ const fn record(place: u64, record: &[u8]) -> Append<'_> {
     }
 }
 
-/// Lists the ids of `which`, page by page.
-async fn ids(log: &Arc<dyn DynSagaLog>, which: Which, page: usize) -> Vec<String> {
+/// Lists the ids of `filter`, page by page.
+async fn ids(log: &Arc<dyn DynSagaLog>, filter: ListFilter, page: usize) -> Vec<String> {
     let mut ids = Vec::new();
     let mut after = None;
     loop {
-        let heads = log.list(which, after.as_ref(), page).await.unwrap();
+        let heads = log.list(filter, after.as_ref(), page).await.unwrap();
         assert!(heads.len() <= page);
         let Some(last) = heads.last() else { return ids };
         after = Some(last.saga.clone());

@@ -1,4 +1,8 @@
-//! A log in a local folder. Feature `disk`.
+//! A log in a local directory. Feature `disk`.
+//!
+//! Two SQLite tables hold all logs of the directory: `saga_heads` has a row for each saga, and
+//! `saga_records` its records, in the order of `place`. The column `phase` is 0 for running, 1 for parked
+//! and 2 for ended. An update that names the epoch and the length keeps earlier owners from appending.
 
 use std::sync::{
     Arc,
@@ -11,7 +15,7 @@ use backends::{
 };
 
 use crate::{
-    Append, Capability, Head, Lease, Phase, SagaId, SagaLog, Stored, Which,
+    Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
     store::{closed, int, taken},
 };
 
@@ -24,7 +28,7 @@ pub(crate) mod barrier;
 const BACKEND: &str = "disk";
 
 /// The schema, one entry for each migration. Released entries never change.
-const STEPS: &[&str] = &["
+const MIGRATIONS: &[&str] = &["
     CREATE TABLE saga_heads (
         number INTEGER PRIMARY KEY,
         log TEXT NOT NULL,
@@ -51,10 +55,10 @@ const STEPS: &[&str] = &["
 const HEAD: &str =
     "SELECT id, phase, epoch, length, owner, until, cancelled, changed, number FROM saga_heads";
 
-/// A log in a local folder. Acknowledged records survive `kill -9` and a power cut.
+/// A log in a local directory. Acknowledged records survive `kill -9` and a power cut.
 ///
-/// Several processes may use the same folder. Concurrent writes share one synchronisation of the disk. Clones
-/// share the log.
+/// Several processes may use the same directory. Concurrent writes share one synchronisation of the disk.
+/// Clones share the log.
 #[derive(Clone)]
 pub struct DiskLog {
     disk: Disk,
@@ -69,9 +73,10 @@ impl DiskLog {
     ///
     /// # Errors
     ///
-    /// `Unsupported` if a newer release has written the folder; the errors of [`Disk`].
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release has written the directory; the
+    /// errors of [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
-        disk.migrate("saga", STEPS).await?;
+        disk.migrate("saga", MIGRATIONS).await?;
         Ok(Self {
             disk,
             name: name.into(),
@@ -79,13 +84,13 @@ impl DiskLog {
         })
     }
 
-    /// Returns the names of all logs in a folder that contain a saga.
+    /// Returns the names of all logs in a directory that contain a saga. Cancel safe.
     ///
     /// # Errors
     ///
     /// The errors of [`open`](Self::open).
     pub async fn names(disk: &Disk) -> Result<Vec<String>> {
-        disk.migrate("saga", STEPS).await?;
+        disk.migrate("saga", MIGRATIONS).await?;
         disk.read("names", |connection| {
             let mut names = connection.prepare_cached("SELECT DISTINCT log FROM saga_heads ORDER BY log")?;
             names.query_map([], |row| row.get(0))?.collect()
@@ -99,8 +104,8 @@ impl DiskLog {
         &self.name
     }
 
-    /// The name of the log for a job, which needs to own it.
-    fn owned(&self, op: &'static str) -> Result<Arc<str>> {
+    /// Returns the name of the log for a closure on the thread of the database, or `Closed`.
+    fn name_if_open(&self, op: &'static str) -> Result<Arc<str>> {
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(closed(BACKEND, op));
         }
@@ -114,7 +119,7 @@ impl SagaLog for DiskLog {
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        let log = self.owned("begin")?;
+        let log = self.name_if_open("begin")?;
         let saga = saga.clone();
         let lease = lease.clone();
         let record = record.to_vec();
@@ -129,7 +134,7 @@ impl SagaLog for DiskLog {
 
                 let at = int(at);
                 if insert.execute(params![&*log, saga.as_str(), &*lease.owner, until, at])? == 1 {
-                    add(connection, connection.last_insert_rowid(), 0, &record)?;
+                    insert_record(connection, connection.last_insert_rowid(), 0, &record)?;
                     return Ok(true);
                 }
 
@@ -143,13 +148,13 @@ impl SagaLog for DiskLog {
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        let log = self.owned("append")?;
+        let log = self.name_if_open("append")?;
         let id = saga.clone();
         let record = append.record.map(<[u8]>::to_vec);
 
         let Append {
             epoch,
-            place,
+            place: index,
             phase,
             until,
             at,
@@ -157,15 +162,19 @@ impl SagaLog for DiskLog {
         } = append;
 
         let epoch = int(epoch);
-        let place = int(place);
+        let index = int(index);
         let at = int(at);
 
         let appended = self.disk.write("append", move |connection| {
             let added = i64::from(record.is_some());
-            let answer = |row: &Row<'_>| Ok((row.get::<_, i64>(0)?, row.get::<_, bool>(1)?));
+            // The number of the saga in the tables, and whether a cancel was requested.
+let response = |row: &Row<'_>| Ok((row.get::<_, i64>(0)?, row.get::<_, bool>(1)?));
             let mut found = None;
 
-            // Most appends change neither the phase nor the lease, so this update touches no index.
+            // The arguments: ?1 log, ?2 id, ?3 epoch, ?4 expected length, ?5 number of new records, ?6 time,
+// ?7 new phase, ?8 new end of the lease.
+//
+// Most appends change neither the phase nor the lease, so this update touches no index.
             if phase == Phase::Running && until.is_none() {
                 let mut update = connection.prepare_cached(
                     "UPDATE saga_heads SET length = length + ?5, changed = ?6
@@ -173,11 +182,12 @@ impl SagaLog for DiskLog {
                      RETURNING number, cancelled",
                 )?;
 
-                let values = params![&*log, id.as_str(), epoch, place, added, at];
-                found = update.query_row(values, answer).optional()?;
+                let values = params![&*log, id.as_str(), epoch, index, added, at];
+                found = update.query_row(values, response).optional()?;
             }
 
-            if found.is_none() {
+            // The general case. After a cancel request, an append with a record does not end the saga.
+if found.is_none() {
                 let mut update = connection.prepare_cached(
                     "UPDATE saga_heads SET length = length + ?5, changed = ?6, until = coalesce(?8, until),
                         phase = CASE WHEN ?7 = 2 AND ?5 = 1 AND cancelled = 1 THEN 0 ELSE ?7 END
@@ -187,13 +197,13 @@ impl SagaLog for DiskLog {
 
                 let phase = phase.number();
 let until = until.map(int);
-                let values = params![&*log, id.as_str(), epoch, place, added, at, phase, until];
-                found = update.query_row(values, answer).optional()?;
+                let values = params![&*log, id.as_str(), epoch, index, added, at, phase, until];
+                found = update.query_row(values, response).optional()?;
             }
 
             if let Some((number, cancelled)) = found {
                 if let Some(record) = record {
-                    add(connection, number, place, &record)?;
+                    insert_record(connection, number, index, &record)?;
                 }
                 return Ok(Some(cancelled));
             }
@@ -202,18 +212,18 @@ let until = until.map(int);
                 return Ok(None);
             }
 
-            // A repeated append, whose answer was lost.
+            // A repeated append, whose response was lost.
             let mut again = connection.prepare_cached(
                 "SELECT cancelled FROM saga_heads WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND length = ?4 + 1",
             )?;
-            again.query_row(params![&*log, id.as_str(), epoch, place], |row| row.get(0)).optional()
+            again.query_row(params![&*log, id.as_str(), epoch, index], |row| row.get(0)).optional()
         });
 
         appended.await?.ok_or_else(|| taken(BACKEND, saga))
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        let log = self.owned("claim")?;
+        let log = self.name_if_open("claim")?;
         let head = head.clone();
         let lease = lease.clone();
 
@@ -224,12 +234,12 @@ let until = until.map(int);
                      WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND until = ?4 AND phase <> 2",
                 )?;
                 let epoch = int(head.epoch);
-                let was = int(head.lease.until);
+                let expected_until = int(head.lease.until);
                 let owner = &*lease.owner;
                 let until = int(lease.until);
 
                 let id = head.saga.as_str();
-                if update.execute(params![&*log, id, epoch, was, owner, until])? == 0 {
+                if update.execute(params![&*log, id, epoch, expected_until, owner, until])? == 0 {
                     return Ok(None);
                 }
                 load(connection, &log, &head.saga)
@@ -238,38 +248,39 @@ let until = until.map(int);
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        let log = self.owned("load")?;
+        let log = self.name_if_open("load")?;
         let saga = saga.clone();
         self.disk
             .read("load", move |connection| load(connection, &log, &saga))
             .await
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
+    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
         // Ids are never empty, so an empty one comes before all of them.
-        let log = self.owned("list")?;
+        let log = self.name_if_open("list")?;
         let after = after.map_or("", SagaId::as_str).to_owned();
-        let most = i64::try_from(most).unwrap_or(i64::MAX);
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
 
         self.disk
             .read("list", move |connection| {
-                let (which, until) = match which {
-                    Which::Due(at) => ("phase = 0 AND until <= ?3", int(at)),
-                    Which::Parked => ("phase = 1 AND ?3 = 0", 0),
-                    Which::All => ("?3 = 0", 0),
+                // Every condition mentions ?3, so that all statements take the same arguments.
+                let (condition, until) = match filter {
+                    ListFilter::Due(at) => ("phase = 0 AND until <= ?3", int(at)),
+                    ListFilter::Parked => ("phase = 1 AND ?3 = 0", 0),
+                    ListFilter::All => ("?3 = 0", 0),
                 };
 
-                let query = format!("{HEAD} WHERE log = ?1 AND id > ?2 AND {which} ORDER BY id LIMIT ?4");
+                let query = format!("{HEAD} WHERE log = ?1 AND id > ?2 AND {condition} ORDER BY id LIMIT ?4");
                 let mut heads = connection.prepare_cached(&query)?;
                 heads
-                    .query_map(params![&*log, after, until, most], head)?
+                    .query_map(params![&*log, after, until, limit], head)?
                     .collect()
             })
             .await
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        let log = self.owned("cancel")?;
+        let log = self.name_if_open("cancel")?;
         let saga = saga.clone();
 
         self.disk
@@ -282,9 +293,9 @@ let until = until.map(int);
             .await
     }
 
-    async fn forget(&self, before: u64, most: usize) -> Result<usize> {
-        let log = self.owned("forget")?;
-        let most = i64::try_from(most).unwrap_or(i64::MAX);
+    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
+        let log = self.name_if_open("forget")?;
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
 
         self.disk
             .write("forget", move |connection| {
@@ -292,7 +303,7 @@ let until = until.map(int);
                     "SELECT number FROM saga_heads WHERE log = ?1 AND phase = 2 AND changed < ?2
                      ORDER BY changed LIMIT ?3",
                 )?;
-                let old = old.query_map(params![&*log, int(before), most], |row| row.get::<_, i64>(0))?;
+                let old = old.query_map(params![&*log, int(before), limit], |row| row.get::<_, i64>(0))?;
                 let old: Vec<i64> = old.collect::<rusqlite::Result<_>>()?;
                 let mut records = connection.prepare_cached("DELETE FROM saga_records WHERE saga = ?1")?;
 
@@ -308,21 +319,21 @@ let until = until.map(int);
     }
 
     async fn health(&self) -> Result<()> {
-        self.owned("health")?;
+        self.name_if_open("health")?;
         self.disk.health().await
     }
 
-    /// The folder stays open for its other users.
+    /// The directory stays open for its other users.
     async fn close(&self) -> Result<()> {
         self.is_closed.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
 
-fn add(connection: &Connection, saga: i64, place: i64, record: &[u8]) -> rusqlite::Result<()> {
+fn insert_record(connection: &Connection, saga: i64, index: i64, record: &[u8]) -> rusqlite::Result<()> {
     let mut insert =
         connection.prepare_cached("INSERT INTO saga_records (saga, place, record) VALUES (?1, ?2, ?3)")?;
-    insert.execute(params![saga, place, record]).map(|_| ())
+    insert.execute(params![saga, index, record]).map(|_| ())
 }
 
 fn load(connection: &Connection, log: &str, saga: &SagaId) -> rusqlite::Result<Option<Stored>> {
@@ -344,8 +355,9 @@ fn load(connection: &Connection, log: &str, saga: &SagaId) -> rusqlite::Result<O
     Ok(Some(Stored { head, records }))
 }
 
+/// Reads a row of the statement [`HEAD`].
 fn head(row: &Row<'_>) -> rusqlite::Result<Head> {
-    let number = |place| row.get::<_, i64>(place).map(i64::cast_unsigned);
+    let number = |index| row.get::<_, i64>(index).map(i64::cast_unsigned);
     let phase = row.get(1)?;
 
     Ok(Head {

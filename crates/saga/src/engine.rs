@@ -1,6 +1,12 @@
+//! The public [`Engine`] and its builder.
+//!
+//! An engine *owns* each saga that it runs, by a lease in the log which it renews. The submodules do the
+//! work: `drive` runs a saga, `step_call` retries one step, `owned_saga` appends to the log, `recover`
+//! claims sagas whose lease has expired, and `outcome` waits for sagas that run elsewhere.
+
 // `async fn` does not work with an `Arc<dyn DynSagaLog>`: at the point where the future is spawned, the
 // compiler no longer knows the lifetimes that prove it `Send`. So each signature states it.
-#![expect(clippy::manual_async_fn, reason = "see above")]
+#![expect(clippy::manual_async_fn, reason = "see the comment above")]
 
 use std::{
     collections::HashMap,
@@ -22,7 +28,7 @@ use tokio::{
     task::coop::consume_budget,
 };
 
-use crate::{BoxFuture, Ended, History, Memory, Saga, SagaId, SagaLog, call::SagaContext, telemetry};
+use crate::{BoxFuture, History, Memory, Saga, SagaId, SagaLog, SagaOutcome, call::SagaContext, telemetry};
 
 mod count;
 mod drive;
@@ -45,8 +51,25 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Value for T {}
 ///
 /// Clones share the engine. `T` is the value that is passed from step to step, `S` the services that the
 /// steps use, `L` the [log](SagaLog).
+///
+/// ```
+/// # use saga::{Call, Engine, Memory, Saga, SagaOutcome, StepResult, step};
+/// # async fn reserve(seats: &mut u32, _: &Call) -> StepResult { *seats -= 1; Ok(()) }
+/// # async fn release(seats: &mut u32, _: &Call) -> StepResult { *seats += 1; Ok(()) }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> saga::Result<()> {
+/// let saga = Saga::new([step("reserve", reserve, release)]);
+/// let engine = Engine::new(saga, (), Memory::new())?;
+/// assert_eq!(engine.execute("order-17", 10).await?, SagaOutcome::Completed(9));
+///
+/// // The id is known, so no step runs again.
+/// assert_eq!(engine.execute("order-17", 5).await?, SagaOutcome::Completed(9));
+/// # Ok(())
+/// # }
+/// ```
 pub struct Engine<T, S = (), L = Memory>(Arc<Inner<T, S, L>>);
 
+/// What the clones of an engine, and the tasks of its sagas, share. The builder documents the settings.
 struct Inner<T, S, L> {
     /// Identifies the kind of saga in metrics and logs; may be empty.
     name: Box<str>,
@@ -57,13 +80,14 @@ struct Inner<T, S, L> {
     log: L,
     clock: Arc<dyn Clock>,
     owner: Arc<str>,
-    /// In microseconds.
+    /// The duration of a lease in microseconds.
     lease: u64,
     /// Limits concurrent attempts at steps of recovered sagas.
     attempt_permits: Semaphore,
-    most: u64,
-    keep: Duration,
-    drain: Duration,
+    max_running: u64,
+    retention: Duration,
+    drain_timeout: Duration,
+    /// The sagas in progress in this process.
     count: Count,
     /// Sagas that pause between two attempts. A cancel wakes them.
     pausing: Mutex<HashMap<SagaId, Arc<Notify>>>,
@@ -80,10 +104,10 @@ pub struct EngineBuilder<T, S, L> {
     clock: Arc<dyn Clock>,
     owner: Option<String>,
     lease: Duration,
-    recovering: usize,
-    most: u64,
-    keep: Duration,
-    drain: Duration,
+    recovery_concurrency: usize,
+    max_running: u64,
+    retention: Duration,
+    drain_timeout: Duration,
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
@@ -91,7 +115,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// `Config` if the steps are not valid: none, more than 64, or two with the same name.
+    /// [`Config`](crate::ErrorKind::Config) if the steps are not valid: none, more than 64, or two with the
+    /// same name.
     pub fn new(saga: Saga<T, S>, services: S, log: L) -> Result<Self> {
         Self::builder(saga, services, log).build()
     }
@@ -106,29 +131,29 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             clock: Arc::new(WallClock),
             owner: None,
             lease: Duration::from_secs(10),
-            recovering: 256,
-            most: 100_000,
-            keep: Duration::from_secs(7 * 24 * 3600),
-            drain: Duration::from_secs(10),
+            recovery_concurrency: 256,
+            max_running: 100_000,
+            retention: Duration::from_secs(7 * 24 * 3600),
+            drain_timeout: Duration::from_secs(10),
         }
     }
 
     /// Runs a saga to its end, and returns whether it was completed, undone or parked. If the id was used
     /// before, returns the outcome of the first saga of this id, and runs nothing. An id is known until its
-    /// saga is forgotten, by default a week after its end ([`EngineBuilder::keep`]); after that, the saga
-    /// runs again.
+    /// saga is forgotten, by default a week after its end ([`EngineBuilder::retention`]); after that, the
+    /// saga runs again.
     ///
     /// If the returned future is dropped, the saga continues in a task of its own. If the process ends,
-    /// another process [recovers](Self::recover) the saga. So put a time-out around the call: it limits only
+    /// another process [recovers](Self::recover) the saga. So put a timeout around the call: it limits only
     /// how long the caller waits, and [`outcome`](Self::outcome) returns the result later.
     ///
     /// # Errors
     ///
-    /// - `Invalid` if the id or the value cannot be stored.
-    /// - `Conflict` if a saga of this id is in progress. [`execute_or_join`](Self::execute_or_join) waits for
-    ///   its end instead.
-    /// - `Overloaded` if too many sagas are in progress.
-    /// - `Closed` after [`close`](Self::close).
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if the id or the value cannot be stored.
+    /// - [`Conflict`](crate::ErrorKind::Conflict) if a saga of this id is in progress.
+    ///   [`execute_or_join`](Self::execute_or_join) waits for its end instead.
+    /// - [`Overloaded`](crate::ErrorKind::Overloaded) if too many sagas are in progress.
+    /// - [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     /// - The errors of the log, after several attempts. The saga is then left to recovery, or never began.
     ///
     /// It is always safe to call `execute` again with the same id.
@@ -136,7 +161,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         &self,
         id: impl Into<SagaId> + Send,
         value: T,
-    ) -> impl Future<Output = Result<Ended<T>>> + Send {
+    ) -> impl Future<Output = Result<SagaOutcome<T>>> + Send {
         async move {
             // A future that is always ready would starve the other tasks of its thread.
             consume_budget().await;
@@ -148,7 +173,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 &self.0.name,
                 DetachOnDrop {
                     future: Some(Box::pin(run)),
-                    is_begun: false,
+                    was_polled: false,
                 },
             )
             .await
@@ -180,7 +205,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// The errors of the log; `Unsupported` if a newer release wrote the saga.
+    /// The errors of the log; [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote the
+    /// saga.
     pub fn status(
         &self,
         id: impl Into<SagaId> + Send,
@@ -218,17 +244,17 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// `Timeout` if sagas are still in progress. They continue while the process runs, and are recovered
-    /// afterwards.
+    /// [`Timeout`](crate::ErrorKind::Timeout) if sagas are still in progress. They continue while the process
+    /// runs, and are recovered afterwards.
     pub async fn close(&self) -> Result<()> {
-        if self.0.count.close(self.0.drain).await {
+        if self.0.count.close(self.0.drain_timeout).await {
             return Ok(());
         }
 
         let message = format!(
             "{} sagas were still running after {:?}",
             self.running(),
-            self.0.drain
+            self.0.drain_timeout
         );
 
         Err(Error::new(
@@ -278,36 +304,39 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     /// Sets how many steps of recovered sagas are called at the same time, not counting calls that take
     /// longer than 100 ms. This protects the services from a burst after a crash. The default is 256.
     #[must_use]
-    pub fn recovering(self, recovering: usize) -> Self {
+    pub fn recovery_concurrency(self, recovery_concurrency: usize) -> Self {
         Self {
-            recovering: recovering.clamp(1, Semaphore::MAX_PERMITS),
+            recovery_concurrency: recovery_concurrency.clamp(1, Semaphore::MAX_PERMITS),
             ..self
         }
     }
 
     /// Sets how many sagas may be in progress in this process. The default is 100,000.
     #[must_use]
-    pub fn most(self, most: u64) -> Self {
-        Self { most, ..self }
+    pub fn max_running(self, max_running: u64) -> Self {
+        Self { max_running, ..self }
     }
 
     /// Sets how long [`watch`](Engine::watch) keeps sagas that have ended. The default is a week.
     #[must_use]
-    pub fn keep(self, keep: Duration) -> Self {
-        Self { keep, ..self }
+    pub fn retention(self, retention: Duration) -> Self {
+        Self { retention, ..self }
     }
 
     /// Sets how long [`close`](Engine::close) waits. The default is 10 s.
     #[must_use]
-    pub fn drain(self, drain: Duration) -> Self {
-        Self { drain, ..self }
+    pub fn drain(self, drain_timeout: Duration) -> Self {
+        Self {
+            drain_timeout,
+            ..self
+        }
     }
 
     /// Builds the engine.
     ///
     /// # Errors
     ///
-    /// `Config` if the steps or the settings are not valid.
+    /// [`Config`](crate::ErrorKind::Config) if the steps or the settings are not valid.
     pub fn build(self) -> Result<Engine<T, S, L>> {
         let backend = self.log.capability().backend;
         if self.lease < Duration::from_secs(1) {
@@ -319,13 +348,12 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
 
         let plan = self.saga.plan(backend)?;
-        // `RandomState` is seeded by the operating system.
-        let name = || format!("{:016x}", RandomState::new().build_hasher().finish());
+
         telemetry::begin(backend, &self.name);
 
         Ok(Engine(Arc::new(Inner {
             name: self.name,
-            parallel: self.saga.beside(&plan),
+            parallel: self.saga.parallel_pairs(&plan),
             saga: self.saga,
             context: Arc::new(SagaContext {
                 plan,
@@ -333,12 +361,12 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
             }),
             log: self.log,
             clock: self.clock,
-            owner: self.owner.unwrap_or_else(name).into(),
+            owner: self.owner.unwrap_or_else(random_owner).into(),
             lease: micros(self.lease),
-            attempt_permits: Semaphore::new(self.recovering),
-            most: self.most,
-            keep: self.keep,
-            drain: self.drain,
+            attempt_permits: Semaphore::new(self.recovery_concurrency),
+            max_running: self.max_running,
+            retention: self.retention,
+            drain_timeout: self.drain_timeout,
             count: Count::default(),
             pausing: Mutex::default(),
             waiters: Waiters::default(),
@@ -352,11 +380,17 @@ impl<T, S, L> Inner<T, S, L> {
     }
 }
 
+/// A unique name for an engine. `RandomState` is seeded by the operating system.
+fn random_owner() -> String {
+    format!("{:016x}", RandomState::new().build_hasher().finish())
+}
+
+/// Converts a duration for the log, and caps it so that sums of times cannot overflow.
 fn micros(duration: Duration) -> u64 {
     /// 142 years. Added to the present time, this is still earlier than the limit that counts as later than
     /// any lease.
-    const LONGEST: u64 = 1 << 52;
-    u64::try_from(duration.as_micros()).map_or(LONGEST, |micros| micros.min(LONGEST))
+    const MAX_MICROS: u64 = 1 << 52;
+    u64::try_from(duration.as_micros()).map_or(MAX_MICROS, |micros| micros.min(MAX_MICROS))
 }
 
 /// Continues as a task of its own if it is dropped after its first poll.
@@ -365,7 +399,7 @@ where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
     future: Option<Pin<Box<F>>>,
-    is_begun: bool,
+    was_polled: bool,
 }
 
 impl<F> Future for DetachOnDrop<F>
@@ -375,7 +409,7 @@ where
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        self.is_begun = true;
+        self.was_polled = true;
         let Some(future) = &mut self.future else {
             return Poll::Pending;
         };
@@ -393,7 +427,7 @@ where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
     fn drop(&mut self) {
-        if let Some(future) = self.future.take().filter(|_| self.is_begun)
+        if let Some(future) = self.future.take().filter(|_| self.was_polled)
             && let Ok(runtime) = Handle::try_current()
         {
             runtime.spawn(future as BoxFuture<'static, F::Output>);

@@ -51,14 +51,14 @@ pub fn branch<T: 'static, P: 'static, S>(
     part: fn(&mut T) -> &mut P,
     steps: impl IntoIterator<Item = Step<T, S>>,
 ) -> Branch<T, S> {
-    let keep: Arc<dyn MergeChanges<T>> = Arc::new(Part(part));
+    let merger: Arc<dyn MergeChanges<T>> = Arc::new(Part(part));
     let mut branch = Steps::none();
     for Step(step) in steps {
         branch.then(step);
     }
 
     for step in &mut branch.all {
-        step.keep.get_or_insert_with(|| Arc::clone(&keep));
+        step.merger.get_or_insert_with(|| Arc::clone(&merger));
     }
     Branch(branch)
 }
@@ -88,9 +88,9 @@ pub fn sub<T: 'static, P: 'static, S: 'static>(
             timeout: step.timeout,
             backoff: step.backoff,
             undo_backoff: step.undo_backoff,
-            keep: step
-                .keep
-                .map(|keep| Arc::new(NestedPart { part, keep }) as Arc<dyn MergeChanges<T>>),
+            merger: step
+                .merger
+                .map(|merger| Arc::new(NestedPart { part, merger }) as Arc<dyn MergeChanges<T>>),
         }
     };
 
@@ -105,7 +105,7 @@ pub(crate) trait MergeChanges<T>: Send + Sync {
     fn merge(&self, value: &mut T, copy: &mut T);
 
     /// The addresses of the part, to find overlaps.
-    fn place(&self, value: &mut T) -> Range<usize>;
+    fn address_range(&self, value: &mut T) -> Range<usize>;
 }
 
 struct Part<T, P>(fn(&mut T) -> &mut P);
@@ -115,7 +115,7 @@ impl<T, P> MergeChanges<T> for Part<T, P> {
         mem::swap((self.0)(value), (self.0)(copy));
     }
 
-    fn place(&self, value: &mut T) -> Range<usize> {
+    fn address_range(&self, value: &mut T) -> Range<usize> {
         let start = ptr::from_mut((self.0)(value)).addr();
         start..start + size_of::<P>()
     }
@@ -124,16 +124,16 @@ impl<T, P> MergeChanges<T> for Part<T, P> {
 /// A part inside a part.
 struct NestedPart<T, P> {
     part: fn(&mut T) -> &mut P,
-    keep: Arc<dyn MergeChanges<P>>,
+    merger: Arc<dyn MergeChanges<P>>,
 }
 
 impl<T, P> MergeChanges<T> for NestedPart<T, P> {
     fn merge(&self, value: &mut T, copy: &mut T) {
-        self.keep.merge((self.part)(value), (self.part)(copy));
+        self.merger.merge((self.part)(value), (self.part)(copy));
     }
 
-    fn place(&self, value: &mut T) -> Range<usize> {
-        self.keep.place((self.part)(value))
+    fn address_range(&self, value: &mut T) -> Range<usize> {
+        self.merger.address_range((self.part)(value))
     }
 }
 

@@ -1,3 +1,5 @@
+//! The records of a saga in a form for operators and status pages.
+
 use backends::Result;
 
 use crate::{
@@ -35,17 +37,19 @@ pub struct Entry {
     /// When it was written, in microseconds since the Unix epoch.
     pub at: u64,
     /// What happened.
-    pub what: What,
+    #[doc(alias = "kind")]
+    pub what: EntryKind,
     /// The name of the step, if the record is about one.
     pub step: Option<String>,
     /// The reason, or an empty string.
+    #[doc(alias = "reason")]
     pub why: String,
 }
 
 /// What a record reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum What {
+pub enum EntryKind {
     /// The saga began.
     Begun,
     /// A step is done.
@@ -91,8 +95,8 @@ impl History {
     ///
     /// # Errors
     ///
-    /// `Unsupported` if a newer release wrote it, `Corrupt` if it is damaged. `backend` is the name that the
-    /// error carries.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote it,
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if it is damaged. `backend` is the name that the error carries.
     pub fn read(stored: &Stored, backend: &'static str) -> Result<Self> {
         let mut entries = Vec::with_capacity(stored.records.len());
         let replay = Replay::of(stored, backend, |at, event, plan| {
@@ -112,7 +116,7 @@ impl History {
         Ok(Self {
             head: stored.head.clone(),
             steps: names
-                .map(|(place, step)| (step.name.to_string(), StepState::of(&state, place)))
+                .map(|(index, step)| (step.name.to_string(), StepState::of(&state, index)))
                 .collect(),
             entries,
             value: String::from_utf8_lossy(&value).into_owned(),
@@ -137,18 +141,18 @@ impl History {
 impl Entry {
     fn of(at: u64, event: &Event<'_>, plan: &Plan) -> Self {
         let (what, step, why) = match *event {
-            Event::Begun { .. } => (What::Begun, None, ""),
-            Event::Done { step, .. } => (What::Done, Some(step), ""),
-            Event::Refused { step, why } => (What::Refused, Some(step), why),
-            Event::Unknown { step, why } => (What::Unknown, Some(step), why),
-            Event::Undone { step, .. } => (What::Undone, Some(step), ""),
+            Event::Begun { .. } => (EntryKind::Begun, None, ""),
+            Event::Done { step, .. } => (EntryKind::Done, Some(step), ""),
+            Event::Refused { step, why } => (EntryKind::Refused, Some(step), why),
+            Event::Unknown { step, why } => (EntryKind::Unknown, Some(step), why),
+            Event::Undone { step, .. } => (EntryKind::Undone, Some(step), ""),
             Event::Turned {
                 is_overdue: false, ..
-            } => (What::Cancelled, None, ""),
-            Event::Turned { is_overdue: true, .. } => (What::Overdue, None, ""),
-            Event::Stuck { step, why } => (What::Parked, Some(step), why),
-            Event::Retried => (What::Retried, None, ""),
-            Event::Settled { step, why } => (What::Resolved, Some(step), why),
+            } => (EntryKind::Cancelled, None, ""),
+            Event::Turned { is_overdue: true, .. } => (EntryKind::Overdue, None, ""),
+            Event::Stuck { step, why } => (EntryKind::Parked, Some(step), why),
+            Event::Retried => (EntryKind::Retried, None, ""),
+            Event::Settled { step, why } => (EntryKind::Resolved, Some(step), why),
         };
 
         Self {
@@ -160,7 +164,7 @@ impl Entry {
     }
 }
 
-impl What {
+impl EntryKind {
     /// The name in lower case.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -180,15 +184,22 @@ impl What {
 }
 
 impl StepState {
-    const fn of(state: &State, place: usize) -> Self {
-        let step = one(place);
-        match () {
-            () if state.stuck & step != 0 => Self::Parked,
-            () if state.undone & step != 0 => Self::Undone,
-            () if state.refused & step != 0 => Self::Refused,
-            () if state.done & step != 0 => Self::Done,
-            () if state.started & step != 0 => Self::Started,
-            () => Self::Waiting,
+    const fn of(state: &State, index: usize) -> Self {
+        let step = one(index);
+
+        // A step may be in several sets. The latest state counts.
+        if state.stuck & step != 0 {
+            Self::Parked
+        } else if state.undone & step != 0 {
+            Self::Undone
+        } else if state.refused & step != 0 {
+            Self::Refused
+        } else if state.done & step != 0 {
+            Self::Done
+        } else if state.started & step != 0 {
+            Self::Started
+        } else {
+            Self::Waiting
         }
     }
 

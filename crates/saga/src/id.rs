@@ -1,9 +1,11 @@
+//! The id of a saga, and its validation.
+
 use std::{fmt, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
 /// The longest id in bytes.
-const LONGEST: usize = 200;
+const MAX_LEN: usize = 200;
 
 /// The id of a saga, chosen by the caller, such as the number of an order.
 ///
@@ -20,11 +22,11 @@ impl SagaId {
 
     /// Rejects ids that are empty, too long, or contain control characters.
     pub(crate) fn check(&self, backend: &'static str) -> Result<()> {
-        if (1..=LONGEST).contains(&self.0.len()) && !self.0.contains(char::is_control) {
+        if (1..=MAX_LEN).contains(&self.0.len()) && !self.0.contains(char::is_control) {
             return Ok(());
         }
         let message =
-            format!("{self:?} is not a valid id: use 1 to {LONGEST} bytes without control characters");
+            format!("{self:?} is not a valid id: use 1 to {MAX_LEN} bytes without control characters");
         Err(Error::new(ErrorKind::Invalid, backend, "execute", message))
     }
 }

@@ -3,7 +3,7 @@
 //! Kafka cannot update a state, but it gives all readers the same order of records. So a record is a command,
 //! not a result: every process reads all commands, and applies them in order by the same pure rule, with the
 //! same outcome. Every process rejects the commands of an earlier owner, however late they arrive. A caller
-//! gets the answer to its command once its own process has applied it. A read first asks for the end of the
+//! gets the response to its command once its own process has applied it. A read first asks for the end of the
 //! topic, and waits until its process has applied all records before it.
 //!
 //! The log `NAME` is the topic `saga.NAME`, with one partition. More partitions would not help: every process
@@ -62,7 +62,7 @@ use std::sync::Arc;
 use backends::{Error, ErrorKind, Kafka, Result, rdkafka_0_39::kit::Topic, text::check_name};
 use tokio::time::Instant;
 
-use crate::{Append, Capability, Head, Lease, SagaId, SagaLog, Stored, Which, store::taken};
+use crate::{Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored, store::taken};
 
 mod command;
 mod compact;
@@ -76,18 +76,18 @@ mod state;
 mod topic_log;
 
 use command::Command;
-use sagas::Answer;
+use sagas::Response;
 use topic_log::TopicLog;
 
 const BACKEND: &str = "kafka";
 /// The only partition of the topic.
 const PARTITION: i32 = 0;
 /// The longest record in bytes. An engine writes none that is longer than 1 MiB and a plan.
-const LONGEST: usize = 1_100_000;
+const MAX_RECORD_BYTES: usize = 1_100_000;
 /// The longest message that the topic has to accept, in bytes: such a record with its other fields.
-const MESSAGE: usize = 1_200_000;
-/// The most sagas that one record forgets.
-const FORGOTTEN: usize = 1_000;
+const MAX_MESSAGE_BYTES: usize = 1_200_000;
+/// The maximum number of sagas that one record forgets.
+const FORGET_BATCH: usize = 1_000;
 
 /// A log on Apache Kafka, shared by all processes that connect to it. Clones share the log.
 ///
@@ -120,12 +120,13 @@ impl KafkaLog {
     ///
     /// # Errors
     ///
-    /// - `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters,
-    ///   digits, dots, dashes and underscores.
-    /// - `Config` if the topic exists with more than one partition, or with settings by which it loses or
-    ///   rejects records.
-    /// - `Corrupt` for records of another origin, `Unsupported` for records of a later release.
-    /// - `Timeout` if no record arrives for the request time-out.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
+    ///   other characters than letters, digits, dots, dashes and underscores.
+    /// - [`Config`](crate::ErrorKind::Config) if the topic exists with more than one partition, or with
+    ///   settings by which it loses or rejects records.
+    /// - [`Corrupt`](crate::ErrorKind::Corrupt) for records of another origin,
+    ///   [`Unsupported`](crate::ErrorKind::Unsupported) for records of a later release.
+    /// - [`Timeout`](crate::ErrorKind::Timeout) if no record arrives for the request timeout.
     /// - The errors of the brokers.
     ///
     /// # Cancel safety
@@ -148,19 +149,19 @@ impl KafkaLog {
             op: "open",
             name: &topic,
         }
-        .open_log("sagas", MESSAGE)
+        .open_log("sagas", MAX_MESSAGE_BYTES)
         .await?;
 
-        let (shared, reached) = TopicLog::new(kafka, name, topic)?;
+        let (shared, progress) = TopicLog::new(kafka, name, topic)?;
         let log = Self(Arc::new(Handle(shared)));
-        log.0.0.read_all(reached).await?;
+        log.topic_log().read_all(progress).await?;
         Ok(log)
     }
 
     /// The name of the log.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.0.0.name
+        &self.topic_log().name
     }
 
     /// Writes a copy of all sagas to the topic, and deletes the records before it.
@@ -174,7 +175,7 @@ impl KafkaLog {
     ///
     /// If the future is dropped, the topic may stay longer than before until the next call.
     pub async fn compact(&self) -> Result<()> {
-        self.0.0.compact("compact").await
+        self.topic_log().compact("compact").await
     }
 
     /// Deletes the log with all its sagas, including running sagas, and closes it. Other processes that have
@@ -188,7 +189,7 @@ impl KafkaLog {
     ///
     /// If the future is dropped, the log may have been deleted.
     pub async fn remove(&self) -> Result<()> {
-        let shared = &self.0.0;
+        let shared = self.topic_log();
         shared.check_open("remove")?;
 
         Topic {
@@ -220,7 +221,7 @@ impl SagaLog for KafkaLog {
             at,
             record,
         };
-        self.whether("begin", command).await
+        self.send_for_flag("begin", command).await
     }
 
     /// Returns `Invalid` for a record of more than 1,100,000 bytes.
@@ -231,8 +232,8 @@ impl SagaLog for KafkaLog {
             append,
         };
 
-        match self.0.0.send("append", command).await? {
-            Answer::Appended(is_cancelled) => is_cancelled.ok_or_else(|| taken(BACKEND, saga)),
+        match self.topic_log().send("append", command).await? {
+            Response::Appended(is_cancelled) => is_cancelled.ok_or_else(|| taken(BACKEND, saga)),
             _ => Err(Error::unlike(BACKEND, "append")),
         }
     }
@@ -252,50 +253,50 @@ impl SagaLog for KafkaLog {
             lease: lease.clone(),
         };
 
-        match self.0.0.send("claim", command).await? {
-            Answer::Claimed(kept) => Ok(kept.map(|kept| kept.stored())),
+        match self.topic_log().send("claim", command).await? {
+            Response::Claimed(stored) => Ok(stored.map(|stored| stored.stored())),
             _ => Err(Error::unlike(BACKEND, "claim")),
         }
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        let shared = &self.0.0;
+        let shared = self.topic_log();
         shared.catch_up("load").await?;
-        let kept = shared.state.lock().sagas().get(saga).cloned();
-        Ok(kept.map(|kept| kept.stored()))
+        let stored = shared.state.lock().sagas().get(saga).cloned();
+        Ok(stored.map(|stored| stored.stored()))
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
-        let shared = &self.0.0;
+    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
+        let shared = self.topic_log();
         shared.catch_up("list").await?;
-        Ok(shared.state.lock().sagas().list(which, after, most))
+        Ok(shared.state.lock().sagas().list(filter, after, limit))
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        self.whether("cancel", Command::Cancel { saga: saga.clone() })
+        self.send_for_flag("cancel", Command::Cancel { saga: saga.clone() })
             .await
     }
 
     /// If forgotten sagas take most of the topic, this also [compacts](Self::compact) it. Such a call takes
     /// longer, and needs the right to delete records. The sagas are forgotten even if the compaction fails.
-    async fn forget(&self, before: u64, most: usize) -> Result<usize> {
-        let shared = &self.0.0;
+    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
+        let shared = self.topic_log();
         shared.catch_up("forget").await?;
 
         let mut forgotten = 0;
-        while forgotten < most {
+        while forgotten < limit {
             let sagas = shared
                 .state
                 .lock()
                 .sagas()
-                .oldest(before, (most - forgotten).min(FORGOTTEN));
+                .oldest(before, (limit - forgotten).min(FORGET_BATCH));
 
             if sagas.is_empty() {
                 break;
             }
 
             match shared.send("forget", Command::Forget { before, sagas }).await? {
-                Answer::Forgotten(sagas) => forgotten += sagas,
+                Response::Forgotten(sagas) => forgotten += sagas,
                 _ => return Err(Error::unlike(BACKEND, "forget")),
             }
         }
@@ -308,13 +309,13 @@ impl SagaLog for KafkaLog {
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.0.catch_up("health").await
+        self.topic_log().catch_up("health").await
     }
 
-    /// Waits for calls in progress, at most for the request time-out. The connection stays open for its other
+    /// Waits for calls in progress, at most for the request timeout. The connection stays open for its other
     /// users.
     async fn close(&self) -> Result<()> {
-        let shared = &self.0.0;
+        let shared = self.topic_log();
         shared
             .close(Instant::now() + shared.kafka.request_deadline())
             .await
@@ -322,19 +323,27 @@ impl SagaLog for KafkaLog {
 }
 
 impl KafkaLog {
-    async fn whether(&self, op: &'static str, command: Command<'_>) -> Result<bool> {
-        match self.0.0.send(op, command).await? {
-            Answer::Whether(so) => Ok(so),
+    fn topic_log(&self) -> &Arc<TopicLog> {
+        &self.0.0
+    }
+
+    /// Sends a command whose response is yes or no.
+    async fn send_for_flag(&self, op: &'static str, command: Command<'_>) -> Result<bool> {
+        match self.topic_log().send(op, command).await? {
+            Response::Flag(flag) => Ok(flag),
             _ => Err(Error::unlike(BACKEND, op)),
         }
     }
 }
 
 fn check_length(op: &'static str, record: &[u8]) -> Result<()> {
-    if record.len() <= LONGEST {
+    if record.len() <= MAX_RECORD_BYTES {
         return Ok(());
     }
-    let text = format!("a record of {} bytes; the maximum is {LONGEST}", record.len());
+    let text = format!(
+        "a record of {} bytes; the maximum is {MAX_RECORD_BYTES}",
+        record.len()
+    );
     Err(Error::new(ErrorKind::Invalid, BACKEND, op, text))
 }
 

@@ -1,19 +1,31 @@
-// How a saga travels: `Engine::execute` writes the first record to the `SagaLog`, asks the pure functions of
-// `rule.rs` for the next steps, calls them, and appends each result before it asks again. If the process
-// ends, another engine claims the saga and continues from the records. The examples in the README need these
-// features.
+//! [sqlx example]: crate#settings-of-postgresql
+//! [conformance tests]: crate::backend
+//!
+// The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "disk", feature = "redis")), doc = include_str!("../README.md"))]
+//!
+//! ## How a saga runs
+//!
+//! 1. [`Engine::execute`] writes the first record to the [`SagaLog`]: the order of the steps, and the
+//!    value. The engine now holds a lease on the saga.
+//! 2. A pure function of the records decides which steps or compensations come next.
+//! 3. The engine calls them, with retries and timeouts, and appends each result before it decides again.
+//! 4. If the process ends, the lease expires. [`Engine::watch`] in another process claims the saga,
+//!    replays its records, and continues at 2.
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod action;
+pub mod backend;
 mod backoff;
 mod barrier;
 mod call;
 mod codec;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
-mod ended;
 mod engine;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -25,6 +37,7 @@ mod kafka;
 mod memory;
 mod open;
 mod operator;
+mod outcome;
 mod plan;
 #[cfg(feature = "postgres")]
 mod postgres;
@@ -45,28 +58,32 @@ mod telemetry;
 pub use crate::redis::RedisLog;
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlLog;
-pub use action::{Action, Fail, StepResult};
+pub use action::{Action, StepError, StepResult};
 pub use backoff::Backoff;
 pub use barrier::{Admission, Barrier, Mark, admit};
 pub use call::{Call, Key};
+#[doc(hidden)]
+pub use deprecated::*;
 #[cfg(feature = "disk")]
 pub use disk::DiskLog;
-pub use ended::{Cause, Ended};
 pub use engine::{Engine, EngineBuilder, Recovered, Value};
 pub use group::{Branch, branch, nothing, parallel, sub};
-pub use history::{Entry, History, StepState, What};
+pub use history::{Entry, EntryKind, History, StepState};
 pub use id::SagaId;
 #[cfg(feature = "kafka")]
 pub use kafka::KafkaLog;
 pub use memory::Memory;
 pub use open::open;
 pub use operator::Operator;
+pub use outcome::{Cause, SagaOutcome};
 #[cfg(feature = "postgres")]
 pub use postgres::PostgresLog;
 pub use reexports::*;
 pub use saga::Saga;
 pub use step::{Forward, Step, forward, no_undo, step};
-pub use store::{Append, BoxFuture, Capability, DynSagaLog, Head, Lease, Phase, SagaLog, Stored, Which};
+#[doc(hidden)]
+pub use store::{Append, BoxFuture, Capability, Lease, Stored};
+pub use store::{DynSagaLog, Head, ListFilter, Phase, SagaLog};
 
 /// For participants that store their rows with the `rusqlite` crate, version 0.39. Feature `rusqlite-0_39`.
 #[cfg(feature = "rusqlite-0_39")]

@@ -1,3 +1,8 @@
+//! A saga log in the memory of this process.
+//!
+//! A hash of its id assigns each saga to a shard, which has a lock of its own. Each shard evicts its
+//! oldest ended sagas, so the memory is bounded.
+
 use std::{
     collections::VecDeque,
     fmt,
@@ -13,7 +18,7 @@ use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry as Slot};
 use parking_lot::Mutex;
 
 use crate::{
-    Append, Capability, Head, Lease, Phase, SagaId, SagaLog, Stored, Which,
+    Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
     store::{closed, taken},
 };
 
@@ -34,7 +39,7 @@ struct Inner {
     shards: Box<[Mutex<Shard>]>,
     hasher: DefaultHashBuilder,
     /// The number of ended sagas that each shard keeps.
-    keep: usize,
+    max_ended: usize,
     is_closed: AtomicBool,
 }
 
@@ -48,23 +53,28 @@ impl Memory {
     /// An empty log.
     #[must_use]
     pub fn new() -> Self {
-        Self::keeping(100_000)
+        Self::with_capacity(100_000)
     }
 
     /// An empty log that keeps about `ended` sagas that have ended, with their outcome. Their ids stay in use
     /// until then.
     #[must_use]
-    pub fn keeping(ended: usize) -> Self {
+    pub fn with_capacity(ended: usize) -> Self {
         Self(Arc::new(Inner {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             hasher: DefaultHashBuilder::default(),
-            keep: ended.div_ceil(SHARDS),
+            max_ended: ended.div_ceil(SHARDS),
             is_closed: AtomicBool::new(false),
         }))
     }
 
     /// Runs `f` on the shard of a saga, under its lock.
-    fn at<R>(&self, op: &'static str, saga: &SagaId, f: impl FnOnce(&mut Shard, u64) -> R) -> Result<R> {
+    fn with_shard<R>(
+        &self,
+        op: &'static str,
+        saga: &SagaId,
+        f: impl FnOnce(&mut Shard, u64) -> R,
+    ) -> Result<R> {
         self.check(op)?;
         let hash = self.hash(saga);
         // The hash table uses the lowest and the highest bits, so the shard is chosen by others.
@@ -86,11 +96,11 @@ impl Memory {
 
 impl Shard {
     fn find(&mut self, hash: u64, saga: &SagaId) -> Option<&mut StoredSaga> {
-        self.sagas.find_mut(hash, |kept| kept.head().saga == *saga)
+        self.sagas.find_mut(hash, |stored| stored.head().saga == *saga)
     }
 
     fn remove(&mut self, hash: u64, saga: &SagaId) {
-        if let Ok(entry) = self.sagas.find_entry(hash, |kept| kept.head().saga == *saga) {
+        if let Ok(entry) = self.sagas.find_entry(hash, |stored| stored.head().saga == *saga) {
             entry.remove();
         }
     }
@@ -102,11 +112,11 @@ impl SagaLog for Memory {
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        self.at("begin", saga, |shard, hash| {
-            let is_it = |kept: &StoredSaga| kept.head().saga == *saga;
+        self.with_shard("begin", saga, |shard, hash| {
+            let is_match = |stored: &StoredSaga| stored.head().saga == *saga;
             match shard
                 .sagas
-                .entry(hash, is_it, |kept| self.hash(&kept.head().saga))
+                .entry(hash, is_match, |stored| self.hash(&stored.head().saga))
             {
                 Slot::Occupied(slot) => slot.get().began_with(record),
                 Slot::Vacant(slot) => {
@@ -118,14 +128,14 @@ impl SagaLog for Memory {
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        self.at("append", saga, |shard, hash| {
-            let kept = shard.find(hash, saga).ok_or_else(|| taken(BACKEND, saga))?;
-            let had_ended = kept.head().phase == Phase::Ended;
-            let is_cancelled = kept.append(append).ok_or_else(|| taken(BACKEND, saga))?;
+        self.with_shard("append", saga, |shard, hash| {
+            let stored = shard.find(hash, saga).ok_or_else(|| taken(BACKEND, saga))?;
+            let had_ended = stored.head().phase == Phase::Ended;
+            let is_cancelled = stored.append(append).ok_or_else(|| taken(BACKEND, saga))?;
 
-            if kept.head().phase == Phase::Ended && !had_ended {
+            if stored.head().phase == Phase::Ended && !had_ended {
                 shard.ended.push_back(saga.clone());
-                if shard.ended.len() > self.0.keep
+                if shard.ended.len() > self.0.max_ended
                     && let Some(oldest) = shard.ended.pop_front()
                 {
                     shard.remove(self.hash(&oldest), &oldest);
@@ -137,20 +147,21 @@ impl SagaLog for Memory {
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        self.at("claim", &head.saga, |shard, hash| {
-            let kept = shard.find(hash, &head.saga)?;
-            kept.claim(head.epoch, head.lease.until, lease)
-                .then(|| kept.stored())
+        self.with_shard("claim", &head.saga, |shard, hash| {
+            let stored = shard.find(hash, &head.saga)?;
+            stored
+                .claim(head.epoch, head.lease.until, lease)
+                .then(|| stored.stored())
         })
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        self.at("load", saga, |shard, hash| {
-            shard.find(hash, saga).map(|kept| kept.stored())
+        self.with_shard("load", saga, |shard, hash| {
+            shard.find(hash, saga).map(|stored| stored.stored())
         })
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
+    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
         self.check("list")?;
         let mut heads: Vec<Head> = Vec::new();
 
@@ -159,10 +170,10 @@ impl SagaLog for Memory {
         for shard in &self.0.shards {
             let is_listed = |head: &Head| {
                 // The ids are compared last, because each is a separate allocation.
-                let is_wanted = match which {
-                    Which::Due(at) => head.phase == Phase::Running && head.lease.until <= at,
-                    Which::Parked => head.phase == Phase::Parked,
-                    Which::All => true,
+                let is_wanted = match filter {
+                    ListFilter::Due(at) => head.phase == Phase::Running && head.lease.until <= at,
+                    ListFilter::Parked => head.phase == Phase::Parked,
+                    ListFilter::All => true,
                 };
 
                 is_wanted
@@ -182,36 +193,37 @@ impl SagaLog for Memory {
 
             drop(shard);
 
-            if most > 0 && heads.len() >= 2 * most {
-                let (_, greatest, _) = heads.select_nth_unstable_by(most - 1, |a, b| a.saga.cmp(&b.saga));
+            // Keeps only the smallest ids, so that a page takes little memory however many sagas there are.
+            if limit > 0 && heads.len() >= 2 * limit {
+                let (_, greatest, _) = heads.select_nth_unstable_by(limit - 1, |a, b| a.saga.cmp(&b.saga));
                 last = Some(greatest.saga.clone());
-                heads.truncate(most);
+                heads.truncate(limit);
             }
         }
 
         heads.sort_unstable_by(|a, b| a.saga.cmp(&b.saga));
-        heads.truncate(most);
+        heads.truncate(limit);
         Ok(heads)
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        self.at("cancel", saga, |shard, hash| {
+        self.with_shard("cancel", saga, |shard, hash| {
             shard.find(hash, saga).is_some_and(StoredSaga::cancel)
         })
     }
 
-    async fn forget(&self, before: u64, most: usize) -> Result<usize> {
+    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
         self.check("forget")?;
         let mut forgotten = 0;
         for shard in &self.0.shards {
             let shard = &mut *shard.lock();
             // The queue is in the order in which the sagas ended.
-            while forgotten < most
+            while forgotten < limit
                 && let Some(oldest) = shard.ended.front().cloned()
                 && let hash = self.hash(&oldest)
                 && shard
                     .find(hash, &oldest)
-                    .is_none_or(|kept| kept.head().changed < before)
+                    .is_none_or(|stored| stored.head().changed < before)
             {
                 shard.ended.pop_front();
                 shard.remove(hash, &oldest);
@@ -241,7 +253,7 @@ impl Default for Memory {
 impl fmt::Debug for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Memory")
-            .field("keep", &(self.0.keep * SHARDS))
+            .field("keep", &(self.0.max_ended * SHARDS))
             .finish_non_exhaustive()
     }
 }

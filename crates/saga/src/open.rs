@@ -1,3 +1,5 @@
+//! Opens a saga log on a backend that is chosen at run time.
+
 use std::sync::Arc;
 
 use backends::{Backend, BoxFuture, Name, Result, Storage};
@@ -14,14 +16,14 @@ use crate::PostgresLog;
 use crate::RedisLog;
 use crate::{DynSagaLog, Memory};
 
-/// Opens the log `name` where `backend` says: in memory, in a folder, on Redis, Kafka, ScyllaDB, Cassandra or
-/// PostgreSQL. Use a log of its own for each kind of saga.
+/// Opens the log `name` where `backend` says: in memory, in a directory, on Redis, Kafka, ScyllaDB, Cassandra
+/// or PostgreSQL. Use a log of its own for each kind of saga.
 ///
 /// The log is the one that `DiskLog::open`, `RedisLog::open` and the others open under this name, or under
 /// its [substitute](Name::or_substitute) if they refuse the name.
 ///
 /// ```
-/// use saga::{Ended, Engine, Saga, StepResult, no_undo, step};
+/// use saga::{SagaOutcome, Engine, Saga, StepResult, no_undo, step};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> saga::Result<()> {
@@ -34,15 +36,15 @@ use crate::{DynSagaLog, Memory};
 /// let backend = backends::Backend::open("memory:").await?;
 /// let log = saga::open(&backend, "greetings").await?;
 /// let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
-/// assert_eq!(engine.execute("first", "ann".to_owned()).await?, Ended::Completed("hello ann".to_owned()));
+/// assert_eq!(engine.execute("first", "ann".to_owned()).await?, SagaOutcome::Completed("hello ann".to_owned()));
 /// # Ok(())
 /// # }
 /// ```
 ///
 /// # Errors
 ///
-/// `Unsupported` for a storage whose feature of this crate is not enabled; `Invalid` for a name that is no
-/// valid [`Name`]; the errors of the storage.
+/// [`Unsupported`](crate::ErrorKind::Unsupported) for a storage whose feature of this crate is not enabled;
+/// [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`]; the errors of the storage.
 ///
 /// # Cancel safety
 ///
@@ -63,7 +65,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
     )?;
 
     let name = match (Name::new(name), storage) {
-        // Earlier releases accepted any name in a folder.
+        // Earlier releases accepted any name in a directory.
         #[cfg(feature = "disk")]
         (Err(_), Storage::Disk(disk)) if DiskLog::names(disk).await?.iter().any(|log| log == name) => {
             return Ok(Arc::new(DiskLog::open(disk.clone(), name).await?));

@@ -1,3 +1,9 @@
+//! Manual decisions about *parked* sagas: those with a step or compensation that failed in all its
+//! attempts.
+//!
+//! The [`Operator`] calls no step. It claims the saga, appends its decision as records, and lets the
+//! lease expire, so that an engine continues from there.
+
 // `async fn` does not work with an `Arc<dyn DynSagaLog>`, as in `engine.rs`.
 #![expect(clippy::manual_async_fn, reason = "see above")]
 
@@ -7,13 +13,26 @@ use backends::{Error, ErrorKind, Result};
 use clock::{Clock, WallClock};
 
 use crate::{
-    Append, Head, History, Lease, Phase, SagaId, SagaLog, Which, plan::one, record::Event, replay::Replay,
+    Append, Head, History, Lease, ListFilter, Phase, SagaId, SagaLog, plan::one, record::Event,
+    replay::Replay,
 };
 
 /// How long a decision may take to write, in microseconds, before engines may claim the saga.
 const LEASE: u64 = 10_000_000;
 
 /// Lists and shows the sagas of a log, and decides about parked ones. It needs no code of the steps.
+///
+/// ```
+/// use saga::{ListFilter, Operator, SagaLog};
+///
+/// async fn retry_parked(log: impl SagaLog) -> saga::Result<()> {
+///     let operator = Operator::new(log);
+///     for head in operator.list(ListFilter::Parked, None, 100).await? {
+///         operator.retry(&head.saga).await?;
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Operator<L> {
     log: L,
@@ -36,18 +55,19 @@ impl<L: SagaLog> Operator<L> {
     /// The errors of the log.
     pub fn list(
         &self,
-        which: Which,
+        filter: ListFilter,
         after: Option<&SagaId>,
-        most: usize,
+        limit: usize,
     ) -> impl Future<Output = Result<Vec<Head>>> + Send {
-        async move { self.log.list(which, after, most).await }
+        async move { self.log.list(filter, after, limit).await }
     }
 
     /// Returns the history of a saga. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the log; `Unsupported` if a newer release wrote the saga.
+    /// The errors of the log; [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote the
+    /// saga.
     pub fn show(&self, saga: &SagaId) -> impl Future<Output = Result<Option<History>>> + Send {
         async move {
             let stored = self.log.load(saga).await?;
@@ -64,8 +84,9 @@ impl<L: SagaLog> Operator<L> {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the saga is not parked, `Conflict` if another operator decided at the same time; the
-    /// errors of the log.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked,
+    /// [`Conflict`](crate::ErrorKind::Conflict) if another operator decided at the same time; the errors of
+    /// the log.
     pub fn retry(&self, saga: &SagaId) -> impl Future<Output = Result<()>> + Send {
         async move { self.decide("retry", saga, |_| Ok(vec![Event::Retried])).await }
     }
@@ -77,26 +98,25 @@ impl<L: SagaLog> Operator<L> {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the saga is not parked at that step; the errors of [`retry`](Self::retry).
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at that step; the errors of
+    /// [`retry`](Self::retry).
     pub fn resolve(&self, saga: &SagaId, step: &str, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
-            let settled = |replay: &Replay| {
-                let at_step = |(place, _): &&(usize, String)| replay.plan.name(*place) == step;
-                let stuck = replay.stuck.iter().find(at_step);
-                let (step, _) = stuck.ok_or_else(|| {
-                    let steps: Vec<_> = replay
+            self.decide("resolve", saga, |replay| {
+                let Some(index) = find_stuck(replay, step) else {
+                    let stuck: Vec<_> = replay
                         .stuck
                         .iter()
-                        .map(|(place, _)| replay.plan.name(*place))
+                        .map(|(index, _)| replay.plan.name(*index))
                         .collect();
-                    format!("saga {saga} is parked at {}, not at {step}", steps.join(", "))
-                })?;
-
-                Ok(Event::Settled { step: *step, why })
-            };
-
-            self.decide("resolve", saga, |replay| settled(replay).map(|event| vec![event]))
-                .await
+                    return Err(format!(
+                        "saga {saga} is parked at {}, not at {step}",
+                        stuck.join(", ")
+                    ));
+                };
+                Ok(vec![Event::Settled { step: index, why }])
+            })
+            .await
         }
     }
 
@@ -108,25 +128,23 @@ impl<L: SagaLog> Operator<L> {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the saga is not parked at its pivot, or if `step` is not the pivot; the errors of
-    /// [`retry`](Self::retry).
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at its pivot, or if `step` is not the
+    /// pivot; the errors of [`retry`](Self::retry).
     pub fn refuse(&self, saga: &SagaId, step: &str, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
-            let refused = |replay: &Replay| {
-                let is_it = |(place, _): &&(usize, String)| {
-                    one(*place) == replay.plan.pivot() && replay.plan.name(*place) == step
-                };
-
-                let stuck = replay.stuck.iter().find(is_it).filter(|_| !replay.state.is_back);
-                let (step, _) =
-                    stuck.ok_or_else(|| format!("saga {saga} is not parked at a pivot {step}"))?;
-                Ok(vec![Event::Retried, Event::Refused { step: *step, why }])
-            };
-
-            self.decide("refuse", saga, refused).await
+            self.decide("refuse", saga, |replay| match find_stuck(replay, step) {
+                Some(index) if one(index) == replay.plan.pivot() && !replay.state.is_undoing => {
+                    // Only a step in progress can refuse, so the stuck one is resumed first.
+                    Ok(vec![Event::Retried, Event::Refused { step: index, why }])
+                }
+                _ => Err(format!("saga {saga} is not parked at a pivot {step}")),
+            })
+            .await
         }
     }
 
+    /// Claims a parked saga, and appends the events that `decision` returns. An error of `decision` is the
+    /// reason why the request is invalid.
     async fn decide<'a>(
         &self,
         op: &'static str,
@@ -175,26 +193,25 @@ impl<L: SagaLog> Operator<L> {
         let epoch = claimed.head.epoch;
         let last = writes.len() - 1;
 
-        for (place, (record, phase)) in writes.iter().enumerate() {
-            // The last record makes the saga due at once.
-            let until = (place == last).then_some(at);
-            let place = claimed.head.length + place as u64;
-
-            self.log
-                .append(
-                    saga,
-                    Append {
-                        epoch,
-                        place,
-                        record: Some(record),
-                        phase: *phase,
-                        until,
-                        at,
-                    },
-                )
-                .await?;
+        for (index, (record, phase)) in writes.iter().enumerate() {
+            let append = Append {
+                epoch,
+                place: claimed.head.length + index as u64,
+                record: Some(record),
+                phase: *phase,
+                // The last record makes the saga due at once.
+                until: (index == last).then_some(at),
+                at,
+            };
+            self.log.append(saga, append).await?;
         }
 
         Ok(())
     }
+}
+
+/// The index of the step `name`, if the saga is parked at it.
+fn find_stuck(replay: &Replay, name: &str) -> Option<usize> {
+    let mut stuck = replay.stuck.iter().map(|(index, _)| *index);
+    stuck.find(|index| replay.plan.name(*index) == name)
 }

@@ -1,4 +1,8 @@
 //! A log in PostgreSQL. Feature `postgres`.
+//!
+//! `saga_heads1` has a row for each saga, and `saga_records1` its records. The calls that check the owner
+//! of a saga are functions in `postgres/log1.sql`, so each is atomic. The column `phase` is 0 for
+//! running, 1 for parked and 2 for ended.
 
 use std::sync::{
     Arc,
@@ -15,7 +19,7 @@ use backends::{
 };
 
 use crate::{
-    Append, Capability, Head, Lease, Phase, SagaId, SagaLog, Stored, Which,
+    Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
     store::{closed, int, taken},
 };
 
@@ -28,7 +32,7 @@ pub(crate) mod barrier;
 const BACKEND: &str = "postgres";
 
 /// The tables and functions. Released entries never change.
-const STEPS: &[&str] = &[include_str!("postgres/log1.sql")];
+const MIGRATIONS: &[&str] = &[include_str!("postgres/log1.sql")];
 
 /// A log in PostgreSQL, shared by all processes that connect to it. Acknowledged records survive `kill -9`
 /// and a power cut, unless the server has `synchronous_commit` or `fsync` switched off. Each call is one
@@ -55,8 +59,8 @@ impl PostgresLog {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters,
-    /// digits, dots, dashes, colons and underscores.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
+    /// other characters than letters, digits, dots, dashes, colons and underscores.
     pub fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a log", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         Ok(Self {
@@ -70,7 +74,7 @@ impl PostgresLog {
     /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "saga", STEPS)
+        migration(schema, "saga", MIGRATIONS)
     }
 
     /// The name of the log.
@@ -101,7 +105,7 @@ impl PostgresLog {
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(closed(BACKEND, op));
         }
-        self.postgres.migrate("saga", STEPS).await?;
+        self.postgres.migrate("saga", MIGRATIONS).await?;
         self.postgres.query(op, sql, values).await
     }
 }
@@ -128,7 +132,7 @@ impl SagaLog for PostgresLog {
                 &values,
             )
             .await?;
-        column("begin", one("begin", &rows)?, 0)
+        column("begin", first_row("begin", &rows)?, 0)
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
@@ -145,7 +149,7 @@ impl SagaLog for PostgresLog {
 
         let sql = "SELECT patterns.saga_append1($1, $2, $3, $4, $5, $6, $7, $8)";
         let rows = self.query("append", sql, &values).await?;
-        let is_cancelled: Option<bool> = column("append", one("append", &rows)?, 0)?;
+        let is_cancelled: Option<bool> = column("append", first_row("append", &rows)?, 0)?;
         is_cancelled.ok_or_else(|| taken(BACKEND, saga))
     }
 
@@ -175,25 +179,26 @@ impl SagaLog for PostgresLog {
             .transpose()
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
+    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
         // Ids are never empty, so an empty one comes before all of them.
         let after = after.map_or("", SagaId::as_str);
-        let (which, until) = match which {
-            Which::Due(at) => ("phase = 0 AND until <= $3", int(at)),
-            Which::Parked => ("phase = 1 AND $3 = 0", 0),
-            Which::All => ("$3 = 0", 0),
+        // Every condition mentions $3, so that all statements take the same arguments.
+        let (condition, until) = match filter {
+            ListFilter::Due(at) => ("phase = 0 AND until <= $3", int(at)),
+            ListFilter::Parked => ("phase = 1 AND $3 = 0", 0),
+            ListFilter::All => ("$3 = 0", 0),
         };
 
         let sql = format!(
             "SELECT id, phase, epoch, length, owner, until, cancelled, changed FROM patterns.saga_heads1
-             WHERE log = $1 AND id > $2 AND {which} ORDER BY id LIMIT $4"
+             WHERE log = $1 AND id > $2 AND {condition} ORDER BY id LIMIT $4"
         );
 
         let values: [Value<'_>; 4] = [
             (&&*self.name, Type::TEXT),
             (&after, Type::TEXT),
             (&until, Type::INT8),
-            (&i64::try_from(most).unwrap_or(i64::MAX), Type::INT8),
+            (&i64::try_from(limit).unwrap_or(i64::MAX), Type::INT8),
         ];
 
         let rows = self.query("list", &sql, &values).await.map_err(Error::of_read)?;
@@ -206,7 +211,7 @@ impl SagaLog for PostgresLog {
         Ok(!self.query("cancel", update, &values).await?.is_empty())
     }
 
-    async fn forget(&self, before: u64, most: usize) -> Result<usize> {
+    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
         let delete = "WITH old AS (
                 DELETE FROM patterns.saga_heads1 WHERE log = $1 AND id = ANY (ARRAY(
                     SELECT id FROM patterns.saga_heads1 WHERE log = $1 AND ended < $2 ORDER BY ended LIMIT $3 FOR UPDATE SKIP LOCKED
@@ -217,11 +222,11 @@ impl SagaLog for PostgresLog {
         let values: [Value<'_>; 3] = [
             (&&*self.name, Type::TEXT),
             (&int(before), Type::INT8),
-            (&i64::try_from(most).unwrap_or(i64::MAX), Type::INT8),
+            (&i64::try_from(limit).unwrap_or(i64::MAX), Type::INT8),
         ];
 
         let rows = self.query("forget", delete, &values).await?;
-        Ok(usize::try_from(column::<i64>("forget", one("forget", &rows)?, 0)?).unwrap_or(0))
+        Ok(usize::try_from(column::<i64>("forget", first_row("forget", &rows)?, 0)?).unwrap_or(0))
     }
 
     async fn health(&self) -> Result<()> {
@@ -238,10 +243,11 @@ impl SagaLog for PostgresLog {
     }
 }
 
-fn one<'a>(op: &'static str, rows: &'a [Row]) -> Result<&'a Row> {
+fn first_row<'a>(op: &'static str, rows: &'a [Row]) -> Result<&'a Row> {
     rows.first().ok_or_else(|| Error::unlike(BACKEND, op))
 }
 
+/// Reads a head, and the array of records that follows it.
 fn stored(op: &'static str, row: &Row) -> Result<Stored> {
     Ok(Stored {
         head: head(op, row)?,
@@ -249,8 +255,9 @@ fn stored(op: &'static str, row: &Row) -> Result<Stored> {
     })
 }
 
+/// Reads the columns `id`, `phase`, `epoch`, `length`, `owner`, `until`, `cancelled` and `changed`.
 fn head(op: &'static str, row: &Row) -> Result<Head> {
-    let number = |place| column::<i64>(op, row, place).map(i64::cast_unsigned);
+    let number = |index| column::<i64>(op, row, index).map(i64::cast_unsigned);
     Ok(Head {
         saga: column::<&str>(op, row, 0)?.into(),
         phase: Phase::from_number(column::<i16>(op, row, 1)?).ok_or_else(|| Error::unlike(BACKEND, op))?,

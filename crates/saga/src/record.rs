@@ -1,5 +1,7 @@
 //! The format of the records of a saga: a byte for the version, a byte for the kind, the time, and the fields
 //! of that kind.
+//!
+//! A record is the stored form of an [`Event`]. `codec.rs` encodes its numbers and strings.
 
 use crate::{
     codec::{Reader, put, put_bytes},
@@ -9,49 +11,50 @@ use crate::{
 
 /// The version of the format. A release that finds a later version leaves the saga alone.
 const VERSION: u8 = 1;
-/// The longest reason in bytes; the rest is cut off.
-const LONGEST: usize = 1_000;
 
+/// The byte that says what kind a record is. These values are stored, and must not change.
+mod kind {
+    pub(super) const BEGUN: u8 = 0;
+    pub(super) const DONE: u8 = 1;
+    pub(super) const REFUSED: u8 = 2;
+    pub(super) const UNKNOWN: u8 = 3;
+    pub(super) const UNDONE: u8 = 4;
+    pub(super) const TURNED: u8 = 5;
+    pub(super) const STUCK: u8 = 6;
+    pub(super) const RETRIED: u8 = 7;
+    pub(super) const SETTLED: u8 = 8;
+}
+
+/// The longest reason in bytes; the rest is cut off.
+const MAX_REASON_LEN: usize = 1_000;
+
+/// Something that happened to a saga. `step` is an index into its plan, and `value` is JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event<'a> {
     /// The first record. It also starts the first steps.
     Begun {
+        /// Numbers the sagas of an engine, so that two calls with the same id have different first records.
         run: u64,
         deadline: Option<u64>,
         plan: &'a [u8],
         value: &'a [u8],
     },
     /// With the value if it has changed. The record also starts the steps that can begin now.
-    Done {
-        step: usize,
-        value: Option<&'a [u8]>,
-    },
-    Refused {
-        step: usize,
-        why: &'a str,
-    },
-    Unknown {
-        step: usize,
-        why: &'a str,
-    },
-    Undone {
-        step: usize,
-        value: Option<&'a [u8]>,
-    },
+    Done { step: usize, value: Option<&'a [u8]> },
+    /// The step refused, and had no effect.
+    Refused { step: usize, why: &'a str },
+    /// The step may or may not have had an effect.
+    Unknown { step: usize, why: &'a str },
+    /// The step was compensated.
+    Undone { step: usize, value: Option<&'a [u8]> },
     /// The saga turned back because of a cancel, or because its deadline had passed.
-    Turned {
-        is_overdue: bool,
-        called: StepSet,
-    },
-    Stuck {
-        step: usize,
-        why: &'a str,
-    },
+    Turned { is_overdue: bool, called: StepSet },
+    /// The step or compensation failed for good, and waits for an operator.
+    Stuck { step: usize, why: &'a str },
+    /// An operator lets the stuck steps be called again.
     Retried,
-    Settled {
-        step: usize,
-        why: &'a str,
-    },
+    /// An operator completed a stuck step by hand.
+    Settled { step: usize, why: &'a str },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,15 +71,15 @@ impl<'a> Event<'a> {
         out.push(VERSION);
 
         let kind = match self {
-            Self::Begun { .. } => 0,
-            Self::Done { .. } => 1,
-            Self::Refused { .. } => 2,
-            Self::Unknown { .. } => 3,
-            Self::Undone { .. } => 4,
-            Self::Turned { .. } => 5,
-            Self::Stuck { .. } => 6,
-            Self::Retried => 7,
-            Self::Settled { .. } => 8,
+            Self::Begun { .. } => kind::BEGUN,
+            Self::Done { .. } => kind::DONE,
+            Self::Refused { .. } => kind::REFUSED,
+            Self::Unknown { .. } => kind::UNKNOWN,
+            Self::Undone { .. } => kind::UNDONE,
+            Self::Turned { .. } => kind::TURNED,
+            Self::Stuck { .. } => kind::STUCK,
+            Self::Retried => kind::RETRIED,
+            Self::Settled { .. } => kind::SETTLED,
         };
 
         out.push(kind);
@@ -105,7 +108,7 @@ impl<'a> Event<'a> {
             | Self::Stuck { step, why }
             | Self::Settled { step, why } => {
                 put(out, step as u64);
-                put_bytes(out, cut(why).as_bytes());
+                put_bytes(out, truncate_reason(why).as_bytes());
             }
             Self::Turned { is_overdue, called } => {
                 out.push(u8::from(is_overdue));
@@ -127,41 +130,41 @@ impl<'a> Event<'a> {
     fn parse(mut rest: Reader<'a>) -> Option<(u64, Self)> {
         let kind = rest.byte()?;
         let at = rest.number()?;
-        let some = |value: &'a [u8]| (!value.is_empty()).then_some(value);
+        let non_empty = |value: &'a [u8]| (!value.is_empty()).then_some(value);
 
         let event = match kind {
-            0 => Self::Begun {
+            kind::BEGUN => Self::Begun {
                 run: rest.number()?,
                 deadline: Some(rest.number()?).filter(|deadline| *deadline > 0),
                 plan: rest.bytes()?,
                 value: rest.bytes()?,
             },
-            1 => Self::Done {
+            kind::DONE => Self::Done {
                 step: rest.step()?,
-                value: some(rest.bytes()?),
+                value: non_empty(rest.bytes()?),
             },
-            2 => Self::Refused {
-                step: rest.step()?,
-                why: rest.text()?,
-            },
-            3 => Self::Unknown {
+            kind::REFUSED => Self::Refused {
                 step: rest.step()?,
                 why: rest.text()?,
             },
-            4 => Self::Undone {
+            kind::UNKNOWN => Self::Unknown {
                 step: rest.step()?,
-                value: some(rest.bytes()?),
+                why: rest.text()?,
             },
-            5 => Self::Turned {
+            kind::UNDONE => Self::Undone {
+                step: rest.step()?,
+                value: non_empty(rest.bytes()?),
+            },
+            kind::TURNED => Self::Turned {
                 is_overdue: rest.byte()? != 0,
                 called: rest.number()?,
             },
-            6 => Self::Stuck {
+            kind::STUCK => Self::Stuck {
                 step: rest.step()?,
                 why: rest.text()?,
             },
-            7 => Self::Retried,
-            8 => Self::Settled {
+            kind::RETRIED => Self::Retried,
+            kind::SETTLED => Self::Settled {
                 step: rest.step()?,
                 why: rest.text()?,
             },
@@ -196,8 +199,8 @@ impl<'a> Event<'a> {
     }
 }
 
-fn cut(text: &str) -> &str {
-    let mut end = text.len().min(LONGEST);
+fn truncate_reason(text: &str) -> &str {
+    let mut end = text.len().min(MAX_REASON_LEN);
     while !text.is_char_boundary(end) {
         end -= 1;
     }
@@ -272,7 +275,7 @@ fn records_come_back_and_damaged_ones_are_found() {
         event,
         Event::Refused {
             step: 0,
-            why: &long[..LONGEST]
+            why: &long[..MAX_REASON_LEN]
         }
     );
 }

@@ -29,7 +29,7 @@ use backends::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    Append, Capability, Head, Lease, SagaId, SagaLog, Stored, Which,
+    Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored,
     store::{closed, taken},
 };
 
@@ -41,10 +41,12 @@ use keys::Keys;
 
 /// The number of partitions. It is part of the format, and must not change.
 const PARTITIONS: usize = 16;
+/// The reply of `append.lua` to an engine that no longer owns the saga.
+const APPEND_REJECTED: i64 = -1;
 /// The arguments of scripts that need none.
-const NONE: &[&str] = &[];
-/// The most sagas that a script forgets: the server handles no other request meanwhile.
-const FORGOTTEN: usize = 100;
+const NO_ARGUMENTS: &[&str] = &[];
+/// The maximum number of sagas that a script forgets: the server handles no other request meanwhile.
+const FORGET_BATCH: usize = 100;
 
 /// A log on Redis or Valkey, shared by all processes that connect to it. Clones share the log.
 ///
@@ -85,8 +87,8 @@ impl RedisLog {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters,
-    /// digits, dots, dashes, colons and underscores.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
+    /// other characters than letters, digits, dots, dashes, colons and underscores.
     pub fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         let redis = redis.into();
         check_name("a log", name)
@@ -127,8 +129,9 @@ impl RedisLog {
     pub async fn remove(&self) -> Result<()> {
         let shared = &*self.0;
         shared.check("remove")?;
+        // Every saga has the score 0 in the set of all, so it is below 1.
         shared
-            .take("remove", usize::MAX, "1", |keys| keys.everywhere().to_vec())
+            .remove_sagas("remove", usize::MAX, "1", |keys| keys.everywhere().to_vec())
             .await
             .map(drop)
     }
@@ -154,7 +157,7 @@ impl Inner {
 
     /// The error for a reply of an unknown form.
     #[cold]
-    fn unlike(&self, op: &'static str) -> Error {
+    fn unexpected_reply(&self, op: &'static str) -> Error {
         Error::unlike(self.backend(), op)
     }
 
@@ -164,7 +167,7 @@ impl Inner {
             return Ok(None);
         }
 
-        let stored = reply::stored(saga, reply).ok_or_else(|| self.unlike(op))?;
+        let stored = reply::stored(saga, reply).ok_or_else(|| self.unexpected_reply(op))?;
         let has = stored.records.len();
 
         let length = stored.head.length;
@@ -176,63 +179,68 @@ impl Inner {
         Ok(Some(stored))
     }
 
-    /// Removes at most `most` sagas, each completely, and returns their number. Chooses them from the first
+    /// Removes at most `limit` sagas, each completely, and returns their number. Chooses them from the first
     /// set that `sets` returns for each partition, by a score below `below`.
-    async fn take<'a>(
+    async fn remove_sagas<'a>(
         &'a self,
         op: &'static str,
-        most: usize,
+        limit: usize,
         below: &str,
         sets: impl Fn(&'a Keys) -> Vec<&'a str>,
     ) -> Result<usize> {
-        let mut taken = 0;
-        let mut open: Vec<&Keys> = self.partitions.iter().collect();
-        while taken < most && !open.is_empty() {
-            let left = most - taken;
-            let share = |place| (left / open.len() + usize::from(place < left % open.len())).min(FORGOTTEN);
-            let shares: Vec<_> = (0..open.len()).map(share).collect();
-            let asked = open.iter().zip(&shares).filter(|(_, share)| **share > 0);
+        let mut total = 0;
+        // The partitions that may have more such sagas.
+        let mut partitions: Vec<&Keys> = self.partitions.iter().collect();
 
-            let arguments = |(keys, share): (&&'a Keys, &usize)| {
-                (
-                    sets(keys),
-                    vec![
+        while total < limit && !partitions.is_empty() {
+            let quotas = split_evenly(limit - total, partitions.len());
+
+            let mut calls = Vec::new();
+            for (&keys, &quota) in partitions.iter().zip(&quotas) {
+                if quota > 0 {
+                    let arguments = vec![
                         keys.heads.clone(),
                         keys.records.clone(),
                         below.to_owned(),
-                        share.to_string(),
-                    ],
-                )
-            };
-
-            let calls: Vec<_> = asked.map(arguments).collect();
+                        quota.to_string(),
+                    ];
+                    calls.push((sets(keys), arguments));
+                }
+            }
             let mut replies = run_each(&self.redis, op, &self.scripts.forget, &calls)
                 .await?
                 .into_iter();
 
-            let mut still = Vec::with_capacity(open.len());
-            for (keys, share) in open.into_iter().zip(shares) {
-                let removed = match if share > 0 {
-                    replies.next()
-                } else {
-                    Some(Value::Int(0))
-                } {
-                    Some(Value::Int(removed @ 0..)) => removed as usize,
-                    _ => return Err(self.unlike(op)),
-                };
+            let mut unfinished = Vec::with_capacity(partitions.len());
+            for (keys, quota) in partitions.into_iter().zip(quotas) {
+                if quota == 0 {
+                    unfinished.push(keys);
+                    continue;
+                }
 
-                taken += removed;
+                let Some(Value::Int(removed @ 0..)) = replies.next() else {
+                    return Err(self.unexpected_reply(op));
+                };
+                total += removed as usize;
+
                 // A partition that removed fewer than requested has no more.
-                if removed >= share {
-                    still.push(keys);
+                if removed as usize >= quota {
+                    unfinished.push(keys);
                 }
             }
-
-            open = still;
+            partitions = unfinished;
         }
 
-        Ok(taken)
+        Ok(total)
     }
+}
+
+/// Divides `sagas` among the partitions, with at most [`FORGET_BATCH`] for each.
+fn split_evenly(sagas: usize, partitions: usize) -> Vec<usize> {
+    let remainder = sagas % partitions;
+    (0..partitions)
+        .map(|index| (sagas / partitions + usize::from(index < remainder)).min(FORGET_BATCH))
+        .collect()
 }
 
 impl SagaLog for RedisLog {
@@ -264,7 +272,7 @@ impl SagaLog for RedisLog {
             .await?
         {
             Value::Int(begun @ 0..=1) => Ok(begun == 1),
-            _ => Err(shared.unlike("begin")),
+            _ => Err(shared.unexpected_reply("begin")),
         }
     }
 
@@ -273,10 +281,10 @@ impl SagaLog for RedisLog {
         shared.check("append")?;
         let keys = shared.keys(saga);
         let (head, records) = keys.of(saga);
-        let [epoch, place, at] = [append.epoch, append.place, append.at].map(|number| number.to_string());
+        let [epoch, index, at] = [append.epoch, append.place, append.at].map(|number| number.to_string());
         let until = append.until.map_or_else(String::new, |until| until.to_string());
         let phase = append.phase.number().to_string();
-        let words = [saga.as_str(), &epoch, &place, &phase, &until, &at].map(str::as_bytes);
+        let words = [saga.as_str(), &epoch, &index, &phase, &until, &at].map(str::as_bytes);
         let arguments: Vec<&[u8]> = words.into_iter().chain(append.record).collect();
 
         let keys = [
@@ -295,8 +303,8 @@ impl SagaLog for RedisLog {
             .await?
         {
             Value::Int(cancelled @ 0..=1) => Ok(cancelled == 1),
-            Value::Int(-1) => Err(taken(shared.backend(), saga)),
-            _ => Err(shared.unlike("append")),
+            Value::Int(APPEND_REJECTED) => Err(taken(shared.backend(), saga)),
+            _ => Err(shared.unexpected_reply("append")),
         }
     }
 
@@ -304,9 +312,9 @@ impl SagaLog for RedisLog {
         let shared = &*self.0;
         shared.check("claim")?;
         let keys = shared.keys(&head.saga);
-        let [epoch, was, until] =
+        let [epoch, expected_until, until] =
             [head.epoch, head.lease.until, lease.until].map(|number| number.to_string());
-        let arguments = [head.saga.as_str(), &epoch, &was, &lease.owner, &until];
+        let arguments = [head.saga.as_str(), &epoch, &expected_until, &lease.owner, &until];
         let (key, records) = keys.of(&head.saga);
         let keys = [&key, &records, &keys.leases];
 
@@ -326,14 +334,14 @@ impl SagaLog for RedisLog {
         let loaded = shared
             .scripts
             .load
-            .run(&shared.redis, &[&head, &records], &NONE)
+            .run(&shared.redis, &[&head, &records], &NO_ARGUMENTS)
             .await;
         shared.stored("load", saga, loaded.map_err(Error::of_read)?)
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
+    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
         self.0.check("list")?;
-        pages::list(&self.0, which, after, most)
+        pages::list(&self.0, filter, after, limit)
             .await
             .map_err(Error::of_read)
     }
@@ -343,16 +351,21 @@ impl SagaLog for RedisLog {
         shared.check("cancel")?;
 
         let (head, _) = shared.keys(saga).of(saga);
-        match shared.scripts.cancel.run(&shared.redis, &[&head], &NONE).await? {
-            Value::Int(asked @ 0..=1) => Ok(asked == 1),
-            _ => Err(shared.unlike("cancel")),
+        match shared
+            .scripts
+            .cancel
+            .run(&shared.redis, &[&head], &NO_ARGUMENTS)
+            .await?
+        {
+            Value::Int(requested @ 0..=1) => Ok(requested == 1),
+            _ => Err(shared.unexpected_reply("cancel")),
         }
     }
 
-    async fn forget(&self, before: u64, most: usize) -> Result<usize> {
+    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
         self.0.check("forget")?;
         self.0
-            .take("forget", most, &before.to_string(), |keys| {
+            .remove_sagas("forget", limit, &before.to_string(), |keys| {
                 vec![&keys.ended, &keys.all]
             })
             .await

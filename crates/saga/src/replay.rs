@@ -24,52 +24,54 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    /// Applies the records of `stored` in order, and passes each to `seen`.
+    /// Applies the records of `stored` in order, and passes each to `visit`, with its time.
     pub(crate) fn of(
         stored: &Stored,
         backend: &'static str,
-        mut seen: impl FnMut(u64, &Event<'_>, &Plan),
+        mut visit: impl FnMut(u64, &Event<'_>, &Plan),
     ) -> Result<Self> {
-        let mut so_far: Option<Self> = None;
-        for (place, record) in stored.records.iter().enumerate() {
-            let damaged = || unreadable(backend, &stored.head.saga, place, Unreadable::Damaged);
-            let (at, event) =
-                Event::read(record).map_err(|why| unreadable(backend, &stored.head.saga, place, why))?;
-            let replay = match (&mut so_far, event) {
-                (
-                    none @ None,
-                    Event::Begun {
-                        deadline,
-                        plan,
-                        value,
-                        ..
-                    },
-                ) => {
-                    let plan = Plan::read(plan).ok_or_else(damaged)?;
-                    let state = State::new(&plan);
-                    let value = value.to_vec();
-                    let stuck = Vec::new();
+        let error = |index, why| unreadable(backend, &stored.head.saga, index, why);
 
-                    none.insert(Self {
-                        plan,
-                        state,
-                        value,
-                        deadline,
-                        cause: None,
-                        stuck,
-                    })
-                }
-                (Some(replay), event) => {
-                    replay.add(&event).ok_or_else(damaged)?;
-                    replay
-                }
-                (None, _) => return Err(damaged()),
-            };
+        let first = stored
+            .records
+            .first()
+            .ok_or_else(|| error(0, Unreadable::Damaged))?;
+        let (at, event) = Event::read(first).map_err(|why| error(0, why))?;
+        let mut replay = Self::begin(&event).ok_or_else(|| error(0, Unreadable::Damaged))?;
+        visit(at, &event, &replay.plan);
 
-            seen(at, &event, &replay.plan);
+        for (index, record) in stored.records.iter().enumerate().skip(1) {
+            let (at, event) = Event::read(record).map_err(|why| error(index, why))?;
+            replay
+                .add(&event)
+                .ok_or_else(|| error(index, Unreadable::Damaged))?;
+            visit(at, &event, &replay.plan);
         }
 
-        so_far.ok_or_else(|| unreadable(backend, &stored.head.saga, 0, Unreadable::Damaged))
+        Ok(replay)
+    }
+
+    /// The state after the first event. Returns `None` if that is not a valid beginning.
+    fn begin(event: &Event<'_>) -> Option<Self> {
+        let Event::Begun {
+            deadline,
+            plan,
+            value,
+            ..
+        } = *event
+        else {
+            return None;
+        };
+        let plan = Plan::read(plan)?;
+
+        Some(Self {
+            state: State::new(&plan),
+            plan,
+            value: value.to_vec(),
+            deadline,
+            cause: None,
+            stuck: Vec::new(),
+        })
     }
 
     /// Returns `None` if the event contradicts the records before it.
@@ -96,7 +98,7 @@ impl Replay {
 }
 
 #[cold]
-fn unreadable(backend: &'static str, saga: &SagaId, place: usize, why: Unreadable) -> Error {
+fn unreadable(backend: &'static str, saga: &SagaId, index: usize, why: Unreadable) -> Error {
     let (kind, why) = match why {
         Unreadable::Newer(version) => (
             ErrorKind::Unsupported,
@@ -109,6 +111,6 @@ fn unreadable(backend: &'static str, saga: &SagaId, place: usize, why: Unreadabl
         kind,
         backend,
         "read",
-        format!("record {place} of saga {saga} {why}"),
+        format!("record {index} of saga {saga} {why}"),
     )
 }

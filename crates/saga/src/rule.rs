@@ -1,5 +1,12 @@
 //! Decides what a saga does next: a pure function of its records. Engines, recovery, operators and the crash
 //! tests all use it.
+//!
+//! A saga goes forward until a step fails, and then *turns back*: it undoes the started steps in reverse
+//! order. The *pivot* is the first step that cannot be undone; it and its successors are the *forward*
+//! steps. A step is *stuck* if it has failed for good and cannot be given up; the saga is then *parked*
+//! for an operator.
+//!
+//! All sets of steps are bit masks ([`StepSet`]): `a & !b` is the steps of `a` that are not in `b`.
 
 use crate::{
     Phase,
@@ -13,13 +20,13 @@ pub(crate) struct State {
     /// never have been called.
     pub(crate) started: StepSet,
     pub(crate) done: StepSet,
-    /// Steps that answered that they had no effect.
+    /// Steps that reported that they had no effect.
     pub(crate) refused: StepSet,
     pub(crate) undone: StepSet,
     /// Steps that wait for an operator.
     pub(crate) stuck: StepSet,
     /// Whether the saga is being undone.
-    pub(crate) is_back: bool,
+    pub(crate) is_undoing: bool,
 }
 
 /// The change that a record makes.
@@ -33,7 +40,9 @@ pub(crate) enum Change {
     /// The saga turned back because of a cancel or its deadline. Of the started steps, only the ones in the
     /// set were ever called.
     Turned(StepSet),
+    /// The step or compensation failed for good, and waits for an operator.
     Stuck(usize),
+    /// An operator lets all stuck steps be called again.
     Retried,
     /// An operator completed the step or compensation by hand.
     Settled(usize),
@@ -68,6 +77,7 @@ pub(crate) enum Kind {
     Step,
     /// A step that cannot be undone, but can refuse.
     Pivot,
+    /// A step after the pivot, which is retried until it is done.
     Forward,
     Undo,
 }
@@ -84,8 +94,8 @@ pub(crate) enum Refusal {
 }
 
 impl Kind {
-    /// A refusal promises that the refused call had no effect. An earlier call without an answer may have had
-    /// one, which may even be the reason for the refusal.
+    /// A refusal promises that the refused call had no effect. An earlier call without a response may have
+    /// had one, which may even be the reason for the refusal.
     pub(crate) const fn refusal(self, is_repeated: bool) -> Refusal {
         match (self, is_repeated) {
             (Self::Step | Self::Pivot, false) => Refusal::Refused,
@@ -111,62 +121,68 @@ impl State {
 
     /// What to do while the steps in `busy` are in progress.
     pub(crate) fn next(&self, plan: &Plan, busy: StepSet) -> Next {
-        if self.is_back {
-            let open = self.open(plan);
-            let is_last = |step: &usize| plan.later(*step) & (open | busy) == 0;
-            let todo = each(open & !busy & !self.stuck)
-                .filter(is_last)
-                .fold(0, |set, step| set | one(step));
+        if self.is_undoing {
+            self.next_undo(plan, busy)
+        } else {
+            self.next_forward(plan, busy)
+        }
+    }
 
-            return match (todo, busy, open) {
-                (0, 0, 0) => Next::Undone,
-                (0, 0, _) => Next::Parked,
-                (0, _, _) => Next::Wait,
-                _ => Next::Undo(todo),
-            };
+    fn next_forward(&self, plan: &Plan, busy: StepSet) -> Next {
+        let todo = self.started & !self.done & !self.stuck & !busy;
+
+        if todo != 0 {
+            Next::Do(todo)
+        } else if busy != 0 {
+            Next::Wait
+        } else if self.done == plan.all() {
+            Next::Completed
+        } else {
+            Next::Parked
+        }
+    }
+
+    fn next_undo(&self, plan: &Plan, busy: StepSet) -> Next {
+        let left_to_undo = self.left_to_undo(plan);
+
+        // Reverse order: a step is undone only after all its successors.
+        let mut todo = 0;
+        for step in each(left_to_undo & !busy & !self.stuck) {
+            if plan.successors(step) & (left_to_undo | busy) == 0 {
+                todo |= one(step);
+            }
         }
 
-        let todo = self.started & !self.done & !self.stuck & !busy;
-        match (todo, busy) {
-            (0, 0) if self.done == plan.all() => Next::Completed,
-            (0, 0) => Next::Parked,
-            (0, _) => Next::Wait,
-            _ => Next::Do(todo),
+        if todo != 0 {
+            Next::Undo(todo)
+        } else if busy != 0 {
+            Next::Wait
+        } else if left_to_undo == 0 {
+            Next::Undone
+        } else {
+            Next::Parked
         }
     }
 
     /// Whether a cancel or the deadline can still turn the saga back, if only the steps in `called` were ever
     /// called.
-    pub(crate) const fn can_turn(&self, plan: &Plan, called: StepSet) -> bool {
-        !self.is_back && (self.started & called | self.done) & plan.forward == 0
+    pub(crate) const fn can_turn_back(&self, plan: &Plan, called: StepSet) -> bool {
+        !self.is_undoing && (self.started & called | self.done) & plan.forward == 0
     }
 
-    /// Steps that an earlier owner may have called without recording the answer.
-    pub(crate) const fn unanswered(&self) -> StepSet {
+    /// Steps that an earlier owner may have called without recording the response.
+    pub(crate) const fn in_doubt(&self) -> StepSet {
         self.started & !(self.done | self.refused | self.undone)
     }
 
     /// Steps that may have had an effect that can be undone.
-    const fn open(&self, plan: &Plan) -> StepSet {
+    const fn left_to_undo(&self, plan: &Plan) -> StepSet {
         self.started & plan.undoable & !self.refused & !self.undone
     }
 
+    /// Applies the change of the next record. Changes nothing if it is illegal.
     pub(crate) fn apply(&mut self, plan: &Plan, change: Change) -> Result<(), Illegal> {
-        let running = self.unanswered();
-        let legal = match change {
-            Change::Done(step) => running & one(step) != 0,
-            // From the pivot on, steps cannot fail for good. Only the pivot can refuse.
-            Change::Refused(step) => running & one(step) & !(plan.forward ^ plan.pivot()) != 0,
-            Change::Unknown(step) => running & one(step) & !plan.forward != 0,
-            Change::Undone(step) => self.is_back && self.open(plan) & one(step) != 0,
-            Change::Turned(called) => self.can_turn(plan, called),
-            Change::Stuck(step) if self.is_back => self.open(plan) & !self.stuck & one(step) != 0,
-            Change::Stuck(step) => running & plan.forward & !self.stuck & one(step) != 0,
-            Change::Retried => self.stuck != 0,
-            Change::Settled(step) => self.stuck & one(step) != 0,
-        };
-
-        if !legal {
+        if !self.allows(plan, change) {
             return Err(Illegal);
         }
 
@@ -174,19 +190,19 @@ impl State {
             Change::Done(step) => self.finish(plan, step),
             Change::Refused(step) => {
                 self.refused |= one(step);
-                self.is_back = true;
+                self.is_undoing = true;
             }
-            Change::Unknown(_) => self.is_back = true,
+            Change::Unknown(_) => self.is_undoing = true,
             Change::Undone(step) => self.undone |= one(step),
             Change::Turned(called) => {
                 self.started = self.done | self.started & called;
-                self.is_back = true;
+                self.is_undoing = true;
             }
             Change::Stuck(step) => self.stuck |= one(step),
             Change::Retried => self.stuck = 0,
             Change::Settled(step) => {
                 self.stuck &= !one(step);
-                if self.is_back {
+                if self.is_undoing {
                     self.undone |= one(step);
                 } else {
                     self.finish(plan, step);
@@ -197,9 +213,29 @@ impl State {
         Ok(())
     }
 
+    /// Whether `change` can follow the records so far.
+    fn allows(&self, plan: &Plan, change: Change) -> bool {
+        let running = self.in_doubt();
+        let after_pivot = plan.forward ^ plan.pivot();
+
+        match change {
+            Change::Done(step) => running & one(step) != 0,
+            // From the pivot on, steps cannot fail for good. Only the pivot can refuse.
+            Change::Refused(step) => running & one(step) & !after_pivot != 0,
+            Change::Unknown(step) => running & one(step) & !plan.forward != 0,
+            Change::Undone(step) => self.is_undoing && self.left_to_undo(plan) & one(step) != 0,
+            Change::Turned(called) => self.can_turn_back(plan, called),
+            Change::Stuck(step) if self.is_undoing => self.left_to_undo(plan) & !self.stuck & one(step) != 0,
+            Change::Stuck(step) => running & plan.forward & !self.stuck & one(step) != 0,
+            Change::Retried => self.stuck != 0,
+            Change::Settled(step) => self.stuck & one(step) != 0,
+        }
+    }
+
+    /// Marks a step as done, and starts the steps that waited for it.
     fn finish(&mut self, plan: &Plan, step: usize) {
         self.done |= one(step);
-        if !self.is_back {
+        if !self.is_undoing {
             self.started |= plan.ready(self.done);
         }
     }

@@ -1,16 +1,33 @@
+//! The definition of a saga: its steps in order, its pivot and its deadline.
+//!
+//! The *pivot* is the first step that cannot be undone. Once it is done, the saga can only go forward.
+
 use std::{fmt, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
-    Ended, Engine, Forward, Memory, Step, Value,
-    plan::{Plan, StepSet, one},
+    Engine, Forward, Memory, SagaOutcome, Step, Value,
+    plan::{Plan, one},
     step::{StepDefinition, Steps},
 };
 
 /// Steps with their compensations: either all steps are done, or those that had an effect are compensated.
 ///
 /// `T` is the value that is passed from step to step, `S` the services that the steps use.
+///
+/// ```
+/// # use saga::{Call, Engine, Memory, Saga, SagaOutcome, StepResult, step};
+/// # async fn reserve(seats: &mut u32, _: &Call) -> StepResult { *seats -= 1; Ok(()) }
+/// # async fn release(seats: &mut u32, _: &Call) -> StepResult { *seats += 1; Ok(()) }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> saga::Result<()> {
+/// let saga = Saga::new([step("outbound", reserve, release), step("return", reserve, release)])
+///     .deadline(std::time::Duration::from_secs(30));
+/// assert_eq!(saga.execute(10).await?, SagaOutcome::Completed(8));
+/// # Ok(())
+/// # }
+/// ```
 pub struct Saga<T, S = ()> {
     pub(crate) steps: Steps<T, S>,
     pub(crate) deadline: Option<Duration>,
@@ -60,13 +77,19 @@ impl<T, S> Saga<T, S> {
     }
 
     /// Pairs of steps that may run at the same time.
-    pub(crate) fn beside(&self, plan: &Plan) -> Vec<(usize, usize)> {
-        let others = |step: usize| -> StepSet { !plan.later(step) };
+    pub(crate) fn parallel_pairs(&self, plan: &Plan) -> Vec<(usize, usize)> {
         let count = self.steps.all.len();
-        (0..count)
-            .flat_map(|a| (a + 1..count).map(move |b| (a, b)))
-            .filter(|(a, b)| others(*a) & one(*b) != 0)
-            .collect()
+        let mut pairs = Vec::new();
+
+        for a in 0..count {
+            for b in a + 1..count {
+                if plan.successors(a) & one(b) == 0 {
+                    pairs.push((a, b));
+                }
+            }
+        }
+
+        pairs
     }
 }
 
@@ -77,8 +100,9 @@ impl<T: Value> Saga<T> {
     ///
     /// # Errors
     ///
-    /// `Config` if the steps are not valid, `Invalid` if the value cannot be stored as JSON.
-    pub async fn execute(&self, value: T) -> Result<Ended<T>> {
+    /// [`Config`](crate::ErrorKind::Config) if the steps are not valid,
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the value cannot be stored as JSON.
+    pub async fn execute(&self, value: T) -> Result<SagaOutcome<T>> {
         Engine::new(self.clone(), (), Memory::new())?
             .execute("once", value)
             .await

@@ -54,7 +54,7 @@ use backends::{Cql, Error, ErrorKind, Result, Retry, scylla_1::was_applied, text
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
-    Append, Capability, Head, Lease, Phase, SagaId, SagaLog, Stored, Which,
+    Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
     store::{closed, taken},
 };
 
@@ -69,7 +69,7 @@ use statements::Statements;
 
 const BACKEND: &str = "scylla";
 /// How often a call is repeated because another change came first.
-const ATTEMPTS: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 
 /// A log in ScyllaDB or Cassandra, shared by all processes that connect to it. Clones share the log.
 ///
@@ -87,7 +87,7 @@ struct Inner {
     cql: Cql,
     name: Box<str>,
     statements: OnceCell<Statements>,
-    filling: Mutex<OpenPart>,
+    open_part: Mutex<OpenPart>,
     /// How often a new part could not be written.
     failures: AtomicU64,
     is_closed: AtomicBool,
@@ -107,8 +107,8 @@ impl CqlLog {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name is empty, is longer than 200 bytes, or contains other characters than letters,
-    /// digits, dots, dashes, colons and underscores.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
+    /// other characters than letters, digits, dots, dashes, colons and underscores.
     pub fn open(cql: Cql, name: &str) -> Result<Self> {
         check_name("a log", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
 
@@ -116,7 +116,7 @@ impl CqlLog {
             cql,
             name: name.into(),
             statements: OnceCell::new(),
-            filling: Mutex::default(),
+            open_part: Mutex::default(),
             failures: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
         })))
@@ -144,67 +144,107 @@ impl CqlLog {
 }
 
 impl Inner {
-    async fn link(&self, op: &'static str) -> Result<CallContext<'_>> {
+    /// Checks that the log is open, and prepares the statements at the first call.
+    async fn context(&self, op: &'static str) -> Result<CallContext<'_>> {
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(closed(BACKEND, op));
         }
 
-        let by = self
+        let statements = self
             .statements
             .get_or_try_init(|| Statements::new(&self.cql, op))
             .await?;
 
         Ok(CallContext {
             session: self.cql.session()?,
-            statements: by,
+            statements,
             op,
         })
+    }
+
+    /// Tries a claim once. It succeeds only if the table still has `seen`. `claim` identifies this call.
+    async fn try_claim(
+        &self,
+        context: &CallContext<'_>,
+        seen: &Head,
+        lease: &Lease,
+        claim: i64,
+    ) -> Result<bool> {
+        let values = (
+            // The new values.
+            (seen.epoch + 1).cast_signed(),
+            &*lease.owner,
+            lease.until.cast_signed(),
+            claim,
+            // The key.
+            &*self.name,
+            seen.saga.as_str(),
+            // The conditions.
+            seen.epoch.cast_signed(),
+            seen.lease.until.cast_signed(),
+            seen.length.cast_signed(),
+            seen.is_cancelled,
+        );
+
+        let response = context
+            .session
+            .execute_unpaged(&context.statements.claim, values)
+            .await;
+        was_applied(context.op, response)
     }
 
     /// Tries an append once. It succeeds only if `is_cancelled` is what the table has.
     async fn try_append(
         &self,
-        link: &CallContext<'_>,
+        context: &CallContext<'_>,
         saga: &SagaId,
         append: &Append<'_>,
         is_cancelled: bool,
     ) -> Result<bool> {
         let log = &*self.name;
         let saga = saga.as_str();
-        let is_held = is_cancelled && append.record.is_some() && append.phase == Phase::Ended;
-        let phase = if is_held { Phase::Running } else { append.phase };
+        let is_end_deferred = is_cancelled && append.record.is_some() && append.phase == Phase::Ended;
+        let phase = if is_end_deferred {
+            Phase::Running
+        } else {
+            append.phase
+        };
         let phase = phase.number().cast_signed();
         let until = append
             .until
             .map_or(MaybeUnset::Unset, |until| MaybeUnset::Set(until.cast_signed()));
 
-        let [epoch, place, at] = [append.epoch, append.place, append.at].map(u64::cast_signed);
-        let answer = if let Some(record) = append.record {
+        let [epoch, index, at] = [append.epoch, append.place, append.at].map(u64::cast_signed);
+        let response = if let Some(record) = append.record {
+            let new_length = index + 1;
+            let expected_length = index;
             let values = (
                 record,
-                place + 1,
+                new_length,
                 phase,
                 at,
                 until,
                 log,
                 saga,
-                place,
+                index,
                 epoch,
-                place,
+                expected_length,
                 is_cancelled,
             );
 
-            link.session
-                .execute_unpaged(&link.statements.append, values)
+            context
+                .session
+                .execute_unpaged(&context.statements.append, values)
                 .await
         } else {
-            let values = (phase, at, until, log, saga, epoch, place, is_cancelled);
-            link.session
-                .execute_unpaged(&link.statements.change, values)
+            let values = (phase, at, until, log, saga, epoch, index, is_cancelled);
+            context
+                .session
+                .execute_unpaged(&context.statements.change, values)
                 .await
         };
 
-        was_applied(link.op, answer)
+        was_applied(context.op, response)
     }
 }
 
@@ -215,53 +255,60 @@ impl SagaLog for CqlLog {
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
         let shared = &*self.0;
-        let link = shared.link("begin").await?;
+        let context = shared.context("begin").await?;
 
-        // The place keeps its part open until the result is known.
-        let place = shared.enter(&link, saga, at).await?;
-        let entry = &place.entry;
+        // The new entry keeps its part open until the result is known.
+        let new_entry = shared.add_entry(&context, saga, at).await?;
+        let entry = &new_entry.entry;
         let [until, at] = [lease.until, at].map(u64::cast_signed);
 
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let log = &*shared.name;
             let saga_id = saga.as_str();
             let owner = &*lease.owner;
             let values = (record, owner, until, at, &*entry.part, entry.number, log, saga_id);
 
-            let answer = link.session.execute_unpaged(&link.statements.begin, values).await;
-            if was_applied(link.op, answer)? {
+            let response = context
+                .session
+                .execute_unpaged(&context.statements.begin, values)
+                .await;
+            if was_applied(context.op, response)? {
                 return Ok(true);
             }
 
             // The other saga was forgotten meanwhile, so the id is free.
-            let Some((first, of)) = shared.first(&link, saga).await? else {
+            let Some((first, existing_entry)) = shared.first(&context, saga).await? else {
                 continue;
             };
 
-            if of != *entry {
+            if existing_entry != *entry {
                 // If this fails, a list removes the entry later.
-                let _ = shared.leave(&link, saga.as_str(), entry).await;
+                let _ = shared.remove_entry(&context, saga.as_str(), entry).await;
             }
             return Ok(first == record);
         }
 
-        Err(contended(link.op))
+        Err(contended(context.op))
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
         let shared = &*self.0;
-        let link = shared.link("append").await?;
+        let context = shared.context("append").await?;
 
+        // The transaction has to name the cancel flag. It assumes the usual value, and reads the head if
+        // that fails.
         let mut is_cancelled = false;
-        for _ in 0..ATTEMPTS {
-            if shared.try_append(&link, saga, &append, is_cancelled).await? {
+        for _ in 0..MAX_ATTEMPTS {
+            if shared.try_append(&context, saga, &append, is_cancelled).await? {
                 if append.phase == Phase::Ended && !(is_cancelled && append.record.is_some()) {
-                    shared.mark_ended(&link, saga).await;
+                    shared.mark_ended(&context, saga).await;
                 }
                 return Ok(is_cancelled);
             }
 
-            let found = shared.find(&link, &link.statements.head_now, saga).await?;
+            let found = shared
+                .find(&context, &context.statements.head_serial, saga)
+                .await?;
             let head = found
                 .map(|found| found.head)
                 .filter(|head| head.epoch == append.epoch);
@@ -269,15 +316,15 @@ impl SagaLog for CqlLog {
             let is_ended = head.phase == Phase::Ended;
             let is_end = append.phase == Phase::Ended;
 
-            // A repeated append, whose answer was lost.
-            let is_again = match append.record {
+            // A repeated append, whose response was lost.
+            let is_repeated = match append.record {
                 Some(_) => head.length == append.place + 1,
                 None => head.length == append.place && is_ended && is_end,
             };
 
-            if is_again {
+            if is_repeated {
                 if is_ended {
-                    shared.mark_ended(&link, saga).await;
+                    shared.mark_ended(&context, saga).await;
                 }
                 return Ok(head.is_cancelled);
             }
@@ -288,67 +335,41 @@ impl SagaLog for CqlLog {
             is_cancelled = head.is_cancelled;
         }
 
-        Err(contended(link.op))
+        Err(contended(context.op))
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
         let shared = &*self.0;
-        let link = shared.link("claim").await?;
-        let log = &*shared.name;
+        let context = shared.context("claim").await?;
         let saga = &head.saga;
 
         // Each `RandomState` has different keys.
         let claim = RandomState::new().hash_one(head.epoch).cast_signed();
-        let is_seen = |now: &Head| {
-            (now.epoch, now.lease.until) == (head.epoch, head.lease.until) && now.phase != Phase::Ended
+        let is_unchanged = |current: &Head| {
+            (current.epoch, current.lease.until) == (head.epoch, head.lease.until)
+                && current.phase != Phase::Ended
         };
 
         let mut attempt = 0;
         loop {
             attempt += 1;
             // Most concurrent claims end here, since another one has succeeded.
-            let stored = shared.read(&link, &link.statements.load, saga).await?;
-            let Some(mut stored) = stored.filter(|stored| is_seen(&stored.head)) else {
+            let stored = shared.read(&context, &context.statements.load, saga).await?;
+            let Some(mut stored) = stored.filter(|stored| is_unchanged(&stored.head)) else {
                 return Ok(None);
             };
 
-            let [next, until, epoch, was, length] = [
-                head.epoch + 1,
-                lease.until,
-                head.epoch,
-                head.lease.until,
-                stored.head.length,
-            ]
-            .map(u64::cast_signed);
-
-            let owner = &*lease.owner;
-            let is_cancelled = stored.head.is_cancelled;
-
-            let values = (
-                next,
-                owner,
-                until,
-                claim,
-                log,
-                saga.as_str(),
-                epoch,
-                was,
-                length,
-                is_cancelled,
-            );
-
-            let answer = link.session.execute_unpaged(&link.statements.claim, values).await;
-            let is_claimed = match was_applied(link.op, answer) {
-                // Concurrent transactions can end without a definite answer. The random number shows whether
-                // this claim succeeded.
+            let is_claimed = match shared.try_claim(&context, &stored.head, lease, claim).await {
+                // Concurrent transactions can end without a definite response. The random number shows
+                // whether this claim succeeded.
                 Err(error) if error.retry() == Retry::Ambiguous => {
-                    match shared.find(&link, &link.statements.head_now, saga).await {
-                        Ok(now) if now.as_ref().is_some_and(|now| now.claim == Some(claim)) => true,
-                        Ok(_) if attempt < ATTEMPTS => false,
+                    match shared.find(&context, &context.statements.head_serial, saga).await {
+                        Ok(Some(current)) if current.claim == Some(claim) => true,
+                        Ok(_) if attempt < MAX_ATTEMPTS => false,
                         _ => return Err(error),
                     }
                 }
-                answer => answer?,
+                response => response?,
             };
 
             if is_claimed {
@@ -357,40 +378,41 @@ impl SagaLog for CqlLog {
                 return Ok(Some(stored));
             }
 
-            if attempt == ATTEMPTS {
-                return Err(contended(link.op));
+            if attempt == MAX_ATTEMPTS {
+                return Err(contended(context.op));
             }
         }
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        let link = self.0.link("load").await?;
-        self.0.read(&link, &link.statements.load_now, saga).await
+        let context = self.0.context("load").await?;
+        self.0.read(&context, &context.statements.load_serial, saga).await
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
-        pages::list(&self.0, which, after, most).await
+    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
+        pages::list(&self.0, filter, after, limit).await
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        let link = self.0.link("cancel").await?;
+        let context = self.0.context("cancel").await?;
         let values = (&*self.0.name, saga.as_str());
 
         was_applied(
-            link.op,
-            link.session
-                .execute_unpaged(&link.statements.cancel, values)
+            context.op,
+            context
+                .session
+                .execute_unpaged(&context.statements.cancel, values)
                 .await,
         )
     }
 
-    async fn forget(&self, before: u64, most: usize) -> Result<usize> {
-        forget::forget(&self.0, before, most).await
+    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
+        forget::forget(&self.0, before, limit).await
     }
 
     /// Also creates the tables if they do not exist, so a service can call this when it starts.
     async fn health(&self) -> Result<()> {
-        self.0.link("health").await?;
+        self.0.context("health").await?;
         self.0.cql.health().await
     }
 
@@ -406,7 +428,7 @@ impl SagaLog for CqlLog {
 /// The error after other changes came first each time.
 #[cold]
 fn contended(op: &'static str) -> Error {
-    let message = format!("{ATTEMPTS} other changes of the saga came first");
+    let message = format!("{MAX_ATTEMPTS} other changes of the saga came first");
     Error::new(ErrorKind::Overloaded, BACKEND, op, message)
 }
 

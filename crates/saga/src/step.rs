@@ -1,3 +1,9 @@
+//! Defines steps, and combines them in sequence or in parallel.
+//!
+//! The order is a graph: each step has the set of steps that it waits for, as bits by their indices
+//! ([`StepSet`]). A *forward* step has no compensation, and is retried instead; the first one is the
+//! *pivot*.
+
 use std::{
     any::TypeId,
     fmt,
@@ -38,17 +44,17 @@ pub(crate) struct StepDefinition<T, S> {
     pub(crate) backoff: Backoff,
     pub(crate) undo_backoff: Backoff,
     /// The part of the value that the step may change; `None` for all of it.
-    pub(crate) keep: Option<Arc<dyn MergeChanges<T>>>,
+    pub(crate) merger: Option<Arc<dyn MergeChanges<T>>>,
 }
 
 /// A step and its compensation.
 ///
 /// ```
-/// use saga::{Call, Fail, StepResult, step};
+/// use saga::{Call, StepError, StepResult, step};
 ///
 /// async fn reserve(seats: &mut u32, call: &Call) -> StepResult {
 ///     # std::future::ready(()).await;
-///     if *seats > 8 { Err(Fail::refused("too many")) } else { Ok(()) }
+///     if *seats > 8 { Err(StepError::refused("too many")) } else { Ok(()) }
 /// }
 ///
 /// async fn release(seats: &mut u32, call: &Call) -> StepResult {
@@ -66,6 +72,7 @@ where
     A: for<'a> Action<'a, T, S>,
     U: for<'a> Action<'a, T, S>,
 {
+    // Each function has a type of its own, by which `no_undo` is recognised.
     let has_undo = type_of(&undo) != type_of(&no_undo::<T, S>);
     let mut defined = StepDefinition::new(name, action);
     defined.undo = has_undo.then(|| Arc::new(Function(undo)) as Arc<dyn DynAction<T, S>>);
@@ -100,7 +107,7 @@ where
 {
     Forward(StepDefinition {
         is_forward: true,
-        backoff: Backoff::PATIENT,
+        backoff: Backoff::STANDARD,
         ..StepDefinition::new(name, action)
     })
 }
@@ -110,7 +117,7 @@ fn type_of<F: 'static>(_: &F) -> TypeId {
 }
 
 impl<T, S> Step<T, S> {
-    /// Limits how long an attempt may take. After a time-out, it is unknown whether the step had an effect.
+    /// Limits how long an attempt may take. After a timeout, it is unknown whether the step had an effect.
     /// In a group, the limit applies to each step. It applies to compensations, too.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
@@ -124,15 +131,17 @@ impl<T, S> Step<T, S> {
     }
 
     /// Sets how often the compensation is tried before the saga is parked. The default is
-    /// [`PATIENT`](Backoff::PATIENT). Use [`Backoff::forever`] for compensations that must not be left
+    /// [`STANDARD`](Backoff::STANDARD). Use [`Backoff::forever`] for compensations that must not be left
     /// undone, such as refunds.
     #[must_use]
     pub fn retry_undo(self, backoff: Backoff) -> Self {
         self.each(|step| step.undo_backoff = backoff)
     }
 
-    fn each(mut self, set: impl FnMut(&mut StepDefinition<T, S>)) -> Self {
-        self.0.all.iter_mut().for_each(set);
+    fn each(mut self, mut set: impl FnMut(&mut StepDefinition<T, S>)) -> Self {
+        for step in &mut self.0.all {
+            set(step);
+        }
         self
     }
 }
@@ -146,7 +155,7 @@ impl<T, S> Forward<T, S> {
     }
 
     /// Sets how often the step is tried before the saga is parked. The default is
-    /// [`PATIENT`](Backoff::PATIENT).
+    /// [`STANDARD`](Backoff::STANDARD).
     #[must_use]
     pub fn retry(mut self, backoff: Backoff) -> Self {
         self.0.backoff = backoff;
@@ -164,8 +173,8 @@ impl<T: 'static, S: 'static> StepDefinition<T, S> {
             is_forward: false,
             timeout: None,
             backoff: Backoff::ONCE,
-            undo_backoff: Backoff::PATIENT,
-            keep: None,
+            undo_backoff: Backoff::STANDARD,
+            merger: None,
         }
     }
 }
@@ -225,7 +234,7 @@ impl<T, S> Clone for StepDefinition<T, S> {
             name: self.name.clone(),
             action: Arc::clone(&self.action),
             undo: self.undo.clone(),
-            keep: self.keep.clone(),
+            merger: self.merger.clone(),
             ..*self
         }
     }

@@ -1,3 +1,8 @@
+//! The contract of a backend ([`SagaLog`]), and the types of its calls.
+//!
+//! A log stores a list of opaque records for each saga, and a [`Head`] with its phase and owner. The
+//! *epoch* is a fencing token: it grows with each new owner, and appends of earlier epochs are rejected.
+
 use std::{fmt, pin::Pin, sync::Arc};
 
 use backends::{Error, ErrorKind, Result, Retry};
@@ -15,11 +20,12 @@ backends::contract! {
     ///
     /// - A saga has one owner at a time, identified by its epoch. Each [`claim`](Self::claim) starts the next
     ///   epoch. From then on, the log rejects every append of an earlier epoch, however late it arrives.
-    /// - A call that is repeated because its answer was lost changes nothing, and returns the same answer.
+    /// - A call that is repeated because its response was lost changes nothing, and returns the same
+    ///   response.
     /// - A call about a single saga should take one round trip.
     /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not
     ///   read a clock.
-    /// - Logs of different names in one place are separate.
+    /// - Logs of different names on one backend are separate.
     ///
     /// Implementors run the cases of `saga::conformance` (feature `conformance`).
     pub trait SagaLog: fmt::Debug + Send + Sync + 'static {
@@ -31,7 +37,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Self::close); the errors of the connection.
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close); the errors of the connection.
         ///
         /// # Cancel safety
         ///
@@ -52,8 +58,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Conflict`, which must not be retried, if the epoch is no longer the current one; the errors of
-        /// [`begin`](Self::begin).
+        /// [`Conflict`](crate::ErrorKind::Conflict), which must not be retried, if the epoch is no longer the
+        /// current one; the errors of [`begin`](Self::begin).
         ///
         /// # Cancel safety
         ///
@@ -80,17 +86,17 @@ backends::contract! {
         /// The errors of [`begin`](Self::begin).
         fn load(&self, saga: &SagaId) -> impl Future<Output = Result<Option<Stored>>> + Send;
 
-        /// Returns at most `most` sagas whose ids are greater than `after`, in the order of their ids. A saga
-        /// that exists throughout the listing appears exactly once. Cancel safe.
+        /// Returns at most `limit` sagas whose ids are greater than `after`, in the order of their ids. A
+        /// saga that exists throughout the listing appears exactly once. Cancel safe.
         ///
         /// # Errors
         ///
         /// The errors of [`begin`](Self::begin).
         fn list(
             &self,
-            which: Which,
+            filter: ListFilter,
             after: Option<&SagaId>,
-            most: usize,
+            limit: usize,
         ) -> impl Future<Output = Result<Vec<Head>>> + Send;
 
         /// Requests a cancel from the current or next owner of the saga. Returns `false` if the saga is not
@@ -105,7 +111,7 @@ backends::contract! {
         /// If the future is dropped, the cancel was requested or not.
         fn cancel(&self, saga: &SagaId) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Removes at most `most` sagas that ended before `before`, and returns their number.
+        /// Removes at most `limit` sagas that ended before `before`, and returns their number.
         ///
         /// # Errors
         ///
@@ -114,9 +120,9 @@ backends::contract! {
         /// # Cancel safety
         ///
         /// If the future is dropped, some of the sagas may be removed, each completely.
-        fn forget(&self, before: u64, most: usize) -> impl Future<Output = Result<usize>> + Send;
+        fn forget(&self, before: u64, limit: usize) -> impl Future<Output = Result<usize>> + Send;
 
-        /// Checks that the backend answers. Cancel safe.
+        /// Checks that the backend responds. Cancel safe.
         ///
         /// # Errors
         ///
@@ -161,6 +167,7 @@ pub struct Append<'a> {
     /// The epoch of the [claim](SagaLog::claim), or 1 for the engine that began the saga.
     pub epoch: u64,
     /// The number of records before this one.
+    #[doc(alias = "index")]
     pub place: u64,
     /// The record; `None` to change only the phase and the lease.
     pub record: Option<&'a [u8]>,
@@ -213,7 +220,7 @@ pub struct Stored {
 
 /// Which sagas to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum ListFilter {
     /// Running sagas whose lease ends at this time or earlier.
     Due(u64),
     /// Sagas that wait for an operator.
@@ -274,7 +281,7 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, backend, op, "the log was closed")
 }
 
-/// The error for an append of an earlier epoch.
+/// The error for an append by an engine that no longer owns the saga.
 #[cold]
 pub(crate) fn taken(backend: &'static str, saga: &SagaId) -> Error {
     let message = format!("saga {saga} has been taken over by another owner, which finishes it");

@@ -10,15 +10,15 @@
 
 use backends::{Error, ErrorKind, Result};
 
-use crate::{Call, Ended, SagaId};
+use crate::{Call, SagaId, SagaOutcome};
 
 /// Makes the counters of an engine visible before the first saga ends.
 pub(crate) fn begin(backend: &'static str, name: &str) {
     #[cfg(feature = "metrics")]
     for op in ["execute", "recover"] {
-        ["completed", "undone", "parked"]
-            .iter()
-            .for_each(|outcome| add(backend, name, op, outcome, 0));
+        for outcome in ["completed", "undone", "parked"] {
+            add(backend, name, op, outcome, 0);
+        }
     }
 
     let _ = (backend, name);
@@ -28,8 +28,8 @@ pub(crate) fn begin(backend: &'static str, name: &str) {
 pub(crate) async fn execute<T>(
     backend: &'static str,
     name: &str,
-    call: impl Future<Output = Result<Ended<T>>>,
-) -> Result<Ended<T>> {
+    call: impl Future<Output = Result<SagaOutcome<T>>>,
+) -> Result<SagaOutcome<T>> {
     #[cfg(feature = "tracing")]
     let call = {
         use tracing::Instrument as _;
@@ -42,7 +42,7 @@ pub(crate) async fn execute<T>(
 }
 
 /// Counts a recovered saga.
-pub(crate) fn recovered(backend: &'static str, name: &str, ended: &Result<Option<Ended<()>>>) {
+pub(crate) fn recovered(backend: &'static str, name: &str, ended: &Result<Option<SagaOutcome<()>>>) {
     count(backend, name, "recover", ended.as_ref().map(Option::as_ref));
 }
 
@@ -113,13 +113,18 @@ pub(crate) fn not_stored(saga: &SagaId, error: &Error) {
     let _ = (saga, error);
 }
 
-fn count<T>(backend: &'static str, name: &str, op: &'static str, ended: Result<Option<&Ended<T>>, &Error>) {
+fn count<T>(
+    backend: &'static str,
+    name: &str,
+    op: &'static str,
+    ended: Result<Option<&SagaOutcome<T>>, &Error>,
+) {
     #[cfg(feature = "metrics")]
     {
         let outcome = match ended {
-            Ok(Some(Ended::Completed(_))) => "completed",
-            Ok(Some(Ended::Undone { .. })) => "undone",
-            Ok(Some(Ended::Parked { .. })) => "parked",
+            Ok(Some(SagaOutcome::Completed(_))) => "completed",
+            Ok(Some(SagaOutcome::Undone { .. })) => "undone",
+            Ok(Some(SagaOutcome::Parked { .. })) => "parked",
             Ok(None) => "taken",
             Err(error) => error.kind().as_str(),
         };

@@ -52,7 +52,7 @@ fn disk() -> Setup<Case> {
     Setup::not_compiled("disk")
 }
 
-/// Opens the same folder twice.
+/// Opens the same directory twice.
 #[cfg(feature = "disk")]
 fn disk() -> Setup<Case> {
     use backends::Disk;

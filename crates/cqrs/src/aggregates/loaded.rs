@@ -1,4 +1,4 @@
-//! A state, and how much of its stream it includes.
+//! The state of an aggregate in memory, and the last event of its stream that it includes.
 
 use std::{
     fmt::Display,

@@ -1,17 +1,21 @@
 //! Stores states, so that long streams need not be read from the beginning.
+//!
+//! A snapshot is the register `snapshot/STREAM` of a `CheckpointStore`. Its value is [`FORMAT`], the
+//! schema of the aggregate (4 bytes), the version (8), shard (4) and number (8) of the last event, and
+//! the state. Numbers are little-endian.
 
 use std::sync::Arc;
 
 use backends::ErrorKind;
 
 use super::LoadedState;
-use crate::{Aggregate, Appended, DynRegisters, EventError, Position, Snapshot, StreamId};
+use crate::{Aggregate, Appended, DynCheckpointStore, EventError, Position, Snapshot, StreamId};
 
 /// The version of the format, stored in the first byte.
 const FORMAT: u8 = 1;
 
 pub(super) struct Snapshots<A> {
-    registers: Arc<dyn DynRegisters>,
+    checkpoints: Arc<dyn DynCheckpointStore>,
     every: u64,
     schema: u32,
     encode: fn(&A, &mut Vec<u8>) -> Result<(), EventError>,
@@ -19,7 +23,7 @@ pub(super) struct Snapshots<A> {
 }
 
 impl<A: Aggregate> Snapshots<A> {
-    pub(super) fn new(registers: Arc<dyn DynRegisters>, every: u64) -> Self
+    pub(super) fn new(checkpoints: Arc<dyn DynCheckpointStore>, every: u64) -> Self
     where
         A: Snapshot,
     {
@@ -28,7 +32,7 @@ impl<A: Aggregate> Snapshots<A> {
         let decode = A::decode_state;
 
         Self {
-            registers,
+            checkpoints,
             every: every.max(1),
             schema,
             encode,
@@ -43,7 +47,7 @@ impl<A: Aggregate> Snapshots<A> {
 
     /// Loads the snapshot of a stream, if there is a valid one.
     pub(super) async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) {
-        let Ok(Some(register)) = self.registers.load(&name(stream)).await else {
+        let Ok(Some(register)) = self.checkpoints.load(&name(stream)).await else {
             return;
         };
 
@@ -72,11 +76,11 @@ impl<A: Aggregate> Snapshots<A> {
         }
 
         let name = name(stream);
-        match self.registers.save(&name, loaded.revision, value).await {
+        match self.checkpoints.save(&name, loaded.revision, value).await {
             Ok(revision) => loaded.revision = revision,
             // Another handle has written the register. The next snapshot replaces its value.
             Err(error) if error.kind() == ErrorKind::Conflict => {
-                if let Ok(Some(register)) = self.registers.load(&name).await {
+                if let Ok(Some(register)) = self.checkpoints.load(&name).await {
                     loaded.revision = register.revision;
                 }
             }

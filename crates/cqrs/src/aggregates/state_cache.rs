@@ -1,4 +1,8 @@
-//! The loaded states, by the names of their streams.
+//! The cache of the states of aggregates, by the names of their streams.
+//!
+//! It is split into shards, each with a lock. A full shard evicts the entries that were not used since
+//! its last eviction. While a task executes commands for an aggregate, the task has the state, and the
+//! entry has the queue of its commands.
 
 use std::collections::VecDeque;
 
@@ -9,13 +13,13 @@ use parking_lot::{Mutex, MutexGuard};
 use super::{LoadedState, task::QueuedCommand};
 use crate::{Aggregate, NewEvents, StreamId, stream_id::hash};
 
-/// More than there are processors, so that two callers rarely need the same shard.
+/// More than there are CPUs, so that two callers rarely need the same shard.
 const SHARDS: usize = 64;
 
 pub(super) struct StateCache<A: Aggregate> {
     shards: Box<[Mutex<Shard<A>>]>,
-    /// The most states in each shard.
-    most: usize,
+    /// The maximum number of states in each shard.
+    shard_capacity: usize,
 }
 
 pub(super) struct Shard<A: Aggregate> {
@@ -51,7 +55,7 @@ impl<A: Aggregate> StateCache<A> {
 
         Self {
             shards: (0..SHARDS).map(|_| shard()).collect(),
-            most: (capacity / SHARDS).max(1),
+            shard_capacity: (capacity / SHARDS).max(1),
         }
     }
 
@@ -74,25 +78,24 @@ impl<A: Aggregate> StateCache<A> {
         key: &str,
     ) -> Result<(&'a mut Entry<A>, &'a mut NewEvents)> {
         let Shard { table, events } = shard;
-        if table.len() >= self.most && table.find(hash, |entry| entry.is_of(hash, key)).is_none() {
-            make_room(table, self.most);
+        if table.len() >= self.shard_capacity && table.find(hash, |entry| entry.is_of(hash, key)).is_none() {
+            evict(table, self.shard_capacity);
         }
 
         let entry = match table.entry(hash, |entry| entry.is_of(hash, key), |entry| entry.stream.hash()) {
             hash_table::Entry::Occupied(entry) => entry.into_mut(),
-            hash_table::Entry::Vacant(place) => {
+            hash_table::Entry::Vacant(slot) => {
                 let stream = StreamId::new(A::CATEGORY, key)?;
                 let loaded = LoadedState::default();
                 let waiting = None;
 
-                place
-                    .insert(Box::new(Entry {
-                        stream,
-                        loaded,
-                        waiting,
-                        is_used: true,
-                    }))
-                    .into_mut()
+                slot.insert(Box::new(Entry {
+                    stream,
+                    loaded,
+                    waiting,
+                    is_used: true,
+                }))
+                .into_mut()
             }
         };
 
@@ -122,10 +125,10 @@ pub(super) fn key_hash<A: Aggregate>(key: &str) -> u64 {
 
 /// Removes the entries that were not used since the last call, and every second one if that is not enough.
 /// Keeps those with a task.
-fn make_room<A: Aggregate>(table: &mut HashTable<Box<Entry<A>>>, most: usize) {
+fn evict<A: Aggregate>(table: &mut HashTable<Box<Entry<A>>>, shard_capacity: usize) {
     table.retain(|entry| std::mem::take(&mut entry.is_used) || entry.waiting.is_some());
 
-    if table.len() > most - most / 8 {
+    if table.len() > shard_capacity - shard_capacity / 8 {
         let mut stays = false;
         table.retain(|entry| {
             stays = !stays;

@@ -1,5 +1,9 @@
-//! Executes commands on a store that takes time to answer. Commands that arrive during an append are decided
+//! Executes commands on a store that takes time to respond. Commands that arrive during an append are decided
 //! and appended together in the next one.
+//!
+//! Each aggregate with queued commands has one task, which works in *rounds*: it decides a batch of
+//! commands on the loaded state, appends all their events at once, and responds. After a conflict with
+//! another writer, it loads the new events, and decides the batch again.
 
 use std::{
     collections::VecDeque,
@@ -13,26 +17,26 @@ use std::{
 use backends::{Backoff, Error, ErrorKind, Result, Retry};
 use tokio::{sync::oneshot, time::sleep};
 
-use super::{Answer, Inner, LoadedState, state_cache::key_hash};
+use super::{Inner, LoadedState, Response, state_cache::key_hash};
 use crate::{
-    Aggregate, AppendError, Appended, CommandError, CommandId, Done, EventStore, NewEvents, StreamId,
+    Aggregate, AppendError, Appended, CommandError, CommandId, CommandResult, EventStore, NewEvents, StreamId,
 };
 
-/// The most commands in one append.
-const MOST_AT_ONCE: usize = 256;
-/// The most commands that wait for one aggregate.
-const MOST_WAITING: usize = 16_384;
+/// The maximum number of commands in one append.
+const MAX_BATCH: usize = 256;
+/// The maximum number of commands that wait for one aggregate.
+const MAX_WAITING: usize = 16_384;
 /// The pauses after a conflict, and between attempts at an append whose outcome is unknown.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(500));
 /// How often an append with an unknown outcome is repeated: for about 5 s.
-pub(super) const LOOKS: u32 = 22;
+pub(super) const MAX_RETRIES_IN_DOUBT: u32 = 22;
 
-/// A command, and the channel for its answer.
+/// A command, and the channel for its response.
 pub(super) struct QueuedCommand<A: Aggregate> {
     command: A::Command,
     id: Option<CommandId>,
     metadata: Option<Arc<[u8]>>,
-    answer: oneshot::Sender<thread::Result<Answer<A>>>,
+    response: oneshot::Sender<thread::Result<Response<A>>>,
 }
 
 /// A task that executes the commands of one aggregate until none are left.
@@ -43,12 +47,13 @@ struct AggregateTask<A: Aggregate, S: EventStore + 'static> {
     has_ended: bool,
 }
 
-/// A command, its decision, and the number of events in the round up to and including its own.
-type Decided<A> = (
-    QueuedCommand<A>,
-    Result<Vec<<A as Aggregate>::Event>, <A as Aggregate>::Error>,
-    usize,
-);
+/// A command of a round, with the decision of the aggregate.
+struct Decided<A: Aggregate> {
+    job: QueuedCommand<A>,
+    decision: Result<Vec<A::Event>, A::Error>,
+    /// The number of events in the round, up to and including those of this command.
+    event_count: usize,
+}
 
 /// Commands that were decided one after the other, starting from the loaded state.
 struct Round<A: Aggregate> {
@@ -63,19 +68,19 @@ struct Round<A: Aggregate> {
 
 impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
     /// Queues a command, and starts a task for the aggregate if there is none.
-    pub(super) fn ask(
+    pub(super) fn enqueue(
         self: &Arc<Self>,
         key: &str,
         command: A::Command,
         id: Option<CommandId>,
         metadata: Option<Arc<[u8]>>,
-    ) -> Result<oneshot::Receiver<thread::Result<Answer<A>>>> {
-        let (answer, answered) = oneshot::channel();
+    ) -> Result<oneshot::Receiver<thread::Result<Response<A>>>> {
+        let (response, reply) = oneshot::channel();
         let job = QueuedCommand {
             command,
             id,
             metadata,
-            answer,
+            response,
         };
 
         let hash = key_hash::<A>(key);
@@ -83,8 +88,8 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
 
         let (entry, _) = self.states.entry(&mut shard, hash, key)?;
         match &mut entry.waiting {
-            Some(waiting) if waiting.len() >= MOST_WAITING => {
-                let text = format!("{MOST_WAITING} commands wait for {}", entry.stream);
+            Some(waiting) if waiting.len() >= MAX_WAITING => {
+                let text = format!("{MAX_WAITING} commands wait for {}", entry.stream);
                 return Err(Error::new(ErrorKind::Overloaded, self.backend, "execute", text));
             }
             Some(waiting) => waiting.push_back(job),
@@ -93,17 +98,17 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
                 let stream = entry.stream.clone();
                 let loaded = mem::take(&mut entry.loaded);
 
-                let flight = AggregateTask {
+                let task = AggregateTask {
                     inner: Arc::clone(self),
                     stream,
                     loaded,
                     has_ended: false,
                 };
-                tokio::spawn(flight.run());
+                tokio::spawn(task.run());
             }
         }
 
-        Ok(answered)
+        Ok(reply)
     }
 }
 
@@ -128,10 +133,11 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
             return None;
         }
 
-        let count = waiting.len().min(MOST_AT_ONCE);
+        let count = waiting.len().min(MAX_BATCH);
         Some(waiting.drain(..count).collect())
     }
 
+    /// Executes commands in rounds until each has its response.
     async fn serve(&mut self, mut jobs: Vec<QueuedCommand<A>>) {
         if self.loaded.at.version == 0
             && let Err(error) = self.load().await
@@ -139,7 +145,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
             return fail(jobs, &error);
         }
 
-        let mut tries = 0;
+        let mut conflicts = 0;
         let mut backoff = BACKOFF;
         while !jobs.is_empty() {
             let mut round = self.decide(jobs);
@@ -147,6 +153,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 return;
             }
 
+            // `Ok(None)` if the round has no events.
             let result = if round.events.is_empty() {
                 Ok(None)
             } else {
@@ -161,7 +168,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                         self.loaded.at = appended;
                     }
 
-                    jobs = self.answer(round, before, appended).await;
+                    jobs = self.respond_to_round(round, before, appended).await;
 
                     if let Some(snapshots) = &self.inner.snapshots
                         && snapshots.is_due(before, appended.version)
@@ -175,7 +182,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 Ok(None) => match self.load().await {
                     Ok(false) => {
                         let at = self.loaded.at;
-                        jobs = self.answer(round, at.version, at).await;
+                        jobs = self.respond_to_round(round, at.version, at).await;
                         continue;
                     }
                     Ok(true) => jobs = round.undecided(),
@@ -183,8 +190,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 },
                 Err(AppendError::Repeated { command, first }) => {
                     jobs = round.undecided();
-                    if let Some(place) = jobs.iter().position(|job| job.id == Some(command)) {
-                        jobs.remove(place).answer(Ok(Done::repeated(first)));
+                    if let Some(index) = jobs.iter().position(|job| job.id == Some(command)) {
+                        jobs.remove(index).respond(Ok(CommandResult::repeated(first)));
                         continue;
                     }
                 }
@@ -197,12 +204,13 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 Err(AppendError::Failed(error)) => return fail(round.undecided(), &error),
             }
 
-            tries += 1;
-            if tries > self.inner.retries {
+            conflicts += 1;
+            if conflicts > self.inner.retries {
                 return fail(jobs, &self.inner.too_many_conflicts());
             }
 
-            if tries > 2 {
+            // The first retries follow at once. Later ones back off, so that competing writers take turns.
+            if conflicts > 2 {
                 sleep(backoff.pause()).await;
             }
         }
@@ -218,39 +226,43 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         };
 
         for job in jobs {
-            if job.answer.is_closed() {
+            if job.response.is_closed() {
                 // The caller has dropped the future, and the command has not begun.
                 continue;
             }
 
-            if job.id.is_some() && round.decided.iter().any(|(other, ..)| other.id == job.id) {
+            if job.id.is_some() && round.decided.iter().any(|other| other.job.id == job.id) {
                 round.later.push(job);
                 continue;
             }
 
             let state = round.state.as_ref().unwrap_or(&self.loaded.state);
             match catch_unwind(AssertUnwindSafe(|| state.handle(&job.command))) {
-                Err(panic) => _ = job.answer.send(Err(panic)),
+                Err(panic) => _ = job.response.send(Err(panic)),
                 Ok(Ok(events)) if !events.is_empty() => {
                     let state = round.state.get_or_insert_with(|| self.loaded.state.clone());
                     let applied = catch_unwind(AssertUnwindSafe(|| {
-                        events.iter().for_each(|event| state.apply(event));
+                        for event in &events {
+                            state.apply(event);
+                        }
                     }));
                     let metadata = job.metadata.as_deref().unwrap_or_default();
 
                     // Events that the state cannot apply are not stored.
                     match applied.map(|()| round.events.add_command(&events, job.id, metadata)) {
                         Ok(Ok(())) => {
-                            round.decided.push((job, Ok(events), round.events.len()));
+                            round.push(job, Ok(events));
                             continue;
                         }
-                        Ok(Err(error)) => job.answer(Err(error.into())),
-                        Err(panic) => _ = job.answer.send(Err(panic)),
+                        Ok(Err(error)) => job.respond(Err(error.into())),
+                        Err(panic) => _ = job.response.send(Err(panic)),
                     }
 
+                    // The state may include some of the rejected events, so it is rebuilt without them.
                     round.state = self.state_after(&round.decided);
                 }
-                Ok(quiet) => round.decided.push((job, quiet, round.events.len())),
+                // A refusal, or nothing to do.
+                Ok(decision) => round.push(job, decision),
             }
         }
 
@@ -261,68 +273,59 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
     fn state_after(&self, decided: &[Decided<A>]) -> Option<A> {
         let mut events = decided
             .iter()
-            .filter_map(|(_, events, _)| events.as_ref().ok())
+            .filter_map(|decided| decided.decision.as_ref().ok())
             .flatten()
             .peekable();
 
         events.peek()?;
         let mut state = self.loaded.state.clone();
-        events.for_each(|event| state.apply(event));
+        for event in events {
+            state.apply(event);
+        }
         Some(state)
     }
 
-    /// Answers the decided commands. The state was current at the version `before`. Returns the commands for
-    /// the next round.
-    async fn answer(&self, round: Round<A>, before: u64, last: Appended) -> Vec<QueuedCommand<A>> {
-        for (job, decided, count) in round.decided {
-            let answer = match (decided, job.id) {
-                (Ok(events), _) if !events.is_empty() => Ok(Done::new(
-                    events,
-                    Appended {
-                        version: before + count as u64,
-                        ..last
-                    },
-                )),
-                (quiet, None) => self.quiet(quiet, before, count, last),
-                (quiet, Some(id)) => match self.inner.store.find(&self.stream, id).await {
-                    Ok(Some(first)) => Ok(Done::repeated(first)),
-                    Ok(None) => self.quiet(quiet, before, count, last),
-                    Err(error) => Err(error.into()),
-                },
+    /// Responds to the decided commands. The state was current at the version `before`. Returns the commands
+    /// for the next round.
+    async fn respond_to_round(&self, round: Round<A>, before: u64, last: Appended) -> Vec<QueuedCommand<A>> {
+        for Decided {
+            job,
+            decision,
+            event_count,
+        } in round.decided
+        {
+            // The append has checked the ids of commands with events. The others have to be looked up.
+            let has_events = decision.as_ref().is_ok_and(|events| !events.is_empty());
+            let earlier = match job.id {
+                Some(id) if !has_events => self.inner.store.find(&self.stream, id).await,
+                _ => Ok(None),
             };
 
-            job.answer(answer);
+            let at = Appended {
+                version: before + event_count as u64,
+                ..last
+            };
+            job.respond(match (earlier, decision) {
+                (Err(error), _) => Err(error.into()),
+                (Ok(Some(first)), _) => Ok(CommandResult::repeated(first)),
+                (Ok(None), Ok(events)) => Ok(CommandResult::new(events, at)),
+                (Ok(None), Err(refusal)) => Err(CommandError::Refused(refusal)),
+            });
         }
 
         round.later
-    }
-
-    fn quiet(
-        &self,
-        quiet: Result<Vec<A::Event>, A::Error>,
-        before: u64,
-        count: usize,
-        last: Appended,
-    ) -> Answer<A> {
-        let at = Appended {
-            version: before + count as u64,
-            ..last
-        };
-        quiet
-            .map(|events| Done::new(events, at))
-            .map_err(CommandError::Refused)
     }
 
     /// Appends the events. If the outcome is unknown, repeats the append until it is known.
     async fn append(&self, events: &mut NewEvents) -> Result<Appended, AppendError> {
         let store = &self.inner.store;
         let expected = self.loaded.at.version;
-        let id = events.sign();
+        let id = events.ensure_id();
         let end = expected + events.len() as u64;
         let mut in_doubt = false;
 
         let mut backoff = BACKOFF;
-        for look in 0.. {
+        for attempt in 0.. {
             let error = match store.append(&self.stream, expected, events).await {
                 Err(AppendError::Failed(error)) if in_doubt || error.retry() == Retry::Ambiguous => error,
                 // The conflict may be with an earlier attempt at this append.
@@ -335,7 +338,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
             };
 
             in_doubt = true;
-            if look == LOOKS || error.kind() == ErrorKind::Closed {
+            if attempt == MAX_RETRIES_IN_DOUBT || error.kind() == ErrorKind::Closed {
                 return Err(error.with_retry(Retry::Ambiguous).into());
             }
             sleep(backoff.pause()).await;
@@ -367,26 +370,35 @@ impl<A: Aggregate, S: EventStore + 'static> Drop for AggregateTask<A, S> {
 }
 
 impl<A: Aggregate> QueuedCommand<A> {
-    fn answer(self, answer: Answer<A>) {
+    fn respond(self, response: Response<A>) {
         // The caller may have dropped the future.
-        let _ = self.answer.send(Ok(answer));
+        let _ = self.response.send(Ok(response));
     }
 }
 
 impl<A: Aggregate> Round<A> {
+    /// Adds a command whose events, if any, are the last in `events`.
+    fn push(&mut self, job: QueuedCommand<A>, decision: Result<Vec<A::Event>, A::Error>) {
+        self.decided.push(Decided {
+            job,
+            decision,
+            event_count: self.events.len(),
+        });
+    }
+
     /// Returns all commands of the round, to be decided again.
     fn undecided(self) -> Vec<QueuedCommand<A>> {
         self.decided
             .into_iter()
-            .map(|(job, ..)| job)
+            .map(|decided| decided.job)
             .chain(self.later)
             .collect()
     }
 }
 
-/// Answers all commands with the same error.
+/// Responds to all commands with the same error.
 fn fail<A: Aggregate>(jobs: Vec<QueuedCommand<A>>, error: &Error) {
     for job in jobs {
-        job.answer(Err(error.for_another().into()));
+        job.respond(Err(error.for_another().into()));
     }
 }

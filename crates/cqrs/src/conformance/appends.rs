@@ -1,6 +1,9 @@
 //! Appended events are complete, and are at the returned positions.
+//!
+//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
+//! would have them. `done` unwraps a result.
 
-use super::{Case, Fixture, Text, conflict, done, id, new, texts};
+use super::{Case, Fixture, Text, conflict, done, id, new_events, texts};
 use crate::NewEvents;
 
 pub(super) fn cases() -> Vec<Case> {
@@ -46,12 +49,19 @@ async fn versions_count_from_one(f: Fixture) {
 }
 
 async fn another_version_than_expected_changes_nothing(f: Fixture) {
-    assert_eq!(conflict(f.store.append(&id("a"), 1, &new(&["x"], None)).await), 0);
+    assert_eq!(
+        conflict(f.store.append(&id("a"), 1, &new_events(&["x"], None)).await),
+        0
+    );
     f.append("a", 0, &["1", "2"]).await;
 
     for expected in [0, 1, 3, u64::MAX >> 11] {
         assert_eq!(
-            conflict(f.store.append(&id("a"), expected, &new(&["x", "y"], None)).await),
+            conflict(
+                f.store
+                    .append(&id("a"), expected, &new_events(&["x", "y"], None))
+                    .await
+            ),
             2
         );
     }
@@ -64,11 +74,14 @@ async fn another_version_than_expected_changes_nothing(f: Fixture) {
 async fn both_handles_know_the_version(f: Fixture) {
     for version in 0..6 {
         let store = if version % 2 == 0 { &f.store } else { &f.other };
-        done(store.append(&id("a"), version, &new(&["x"], None)).await);
+        done(store.append(&id("a"), version, &new_events(&["x"], None)).await);
     }
 
     for store in [&f.store, &f.other] {
-        assert_eq!(conflict(store.append(&id("a"), 5, &new(&["x"], None)).await), 6);
+        assert_eq!(
+            conflict(store.append(&id("a"), 5, &new_events(&["x"], None)).await),
+            6
+        );
     }
 }
 
@@ -102,13 +115,13 @@ async fn an_event_stands_where_the_append_said(f: Fixture) {
 }
 
 async fn large_events_are_kept(f: Fixture) {
-    let most = "x".repeat(NewEvents::MOST_BYTES);
-    f.append("a", 0, &[&most, "small", &most]).await;
+    let max = "x".repeat(NewEvents::MAX_BYTES);
+    f.append("a", 0, &[&max, "small", &max]).await;
     let first = done(f.store.read(&id("a"), 0, 100).await);
-    assert_eq!(texts(&first)[0].len(), NewEvents::MOST_BYTES);
+    assert_eq!(texts(&first)[0].len(), NewEvents::MAX_BYTES);
     assert_eq!(f.texts("a").await[1], "small");
 
-    let too_large = [Text(format!("{most}x"))];
+    let too_large = [Text(format!("{max}x"))];
     assert!(NewEvents::new().add(&too_large, None).is_err());
 }
 

@@ -1,8 +1,11 @@
 //! A command with an id is stored only once, for ever.
+//!
+//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
+//! would have them. `done` unwraps a result.
 
 use std::sync::Arc;
 
-use super::{Case, Fixture, Text, conflict, done, id, new, repeated};
+use super::{Case, Fixture, Text, conflict, done, id, new_events, repeated};
 use crate::{Aggregate, Aggregates, CommandError, CommandId, ErrorKind};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -40,7 +43,7 @@ impl Aggregate for BoundedText {
 
 async fn a_repeated_command_gets_its_first_answer(f: Fixture) {
     let command = CommandId(7);
-    let events = new(&["1", "2"], Some(command));
+    let events = new_events(&["1", "2"], Some(command));
     let first = done(f.store.append(&id("a"), 0, &events).await);
 
     // The expected version does not matter.
@@ -58,7 +61,7 @@ async fn a_repeated_command_gets_its_first_answer(f: Fixture) {
 async fn a_command_is_known_after_others(f: Fixture) {
     let mut firsts = Vec::new();
     for n in 0..50 {
-        let events = new(&["x"], Some(CommandId(u128::MAX - n)));
+        let events = new_events(&["x"], Some(CommandId(u128::MAX - n)));
         firsts.push(done(f.store.append(&id("a"), firsts.len() as u64, &events).await));
     }
 
@@ -74,13 +77,13 @@ async fn a_command_is_known_after_others(f: Fixture) {
 
 async fn a_command_belongs_to_its_stream(f: Fixture) {
     let command = Some(CommandId(7));
-    done(f.store.append(&id("a"), 0, &new(&["1"], command)).await);
+    done(f.store.append(&id("a"), 0, &new_events(&["1"], command)).await);
     assert_eq!(done(f.store.find(&id("b"), CommandId(7)).await), None);
-    done(f.store.append(&id("b"), 0, &new(&["1"], command)).await);
+    done(f.store.append(&id("b"), 0, &new_events(&["1"], command)).await);
 }
 
 async fn commands_of_one_append_are_told_apart(f: Fixture) {
-    let mut events = new(&["1", "2"], Some(CommandId(1)));
+    let mut events = new_events(&["1", "2"], Some(CommandId(1)));
     done(events.add(&[Text("3".to_owned())], None));
     done(events.add(&[Text("4".to_owned())], Some(CommandId(2))));
     assert!(events.add(&[Text("5".to_owned())], Some(CommandId(1))).is_err());
@@ -95,11 +98,11 @@ async fn commands_of_one_append_are_told_apart(f: Fixture) {
 async fn one_repeated_command_keeps_the_whole_append_out(f: Fixture) {
     done(
         f.store
-            .append(&id("a"), 0, &new(&["1"], Some(CommandId(1))))
+            .append(&id("a"), 0, &new_events(&["1"], Some(CommandId(1))))
             .await,
     );
 
-    let mut events = new(&["2"], Some(CommandId(2)));
+    let mut events = new_events(&["2"], Some(CommandId(2)));
     done(events.add(&[Text("3".to_owned())], Some(CommandId(1))));
     assert_eq!(
         repeated(f.store.append(&id("a"), 1, &events).await).0,
@@ -110,14 +113,14 @@ async fn one_repeated_command_keeps_the_whole_append_out(f: Fixture) {
 }
 
 async fn what_was_refused_was_not_done(f: Fixture) {
-    let events = new(&["1"], Some(CommandId(1)));
+    let events = new_events(&["1"], Some(CommandId(1)));
     assert_eq!(conflict(f.store.append(&id("a"), 5, &events).await), 0);
     assert_eq!(done(f.store.find(&id("a"), CommandId(1)).await), None);
     done(f.store.append(&id("a"), 0, &events).await);
 }
 
 async fn both_handles_know_a_command(f: Fixture) {
-    let events = new(&["1"], Some(CommandId(1)));
+    let events = new_events(&["1"], Some(CommandId(1)));
     let first = done(f.store.append(&id("a"), 0, &events).await);
     assert_eq!(done(f.other.find(&id("a"), CommandId(1)).await), Some(first));
     assert_eq!(repeated(f.other.append(&id("a"), 1, &events).await).1, first);
@@ -125,24 +128,24 @@ async fn both_handles_know_a_command(f: Fixture) {
 
 async fn events_that_a_state_cannot_take_are_not_stored(f: Fixture) {
     let all = Aggregates::<BoundedText, _>::new(&f.store);
-    let say = |text| {
+    let send = |text| {
         let all = all.clone();
         tokio::spawn(async move { all.execute("a", text).await.map(|done| done.version) })
     };
 
     // The second command is sent together with valid ones, which succeed.
-    let said = [say("1"), say("too long"), say("2")];
+    let sent = [send("1"), send("too long"), send("2")];
     let mut versions = Vec::new();
-    for said in said {
+    for sent in sent {
         versions.push(
-            said.await
+            sent.await
                 .map_or(0, |version| version.unwrap_or_else(|_| panic!("it was refused"))),
         );
     }
 
     versions.sort_unstable();
     assert_eq!(versions, [0, 1, 2]);
-    assert!(say("3").await.is_ok_and(|version| matches!(version, Ok(3))));
+    assert!(send("3").await.is_ok_and(|version| matches!(version, Ok(3))));
     assert_eq!(done(all.current("a").await).state.0.len(), 3);
 
     // An event that cannot be applied causes an error that names it, not a panic.

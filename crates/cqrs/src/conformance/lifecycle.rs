@@ -1,9 +1,12 @@
 //! Closing a store.
+//!
+//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
+//! would have them. `done` unwraps a result.
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Case, Fixture, done, id, kind_of, new, soon};
-use crate::{AppendError, CommandId, ErrorKind, Token};
+use super::{Case, Fixture, done, id, kind_of, new_events, with_timeout};
+use crate::{AppendError, Checkpoint, CommandId, ErrorKind};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -22,7 +25,7 @@ async fn after_the_end_nothing_is_taken(f: Fixture) {
     done(f.store.close().await);
     done(f.store.close().await);
 
-    match f.store.append(&id("a"), 1, &new(&["2"], None)).await {
+    match f.store.append(&id("a"), 1, &new_events(&["2"], None)).await {
         Err(AppendError::Failed(error)) => assert_eq!(error.kind(), ErrorKind::Closed),
         other => panic!("expected an error, got {other:?}"),
     }
@@ -38,7 +41,7 @@ async fn after_the_end_nothing_is_taken(f: Fixture) {
 
 async fn closing_reaches_waiting_callers(f: Fixture) {
     let store = Arc::clone(&f.store);
-    let mut waiting = tokio::spawn(async move { store.news(&Token::default()).await });
+    let mut waiting = tokio::spawn(async move { store.news(&Checkpoint::default()).await });
     assert!(
         tokio::time::timeout(Duration::from_millis(10), &mut waiting)
             .await
@@ -46,5 +49,8 @@ async fn closing_reaches_waiting_callers(f: Fixture) {
     );
 
     done(f.store.close().await);
-    assert_eq!(kind_of(done(soon("the end", waiting).await)), ErrorKind::Closed);
+    assert_eq!(
+        kind_of(done(with_timeout("the end", waiting).await)),
+        ErrorKind::Closed
+    );
 }

@@ -1,4 +1,7 @@
 //! Logs as readers follow them: no event ever appears behind a reader.
+//!
+//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
+//! would have them. `done` unwraps a result.
 
 use std::{
     collections::HashMap,
@@ -12,8 +15,8 @@ use std::{
 
 use tokio::{sync::oneshot, task::JoinSet};
 
-use super::{Case, Fixture, SOON, done, id, new, soon};
-use crate::{DynStore, Position, Token};
+use super::{Case, Fixture, TIMEOUT, done, id, new_events, with_timeout};
+use crate::{Checkpoint, DynStore, Position};
 
 /// How long an append is delayed.
 const HELD: Duration = Duration::from_millis(200);
@@ -97,8 +100,8 @@ async fn a_log_is_read_in_parts(f: Fixture) {
 
 /// Reads all shards repeatedly, and panics if an event was skipped. Ends when `is_over` is set and everything
 /// is read.
-async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Token {
-    let mut seen = Token::default();
+async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Checkpoint {
+    let mut seen = Checkpoint::default();
     loop {
         let was_over = is_over.load(Ordering::Acquire);
         let before = seen.total();
@@ -108,7 +111,7 @@ async fn follow(store: Arc<dyn DynStore>, is_over: Arc<AtomicBool>) -> Token {
             for event in batch.iter() {
                 let Position { number, .. } = event.position();
                 assert_eq!(number, seen.at(shard) + 1, "an event was passed over");
-                seen.see(event.position());
+                seen.advance(event.position());
             }
         }
 
@@ -133,18 +136,18 @@ async fn nothing_appears_behind_a_reader(f: Fixture) {
             for round in 0..20 {
                 done(
                     store
-                        .append(&id(&writer.to_string()), round * 3, &new(&["x"; 3], None))
+                        .append(&id(&writer.to_string()), round * 3, &new_events(&["x"; 3], None))
                         .await,
                 );
             }
         });
     }
 
-    soon("appends", writers.join_all()).await;
+    with_timeout("appends", writers.join_all()).await;
     is_over.store(true, Ordering::Release);
 
     for reader in readers {
-        assert_eq!(done(soon("a reader", reader).await).total(), 16 * 20 * 3);
+        assert_eq!(done(with_timeout("a reader", reader).await).total(), 16 * 20 * 3);
     }
 }
 
@@ -155,7 +158,7 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(f: Fixture) {
 
     // With several shards, writers to the others do not wait.
     let do_others_go_on = f.store.capability().shards > 1;
-    let (tell, told) = sync_channel(40);
+    let (finished_tx, finished_rx) = sync_channel(40);
 
     let wait = move || {
         let _ = begun.send(());
@@ -163,42 +166,50 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(f: Fixture) {
         let (_never, released) = sync_channel::<()>(1);
         let _ = released.recv_timeout(HELD);
         assert!(
-            !do_others_go_on || told.recv_timeout(SOON).is_ok(),
+            !do_others_go_on || finished_rx.recv_timeout(TIMEOUT).is_ok(),
             "other writers were blocked"
         );
     };
 
-    let held = tokio::spawn((f.hold)(id("held"), new(&["1", "2", "3"], None), Box::new(wait)));
-    done(soon("the append", has_begun).await);
+    let held = tokio::spawn((f.hold)(
+        id("held"),
+        new_events(&["1", "2", "3"], None),
+        Box::new(wait),
+    ));
+    done(with_timeout("the append", has_begun).await);
 
     let mut others = JoinSet::new();
     for other in 0..40 {
         let store = Arc::clone(&f.store);
-        let tell = tell.clone();
+        let finished_tx = finished_tx.clone();
         others.spawn(async move {
-            done(store.append(&id(&other.to_string()), 0, &new(&["x"], None)).await);
-            let _ = tell.try_send(());
+            done(
+                store
+                    .append(&id(&other.to_string()), 0, &new_events(&["x"], None))
+                    .await,
+            );
+            let _ = finished_tx.try_send(());
         });
     }
 
-    done(done(soon("the append", held).await));
-    soon("others", others.join_all()).await;
+    done(done(with_timeout("the append", held).await));
+    with_timeout("others", others.join_all()).await;
     is_over.store(true, Ordering::Release);
-    assert_eq!(done(soon("the reader", reader).await).total(), 43);
+    assert_eq!(done(with_timeout("the reader", reader).await).total(), 43);
 }
 
 async fn news_come_at_once_when_there_are_any(f: Fixture) {
     let first = f.append("a", 0, &["1"]).await.position;
-    done(soon("news", f.store.news(&Token::default())).await);
+    done(with_timeout("news", f.store.news(&Checkpoint::default())).await);
     let last = f.append("a", 1, &["2"]).await.position;
-    done(soon("news", f.store.news(&first.into())).await);
+    done(with_timeout("news", f.store.news(&first.into())).await);
     let none = tokio::time::timeout(Duration::from_millis(20), f.store.news(&last.into())).await;
-    assert!(none.is_err(), "there are no news");
+    assert!(none.is_err(), "there are no new events");
 }
 
 /// Checks that an append by `writer` wakes a reader on the first handle.
 async fn wake(f: &Fixture, writer: &Arc<dyn DynStore>) {
-    let mut seen = Token::default();
+    let mut seen = Checkpoint::default();
     for round in 0..20 {
         let store = Arc::clone(&f.store);
         let before = seen.clone();
@@ -206,10 +217,14 @@ async fn wake(f: &Fixture, writer: &Arc<dyn DynStore>) {
         tokio::task::yield_now().await;
 
         let appended = writer
-            .append(&id(&format!("a{}", round % 5)), round / 5, &new(&["x"], None))
+            .append(
+                &id(&format!("a{}", round % 5)),
+                round / 5,
+                &new_events(&["x"], None),
+            )
             .await;
-        seen.see(done(appended).position);
-        done(done(soon("news", waiting).await));
+        seen.advance(done(appended).position);
+        done(done(with_timeout("news", waiting).await));
     }
 }
 

@@ -1,4 +1,7 @@
 //! Metadata comes back with its event, and changes nothing else.
+//!
+//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
+//! would have them. `done` unwraps a result.
 
 use futures_util::future::join_all;
 
@@ -69,7 +72,7 @@ async fn metadata_comes_back_with_its_event(f: Fixture) {
 async fn the_largest_metadata_fits_beside_the_largest_event(f: Fixture) {
     let largest = Metadata::new().with("a", "x".repeat(Metadata::MAX_BYTES - 4));
     let mut events = vec![(Text(String::new()), largest.clone()); 80];
-    events.push((Text("x".repeat(NewEvents::MOST_BYTES)), largest));
+    events.push((Text("x".repeat(NewEvents::MAX_BYTES)), largest));
 
     let shard = append(&f, 0, &events).await;
 
@@ -115,12 +118,12 @@ async fn concurrent_commands_keep_their_own_metadata(f: Fixture) {
 
 /// Appends to the stream `a`, and returns its shard.
 async fn append(f: &Fixture, expected: u64, events: &[(Text, Metadata)]) -> u32 {
-    let mut new = NewEvents::new();
+    let mut new_events = NewEvents::new();
     for (text, metadata) in events {
-        done(new.add_with_metadata(std::slice::from_ref(text), None, metadata));
+        done(new_events.add_with_metadata(std::slice::from_ref(text), None, metadata));
     }
 
-    done(f.store.append(&id("a"), expected, &new).await)
+    done(f.store.append(&id("a"), expected, &new_events).await)
         .position
         .shard
 }

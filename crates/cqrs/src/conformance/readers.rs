@@ -1,16 +1,19 @@
 //! Read models and reactions on a store.
+//!
+//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
+//! would have them. `done` unwraps a result.
 
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 
 use super::{
-    Case, Fixture, SOON, done, soon,
+    Case, Fixture, TIMEOUT, done, with_timeout,
     writers::{Count, Counted, Counter, LimitReached},
 };
 use crate::{
-    Aggregates, CommandError, CommandIds, DynRegisters, Error, ErrorKind, EventError, Projection, Reaction,
-    Reactor, Recorded, Register, Registers, Result, Token, View,
+    Aggregates, Checkpoint, CheckpointStore, CommandError, CommandIds, DynCheckpointStore, Error, ErrorKind,
+    EventError, Projection, Reaction, Reactor, Recorded, Register, Result, View,
 };
 
 pub(super) fn cases() -> Vec<Case> {
@@ -52,8 +55,8 @@ async fn every_view_shows_a_write_to_callers_that_wait_for_it(f: Fixture) {
         let written = written.unwrap_or_else(|error: CommandError<LimitReached>| panic!("{error:?}"));
 
         for view in &views {
-            let read = view.read_after(written.position, SOON, |counts| counts.0.get(&key).copied());
-            assert_eq!(done(soon("a read", read).await), Some(written.version));
+            let read = view.read_after(written.position, TIMEOUT, |counts| counts.0.get(&key).copied());
+            assert_eq!(done(with_timeout("a read", read).await), Some(written.version));
         }
     }
 
@@ -64,25 +67,28 @@ async fn a_token_of_several_writes_is_waited_for(f: Fixture) {
     let view = View::follow(&f.other, Counts::default());
     let counters = Aggregates::<Counter, _>::new(&f.store);
 
-    let mut token = Token::default();
+    let mut checkpoint = Checkpoint::default();
     for key in 0..30 {
         let written = counters.execute(&key.to_string(), Count::Up).await;
-        token.see(written.unwrap_or_else(|error| panic!("{error:?}")).position);
+        checkpoint.advance(written.unwrap_or_else(|error| panic!("{error:?}")).position);
     }
 
     // As text, as a client sends it.
-    let token: Token = done(token.to_string().parse());
+    let checkpoint: Checkpoint = done(checkpoint.to_string().parse());
     assert_eq!(
-        done(view.read_after(token, SOON, |counts| counts.0.len()).await),
+        done(
+            view.read_after(checkpoint, TIMEOUT, |counts| counts.0.len())
+                .await
+        ),
         30
     );
 }
 
 /// Registers that are chosen at run time.
 #[derive(Clone, Debug)]
-struct BoxedRegisters(Arc<dyn DynRegisters>);
+struct BoxedRegisters(Arc<dyn DynCheckpointStore>);
 
-impl Registers for BoxedRegisters {
+impl CheckpointStore for BoxedRegisters {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         self.0.load(name).await
     }
@@ -96,12 +102,12 @@ impl Registers for BoxedRegisters {
 #[derive(Clone, Default)]
 struct Letters {
     sent: Arc<Mutex<HashMap<String, Vec<u64>>>>,
-    away: Option<&'static str>,
+    unreachable: Option<&'static str>,
 }
 
 impl Reaction for Letters {
     async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
-        if self.away == Some(event.key()) {
+        if self.unreachable == Some(event.key()) {
             return Err(Error::new(ErrorKind::Unavailable, "letters", "send", "no answer"));
         }
 
@@ -129,18 +135,18 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(f: Fixture) {
         // The last round continues where the others stopped.
         let letters = Letters {
             sent: Arc::clone(&sent),
-            away: (round < 3).then_some("away"),
+            unreachable: (round < 3).then_some("away"),
         };
         let reactor = done(Reactor::start("letters", &f.other, &registers, letters).await);
-        let away = count("away").await;
+        let unreachable = count("away").await;
 
         for key in 0..20 {
             let position = count(&key.to_string()).await;
-            done(soon("another stream", reactor.wait(position, SOON)).await);
+            done(with_timeout("another stream", reactor.wait(position, TIMEOUT)).await);
         }
 
         if round < 3 {
-            assert_eq!(done(soon("another attempt", reactor.replay()).await), 1);
+            assert_eq!(done(with_timeout("another attempt", reactor.replay()).await), 1);
             assert_eq!(reactor.status().waiting, 1);
 
             assert!(
@@ -150,13 +156,15 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(f: Fixture) {
                     .is_some_and(|trouble| trouble.contains("counter-away"))
             );
         } else {
-            done(soon("the stream that failed", reactor.wait(away, SOON)).await);
+            done(with_timeout("the stream that failed", reactor.wait(unreachable, TIMEOUT)).await);
         }
     }
 
     let mut sent = sent.lock();
     let count: usize = sent.values().map(Vec::len).sum();
-    sent.values_mut().for_each(Vec::dedup);
+    for versions in sent.values_mut() {
+        versions.dedup();
+    }
     assert!(
         sent.len() == 21 && sent.values().all(|versions| *versions == [1, 2, 3]),
         "{sent:?}"

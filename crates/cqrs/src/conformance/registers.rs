@@ -1,8 +1,11 @@
-//! Registers: small values that are compared and set.
+//! Conformance cases for a `CheckpointStore`, whose *registers* are named values that are compared and
+//! set by their revision.
+//!
+//! `done` unwraps a result, and `kind_of` returns the kind of its error.
 
 use tokio::task::JoinSet;
 
-use super::{Case, Fixture, done, kind_of, soon};
+use super::{Case, Fixture, done, kind_of, with_timeout};
 use crate::{ErrorKind, Register};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -60,7 +63,7 @@ async fn of_writers_of_one_revision_one_wins(f: Fixture) {
             writers.spawn(async move { registers.save("a", revision, vec![writer]).await.is_ok() });
         }
 
-        let won = soon("eight writers", writers.join_all()).await;
+        let won = with_timeout("eight writers", writers.join_all()).await;
         assert_eq!(won.into_iter().filter(|won| *won).count(), 1);
     }
 }

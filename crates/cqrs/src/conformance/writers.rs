@@ -1,4 +1,7 @@
 //! Concurrent writers.
+//!
+//! These are conformance cases. `f.store` and `f.other` are two handles on one store, as two processes
+//! would have them. `done` unwraps a result.
 
 use std::sync::{
     Arc,
@@ -7,7 +10,7 @@ use std::sync::{
 
 use tokio::task::JoinSet;
 
-use super::{Case, Fixture, done, id, new, soon};
+use super::{Case, Fixture, done, id, new_events, with_timeout};
 use crate::{
     Aggregate, Aggregates, AppendError, CommandError, CommandId, DynStore, Event, EventError, Kind, Result,
 };
@@ -69,7 +72,7 @@ impl Aggregate for Counter {
 
     fn handle(&self, command: &Count) -> Result<Vec<Counted>, LimitReached> {
         match command {
-            Count::UpTo(most) if self.0 >= *most => Err(LimitReached),
+            Count::UpTo(max) if self.0 >= *max => Err(LimitReached),
             Count::Up | Count::UpTo(_) => Ok(vec![Counted(self.0 + 1)]),
             Count::Twice => Ok(vec![Counted(self.0 + 1), Counted(self.0 + 2)]),
         }
@@ -87,10 +90,10 @@ async fn of_writers_at_one_version_one_wins(f: Fixture) {
         let mut writers = JoinSet::new();
         for writer in 0..8 {
             let store = Arc::clone(if writer % 2 == 0 { &f.store } else { &f.other });
-            writers.spawn(async move { store.append(&id("a"), round, &new(&["x"], None)).await });
+            writers.spawn(async move { store.append(&id("a"), round, &new_events(&["x"], None)).await });
         }
 
-        let results = soon("eight appends", writers.join_all()).await;
+        let results = with_timeout("eight appends", writers.join_all()).await;
         let won = results.iter().filter(|result| result.is_ok()).count();
         assert_eq!(won, 1, "{results:?}");
 
@@ -110,24 +113,29 @@ async fn count(f: &Fixture, services: Vec<Counters>, tasks: usize, each: u64) {
     for task in 0..tasks {
         let counters = services[task % services.len()].clone();
         counting.spawn(async move {
-            let mut told = Vec::new();
+            let mut acknowledged = Vec::new();
             for _ in 0..each {
                 let done = counters
                     .execute("a", Count::Up)
                     .await
                     .unwrap_or_else(|error| panic!("{error:?}"));
                 assert_eq!(done.events, [Counted(done.version)]);
-                told.push(done.version);
+                acknowledged.push(done.version);
             }
 
-            told
+            acknowledged
         });
     }
 
-    let mut told = soon("counting", counting.join_all()).await.concat();
-    told.sort_unstable();
+    let mut acknowledged = with_timeout("counting", counting.join_all()).await.concat();
+    acknowledged.sort_unstable();
     let all: Vec<u64> = (1..=tasks as u64 * each).collect();
-    assert!(told == all, "acknowledged {} events of {}", told.len(), all.len());
+    assert!(
+        acknowledged == all,
+        "acknowledged {} events of {}",
+        acknowledged.len(),
+        all.len()
+    );
 
     let stored = f.logs().await.concat();
     assert!(
@@ -169,7 +177,7 @@ async fn a_command_that_is_sent_twice_at_once_is_done_once(f: Fixture) {
             });
         }
 
-        let versions = soon("six senders", senders.join_all()).await;
+        let versions = with_timeout("six senders", senders.join_all()).await;
         assert!(
             versions.iter().all(|version| *version == u64::from(round)),
             "{versions:?}"

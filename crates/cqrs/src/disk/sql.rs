@@ -1,14 +1,19 @@
-//! The tables, and all statements on them.
+//! The SQLite tables of `DiskStore`, and all statements on them.
+//!
+//! Each store of a directory is a *log*, with a number in `cqrs_logs`. An event has a *number* in its
+//! log, and a *version* in its stream. `cqrs_streams` has the last event of each stream, and
+//! `cqrs_commands` that of each command with an id; the columns `last` and `place` are its number.
+//! `cqrs_registers` has named values for checkpoints and snapshots.
 
 use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension as _, Row, params};
 
-use crate::{AppendError, Appended, Batch, CommandId, NewEvents, Position, Register, memory::within};
+use crate::{AppendError, Appended, Batch, CommandId, NewEvents, Position, Register, memory::command_end};
 
 /// The number of an event in the table is the number of its log, times this, plus its number in the log. So
 /// the events of a log are adjacent.
-const LOG: i64 = 1 << 48;
+const LOG_STRIDE: i64 = 1 << 48;
 
-pub(super) const STEPS: &[&str] = &["
+pub(super) const MIGRATIONS: &[&str] = &["
     CREATE TABLE cqrs_logs (log INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE) STRICT;
     CREATE TABLE cqrs_streams (
         stream INTEGER PRIMARY KEY,
@@ -41,9 +46,9 @@ pub(super) const STEPS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
 "];
 
-/// Counted apart from [`STEPS`]: 0.1.0 refuses a folder with more of those, and can work with the additional
-/// column.
-pub(super) const METADATA_STEPS: &[&str] = &["ALTER TABLE cqrs_events ADD COLUMN metadata BLOB;"];
+/// Counted apart from [`MIGRATIONS`]: 0.1.0 refuses a directory with more of those, and can work with the
+/// additional column.
+pub(super) const METADATA_MIGRATIONS: &[&str] = &["ALTER TABLE cqrs_events ADD COLUMN metadata BLOB;"];
 
 pub(super) struct Stream {
     pub(super) stream: i64,
@@ -63,9 +68,11 @@ pub(super) fn head(connection: &Connection, log: i64) -> rusqlite::Result<u64> {
     let sql = "SELECT event FROM cqrs_events WHERE event BETWEEN ?1 AND ?2 ORDER BY event DESC LIMIT 1";
     let last: Option<i64> = connection
         .prepare_cached(sql)?
-        .query_row([log * LOG, log * LOG + LOG - 1], |row| row.get(0))
+        .query_row([log * LOG_STRIDE, log * LOG_STRIDE + LOG_STRIDE - 1], |row| {
+            row.get(0)
+        })
         .optional()?;
-    Ok(last.map_or(0, |event| (event % LOG) as u64))
+    Ok(last.map_or(0, |event| (event % LOG_STRIDE) as u64))
 }
 
 pub(super) fn stream(connection: &Connection, log: i64, name: &str) -> rusqlite::Result<Option<Stream>> {
@@ -152,15 +159,15 @@ pub(super) fn append(
         position,
     };
 
-    let id = keep_stream(connection, log, name, found.as_ref(), last)?;
+    let id = upsert_stream(connection, log, name, found.as_ref(), last)?;
     let mut insert = connection.prepare_cached(
         "INSERT INTO cqrs_events (event, stream, version, kind, kind_version, payload, metadata)
         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
     )?;
 
-    for (place, ((kind, payload), metadata)) in (0_i64..).zip(events.iter().zip(events.raw_metadata())) {
-        let event = log * LOG + first as i64 + place;
-        let version = expected as i64 + 1 + place;
+    for (index, ((kind, payload), metadata)) in (0_i64..).zip(events.iter().zip(events.raw_metadata())) {
+        let event = log * LOG_STRIDE + first as i64 + index;
+        let version = expected as i64 + 1 + index;
         let metadata = (!metadata.is_empty()).then_some(metadata);
 
         insert.execute(params![
@@ -175,19 +182,20 @@ pub(super) fn append(
     }
 
     for (command, count) in events.commands() {
-        let Appended { version, position } = within(last, events.len(), count);
+        let Appended { version, position } = command_end(last, events.len(), count);
         let sql = "INSERT INTO cqrs_commands (stream, command, version, place) VALUES (?1, ?2, ?3, ?4)";
         let version = version as i64;
-        let place = position.number as i64;
+        let index = position.number as i64;
         connection
             .prepare_cached(sql)?
-            .execute(params![id, command.0.to_be_bytes(), version, place])?;
+            .execute(params![id, command.0.to_be_bytes(), version, index])?;
     }
 
     Ok(Ok(last))
 }
 
-fn keep_stream(
+/// Stores the last event of a stream, creates the stream if it was not `found`, and returns its id.
+fn upsert_stream(
     connection: &Connection,
     log: i64,
     name: &str,
@@ -195,22 +203,23 @@ fn keep_stream(
     last: Appended,
 ) -> rusqlite::Result<i64> {
     let version = last.version as i64;
-    let place = last.position.number as i64;
+    let index = last.position.number as i64;
 
     if let Some(&Stream { stream, .. }) = found {
         let sql = "UPDATE cqrs_streams SET version = ?2, last = ?3 WHERE stream = ?1";
         connection
             .prepare_cached(sql)?
-            .execute([stream, version, place])?;
+            .execute([stream, version, index])?;
         return Ok(stream);
     }
 
     let sql = "INSERT INTO cqrs_streams (log, name, version, last) VALUES (?1, ?2, ?3, ?4)";
     connection
         .prepare_cached(sql)?
-        .insert(params![log, name, version, place])
+        .insert(params![log, name, version, index])
 }
 
+/// Reads events of a log after the number `after`.
 pub(super) fn read_log(
     connection: &Connection,
     log: i64,
@@ -220,10 +229,11 @@ pub(super) fn read_log(
     let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload, metadata
         FROM cqrs_events JOIN cqrs_streams USING (stream)
         WHERE event > ?1 AND event < ?2 ORDER BY event LIMIT ?3";
-    let first = log * LOG + i64::try_from(after).unwrap_or(LOG).min(LOG - 1);
-    batch(connection, sql, [first, log * LOG + LOG], limit)
+    let first = log * LOG_STRIDE + i64::try_from(after).unwrap_or(LOG_STRIDE).min(LOG_STRIDE - 1);
+    batch(connection, sql, [first, log * LOG_STRIDE + LOG_STRIDE], limit)
 }
 
+/// Reads events of the stream `name` after the version `after`.
 pub(super) fn read(
     connection: &Connection,
     log: i64,
@@ -247,12 +257,13 @@ pub(super) fn read(
     )
 }
 
-/// Returns the rows of a query. Its third argument is the limit.
-fn batch(connection: &Connection, sql: &str, which: [i64; 2], limit: usize) -> rusqlite::Result<Batch> {
+/// Runs a query for events with the arguments `bounds` and the limit. Its columns are the event, stream,
+/// version, kind, version of the kind, payload and metadata.
+fn batch(connection: &Connection, sql: &str, bounds: [i64; 2], limit: usize) -> rusqlite::Result<Batch> {
     let mut statement = connection.prepare_cached(sql)?;
     // One more row shows whether there are more events.
-    let most = i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1);
-    let mut rows = statement.query([which[0], which[1], most])?;
+    let max_rows = i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1);
+    let mut rows = statement.query([bounds[0], bounds[1], max_rows])?;
     let mut batch = Batch::builder(0);
 
     let mut count = 0;
@@ -263,15 +274,10 @@ fn batch(connection: &Connection, sql: &str, which: [i64; 2], limit: usize) -> r
         let payload = row.get_ref(5)?.as_blob()?;
         let metadata = row.get_ref(6)?.as_blob_or_null()?.unwrap_or_default();
 
+        let number_in_log = (event % LOG_STRIDE) as u64;
+
         if count == limit
-            || !batch.push_with_metadata(
-                (event % LOG) as u64,
-                stream,
-                number(row, 2)?,
-                kind,
-                payload,
-                metadata,
-            )
+            || !batch.push_with_metadata(number_in_log, stream, number(row, 2)?, kind, payload, metadata)
         {
             return Ok(batch.build(false));
         }

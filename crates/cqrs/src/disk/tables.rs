@@ -20,13 +20,13 @@ use crate::{
     follower::EventSink,
     progress::{Pass, Progress, TooManyParked},
     telemetry,
-    view::full,
+    view::too_many_parked,
 };
 
 /// Why an event could not be applied: an error of SQLite, of [`Recorded::decode`], or any other.
 pub type TableError = Box<dyn error::Error + Send + Sync>;
 
-/// A read model in SQL tables, in the folder of the event store.
+/// A read model in SQL tables, in the directory of the event store.
 pub trait TableProjection: Send + Sync + 'static {
     /// The name under which the progress is stored.
     const NAME: &'static str;
@@ -143,12 +143,13 @@ impl<P: TableProjection> TableSink<P> {
         let register = self.register.clone();
         let batch = batch.clone();
 
-        let take = move |connection: &Connection| take(&*projection, connection, &register, pass, &batch);
-        match self.store.disk().write("apply", take).await? {
+        let transaction =
+            move |connection: &Connection| apply_batch(&*projection, connection, &register, pass, &batch);
+        match self.store.disk().write("apply", transaction).await? {
             Applied::To(progress) => *self.progress.lock() = progress,
             Applied::Full(progress) => {
                 *self.progress.lock() = progress;
-                return Err(full(P::NAME));
+                return Err(too_many_parked(P::NAME));
             }
             Applied::Replaced => {
                 let text = format!("the tables of {} are now of another version", P::NAME);
@@ -162,7 +163,7 @@ impl<P: TableProjection> TableSink<P> {
 
 /// Applies a batch in one transaction with the progress. Reads the progress first, because another process
 /// may have continued.
-fn take<P: TableProjection>(
+fn apply_batch<P: TableProjection>(
     projection: &P,
     connection: &Connection,
     register: &str,
@@ -255,8 +256,8 @@ fn is_of_the_disk(error: &rusqlite::Error) -> bool {
 }
 
 impl<P: TableProjection> EventSink for TableSink<P> {
-    fn read_progress(&self, look: &mut dyn FnMut(&Progress)) {
-        look(&self.progress.lock());
+    fn read_progress(&self, inspect: &mut dyn FnMut(&Progress)) {
+        inspect(&self.progress.lock());
     }
 
     fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {

@@ -1,5 +1,9 @@
 //! Reads events that are no longer in memory. Each reader of old events gets a consumer, which is kept for
 //! its next read.
+//!
+//! A `KafkaFeed` keeps only the newest events in memory. Older ones are read from the topic by a
+//! [`Cursor`]. A record holds consecutive events, and relays may have written some of them repeatedly, so
+//! a cursor skips what its reader has.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,16 +11,16 @@ use backends::Result;
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 
-use super::partition::{Partition, first_of, last_of, waiting};
+use super::partition::{Partition, blocking, first_of, last_of};
 use crate::Batch;
 
-/// The most idle consumers. A read model that is rebuilt needs one for each shard.
-const IDLE: usize = 64;
+/// The maximum number of idle consumers. A read model that is rebuilt needs one for each shard.
+const MAX_IDLE: usize = 64;
 
 pub(super) struct History {
     pub(super) config: ClientConfig,
     pub(super) topic: Box<str>,
-    pub(super) patience: Duration,
+    pub(super) request_timeout: Duration,
     /// In the order of their last use.
     idle: Mutex<Vec<Cursor>>,
 }
@@ -33,11 +37,11 @@ struct Cursor {
 }
 
 impl History {
-    pub(super) fn new(config: ClientConfig, topic: &str, patience: Duration) -> Self {
+    pub(super) fn new(config: ClientConfig, topic: &str, request_timeout: Duration) -> Self {
         Self {
             config,
             topic: topic.into(),
-            patience,
+            request_timeout,
             idle: Mutex::default(),
         }
     }
@@ -54,7 +58,7 @@ impl History {
         known: u64,
     ) -> Result<Option<Batch>> {
         let history = Arc::clone(self);
-        waiting(move || {
+        blocking(move || {
             let Some(mut cursor) = history.cursor(shard, after)? else {
                 return Ok(None);
             };
@@ -67,7 +71,7 @@ impl History {
             if cursor.at + 1 < known {
                 let mut idle = history.idle.lock();
                 idle.push(cursor);
-                let unused = (idle.len() > IDLE).then(|| idle.remove(0));
+                let unused = (idle.len() > MAX_IDLE).then(|| idle.remove(0));
                 drop(idle);
                 drop(unused);
             }
@@ -79,15 +83,15 @@ impl History {
 
     fn cursor(&self, shard: u32, at: u64) -> Result<Option<Cursor>> {
         let mut idle = self.idle.lock();
-        if let Some(place) = idle
+        if let Some(index) = idle
             .iter()
             .rposition(|cursor| cursor.shard == shard && cursor.at == at)
         {
-            return Ok(Some(idle.remove(place)));
+            return Ok(Some(idle.remove(index)));
         }
 
         drop(idle);
-        let mut partition = Partition::new(&self.config, &self.topic, shard, self.patience)?;
+        let mut partition = Partition::new(&self.config, &self.topic, shard, self.request_timeout)?;
 
         let found = partition.find(at + 1)?;
         Ok(found.then_some(Cursor {
@@ -180,7 +184,9 @@ mod tests {
             (49, 52),
         ] {
             let mut batch = Batch::builder(0);
-            (first..=last).for_each(|number| assert!(batch.push(number, "a-b", number, ("c", 1), b"d")));
+            for number in first..=last {
+                assert!(batch.push(number, "a-b", number, ("c", 1), b"d"));
+            }
             let (payload, count) = record::write(&batch.build(false), 0);
             assert_eq!(count as u64, last + 1 - first);
             producer
@@ -189,11 +195,11 @@ mod tests {
                 .unwrap();
 
             // Relays send one record after the other.
-            producer.flush(PATIENCE).unwrap();
+            producer.flush(TIMEOUT).unwrap();
             end = end.max(last);
         }
 
-        let history = Arc::new(History::new(config, "bank", PATIENCE));
+        let history = Arc::new(History::new(config, "bank", TIMEOUT));
         for (start, limit) in (0..end).zip([1, 7, 100].into_iter().cycle()) {
             let mut after = start;
             while after < end {
@@ -205,5 +211,5 @@ mod tests {
         }
     }
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 }

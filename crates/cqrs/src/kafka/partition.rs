@@ -1,4 +1,8 @@
-//! Reads a partition with blocking calls.
+//! Reads one partition of the topic of a relay, with blocking calls.
+//!
+//! Each Kafka record, at an *offset*, holds consecutive events, each with its *number* in the log of the
+//! shard. Relays that restart or run side by side write some events again, so the numbers do not always
+//! grow with the offsets.
 
 use std::time::Duration;
 
@@ -16,7 +20,7 @@ use crate::Batch;
 
 /// How many records at the end of a partition have to be read to find its last event. With several relays,
 /// the last record alone may be a repetition.
-pub(super) const LAST: i64 = 16;
+pub(super) const TAIL_RECORDS: i64 = 16;
 
 /// Adds the settings for consumers of a topic to those of the connection.
 pub(super) fn config(mut config: ClientConfig, topic: &str) -> ClientConfig {
@@ -39,20 +43,25 @@ pub(super) struct Partition {
     consumer: BaseConsumer,
     topic: Box<str>,
     shard: u32,
-    patience: Duration,
+    request_timeout: Duration,
     /// The next offset.
     pub(super) next: i64,
     is_assigned: bool,
 }
 
 impl Partition {
-    pub(super) fn new(config: &ClientConfig, topic: &str, shard: u32, patience: Duration) -> Result<Self> {
+    pub(super) fn new(
+        config: &ClientConfig,
+        topic: &str,
+        shard: u32,
+        request_timeout: Duration,
+    ) -> Result<Self> {
         let consumer = config.create().map_err(|error| kafka_error("read", error))?;
         Ok(Self {
             consumer,
             topic: topic.into(),
             shard,
-            patience,
+            request_timeout,
             next: 0,
             is_assigned: false,
         })
@@ -60,26 +69,26 @@ impl Partition {
 
     /// Returns the first offset, and the one after the last record.
     pub(super) fn ends(&self) -> Result<(i64, i64)> {
-        let ends = self
-            .consumer
-            .fetch_watermarks(&self.topic, self.shard.cast_signed(), self.patience);
+        let ends =
+            self.consumer
+                .fetch_watermarks(&self.topic, self.shard.cast_signed(), self.request_timeout);
         ends.map_err(|error| kafka_error("read", error).of_read())
     }
 
     /// Continues at this offset.
     pub(super) fn go_to(&mut self, offset: i64) -> Result<()> {
         let partition = self.shard.cast_signed();
-        let place = Offset::Offset(offset);
+        let target = Offset::Offset(offset);
 
         // Seeking is faster than assigning.
         if !self.is_assigned
             || self
                 .consumer
-                .seek(&self.topic, partition, place, self.patience)
+                .seek(&self.topic, partition, target, self.request_timeout)
                 .is_err()
         {
             let mut partitions = TopicPartitionList::new();
-            let added = partitions.add_partition_offset(&self.topic, partition, place);
+            let added = partitions.add_partition_offset(&self.topic, partition, target);
             let assigned = added.and_then(|()| self.consumer.assign(&partitions));
             assigned.map_err(|error| kafka_error("read", error).of_read())?;
         }
@@ -91,7 +100,7 @@ impl Partition {
 
     /// Returns the next record with its offset, or `None` at `end`.
     pub(super) fn next(&mut self, end: i64) -> Result<Option<(i64, Batch)>> {
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.request_timeout;
         while self.next < end {
             let left = until.saturating_duration_since(Instant::now());
             let Some(message) = self.consumer.poll(left) else {
@@ -126,7 +135,7 @@ impl Partition {
     /// Returns the offset after the last record, and a record with the last event.
     pub(super) fn last(&mut self) -> Result<(i64, Batch)> {
         let (low, high) = self.ends()?;
-        self.go_to(low.max(high - LAST))?;
+        self.go_to(low.max(high - TAIL_RECORDS))?;
 
         let mut last = Batch::empty(self.shard);
         while let Some((_, batch)) = self.next(high)? {
@@ -167,9 +176,10 @@ impl Partition {
     /// any later one.
     pub(super) fn find_before(&mut self, number: u64, end: i64) -> Result<bool> {
         let (low, _) = self.ends()?;
-        let mut back = 1;
+        // Searches a window before `end`, which doubles until it has the event.
+        let mut window = 1;
         loop {
-            let start = low.max(end - back);
+            let start = low.max(end - window);
             self.go_to(start)?;
 
             while let Some((offset, batch)) = self.next(end)? {
@@ -182,7 +192,7 @@ impl Partition {
             if start == low {
                 return Ok(false);
             }
-            back *= 2;
+            window *= 2;
         }
     }
 
@@ -222,7 +232,7 @@ pub(super) fn damaged() -> Error {
 }
 
 /// Runs blocking code on a thread for that purpose.
-pub(super) async fn waiting<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     tokio::task::spawn_blocking(read)

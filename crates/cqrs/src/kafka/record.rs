@@ -1,8 +1,12 @@
 //! The format of a record of the topic: consecutive events of the log of a shard.
 //!
-//! A record consists of the version of the format, 1 byte; the number of the first event, 8; and the events.
-//! An event consists of its version, 8; the version of its kind, 4; the lengths of its payload, its stream
-//! and its kind, 4, 2 and 1; and these three. Numbers are little-endian.
+//! Numbers are little-endian, and the sizes in parentheses are bytes.
+//!
+//! ```text
+//! record: format (1), number of the first event in the log (8), events
+//! event:  version in its stream (8), version of the kind (4), length of the payload (4),
+//!         length of the stream name (2), length of the kind (1), payload, stream name, kind
+//! ```
 //!
 //! If any event has metadata, the header [`METADATA`] has the [`list`] of their metadata. 0.1.0 ignores
 //! headers.
@@ -15,9 +19,9 @@ use crate::{Batch, Recorded, metadata::list, parts::take};
 const FORMAT: u8 = 1;
 const METADATA: &str = "metadata1";
 /// The size at which a record is full, in bytes. A single event may exceed it.
-const FULL: usize = 512 << 10;
+const TARGET_BYTES: usize = 512 << 10;
 /// The largest record in bytes: a full one with another event of the largest size.
-pub(super) const MOST_BYTES: usize = FULL + (1 << 20) + (64 << 10);
+pub(super) const MAX_BYTES: usize = TARGET_BYTES + (1 << 20) + (64 << 10);
 
 /// Returns a record of the events of a batch from the index `from` on, and the number of events that fit
 /// together with their metadata.
@@ -29,7 +33,7 @@ pub(super) fn write(batch: &Batch, from: usize) -> (Vec<u8>, usize) {
     for event in batch.iter().skip(from) {
         if count == 0 {
             record.extend(event.position().number.to_le_bytes());
-        } else if record.len() + metadata_bytes >= FULL {
+        } else if record.len() + metadata_bytes >= TARGET_BYTES {
             break;
         }
 
@@ -57,7 +61,9 @@ pub(super) fn headers(batch: &Batch, from: usize, count: usize) -> Option<OwnedH
     }
 
     let mut value = Vec::new();
-    metadata().for_each(|metadata| list::push(&mut value, metadata));
+    for metadata in metadata() {
+        list::push(&mut value, metadata);
+    }
     Some(OwnedHeaders::new().insert(Header {
         key: METADATA,
         value: Some(&value),

@@ -1,4 +1,7 @@
 //! Copies the logs of a feed to a topic.
+//!
+//! Partition `n` gets the log of shard `n`. The relay stores no progress: it reads the last event of each
+//! partition, and continues after it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +23,12 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     BACKEND,
-    partition::{Partition, config, waiting},
+    partition::{Partition, blocking, config},
     record,
 };
 use crate::{
-    DynFeed, Feed, Position, Recorded, Token,
-    follower::{BATCH, TOGETHER},
+    Checkpoint, DynFeed, Feed, Position, Recorded,
+    follower::{BATCH, CONCURRENCY},
     telemetry,
 };
 
@@ -67,9 +70,10 @@ impl KafkaRelay {
     ///
     /// # Errors
     ///
-    /// `Config` if the topic has another number of partitions; `Corrupt` if it contains events that the store
-    /// does not have, because it belongs to another store, or because the store has lost events; the errors
-    /// of the brokers and of the feed.
+    /// [`Config`](crate::ErrorKind::Config) if the topic has another number of partitions;
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if it contains events that the store does not have, because it
+    /// belongs to another store, or because the store has lost events; the errors of the brokers and of the
+    /// feed.
     ///
     /// # Cancel safety
     ///
@@ -77,13 +81,13 @@ impl KafkaRelay {
     pub async fn open(kafka: Kafka, topic: &str, feed: &(impl Feed + Clone + 'static)) -> Result<Self> {
         let feed: Arc<dyn DynFeed> = Arc::new(feed.clone());
         let shards = feed.capability().shards.cast_signed();
-        let most = record::MOST_BYTES.to_string();
+        let max_bytes = record::MAX_BYTES.to_string();
 
         let settings = [
             ("cleanup.policy", "delete"),
             ("retention.ms", "-1"),
             ("retention.bytes", "-1"),
-            ("max.message.bytes", &*most),
+            ("max.message.bytes", &*max_bytes),
         ];
 
         let shape = Shape {
@@ -111,7 +115,7 @@ impl KafkaRelay {
             feed,
         };
 
-        relay.places().await?;
+        relay.ends().await?;
         Ok(relay)
     }
 
@@ -120,7 +124,7 @@ impl KafkaRelay {
     ///
     /// # Errors
     ///
-    /// `Closed` when the feed is closed.
+    /// [`Closed`](crate::ErrorKind::Closed) when the feed is closed.
     ///
     /// # Cancel safety
     ///
@@ -172,26 +176,26 @@ impl KafkaRelay {
         let sender = Sender(Some(producer));
         let shards = self.shards();
 
-        let mut places = self.places().await?;
+        let mut ends = self.ends().await?;
         loop {
             let mut has_moved = false;
-            for (shards, places) in shards.chunks(TOGETHER).zip(places.chunks_mut(TOGETHER)) {
-                let copies = shards.iter().zip(&*places);
-                let copies = copies.map(|(shard, place)| self.copy_shard(&sender, *shard, *place));
+            for (shards, ends) in shards.chunks(CONCURRENCY).zip(ends.chunks_mut(CONCURRENCY)) {
+                let copies = shards.iter().zip(&*ends);
+                let copies = copies.map(|(shard, end)| self.copy_shard(&sender, *shard, *end));
 
                 let copied = try_join_all(copies).await?;
-                for (place, copied) in places.iter_mut().zip(copied) {
-                    has_moved |= copied.number > place.number;
-                    *place = copied;
+                for (end, copied) in ends.iter_mut().zip(copied) {
+                    has_moved |= copied.number > end.number;
+                    *end = copied;
                 }
             }
 
             if !has_moved {
-                let at = |(shard, place): (&u32, &TopicEnd)| Position {
+                let at = |(shard, end): (&u32, &TopicEnd)| Position {
                     shard: *shard,
-                    number: place.number,
+                    number: end.number,
                 };
-                let seen: Token = shards.iter().zip(&places).map(at).collect();
+                let seen: Checkpoint = shards.iter().zip(&ends).map(at).collect();
                 self.feed.news(&seen).await?;
             }
         }
@@ -199,8 +203,8 @@ impl KafkaRelay {
 
     /// Copies a batch. Each record is confirmed before the next one is sent, so that no record is stored
     /// without all earlier ones.
-    async fn copy_shard(&self, sender: &Sender, shard: u32, mut place: TopicEnd) -> Result<TopicEnd> {
-        let batch = self.feed.read_shard(shard, place.number, BATCH).await?;
+    async fn copy_shard(&self, sender: &Sender, shard: u32, mut end: TopicEnd) -> Result<TopicEnd> {
+        let batch = self.feed.read_shard(shard, end.number, BATCH).await?;
         let mut from = 0;
         while from < batch.len() {
             let (record, count) = record::write(&batch, from);
@@ -211,48 +215,49 @@ impl KafkaRelay {
 
             let offset = sender.send(record).await?;
             from += count;
-            place.number += count as u64;
+            end.number += count as u64;
 
-            let expected = std::mem::replace(&mut place.offset, offset + 1);
+            let expected = std::mem::replace(&mut end.offset, offset + 1);
             if offset != expected {
                 // Another relay is writing, and may be ahead, or the brokers have lost records.
-                let end = self.end(shard).await?;
+                let found = self.end(shard).await?;
                 let number = if offset > expected {
-                    end.number.max(place.number)
+                    found.number.max(end.number)
                 } else {
-                    end.number
+                    found.number
                 };
 
                 return Ok(TopicEnd {
-                    offset: end.offset,
+                    offset: found.offset,
                     number,
                 });
             }
         }
 
-        Ok(place)
+        Ok(end)
     }
 
     fn shards(&self) -> Vec<u32> {
         (0..self.feed.capability().shards).collect()
     }
 
-    async fn places(&self) -> Result<Vec<TopicEnd>> {
-        let mut places = Vec::new();
-        for shards in self.shards().chunks(TOGETHER) {
-            places.extend(try_join_all(shards.iter().map(|shard| self.end(*shard))).await?);
+    /// Returns the ends of all partitions.
+    async fn ends(&self) -> Result<Vec<TopicEnd>> {
+        let mut ends = Vec::new();
+        for shards in self.shards().chunks(CONCURRENCY) {
+            ends.extend(try_join_all(shards.iter().map(|shard| self.end(*shard))).await?);
         }
-        Ok(places)
+        Ok(ends)
     }
 
     /// Returns the end of the partition of a shard. Fails if its last event differs from that of the feed.
     async fn end(&self, shard: u32) -> Result<TopicEnd> {
         let config = config(self.kafka.client_config(), &self.topic);
         let topic = self.topic.clone();
-        let patience = self.kafka.request_deadline();
-        let read = move || Partition::new(&config, &topic, shard, patience)?.last();
+        let request_timeout = self.kafka.request_deadline();
+        let read = move || Partition::new(&config, &topic, shard, request_timeout)?.last();
 
-        let (offset, copied) = waiting(read).await?;
+        let (offset, copied) = blocking(read).await?;
         let Some(last) = copied.last() else {
             return Ok(TopicEnd { offset, number: 0 });
         };
@@ -286,13 +291,14 @@ impl KafkaRelay {
                 "message.timeout.ms",
                 self.kafka.request_deadline().as_millis().max(1).to_string(),
             )
-            .set("message.max.bytes", record::MOST_BYTES.to_string())
+            .set("message.max.bytes", record::MAX_BYTES.to_string())
             .set("linger.ms", "0");
 
         config
     }
 }
 
+/// A producer that is dropped on another thread, because that blocks.
 struct Sender(Option<FutureProducer>);
 
 impl Sender {

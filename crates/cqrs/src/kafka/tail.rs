@@ -1,4 +1,7 @@
 //! The newest events of all shards. A single consumer reads them for all readers.
+//!
+//! A `KafkaFeed` serves readers that are up to date from this cache; `history.rs` reads older events.
+//! Relays may write an event repeatedly, and only its first copy is kept.
 
 use std::collections::VecDeque;
 
@@ -10,10 +13,10 @@ use super::{
     partition::{damaged, first_of, is_harmless, last_of},
     record,
 };
-use crate::{Batch, Token, notifier::Notifier};
+use crate::{Batch, Checkpoint, notifier::Notifier};
 
 /// The size of the events that are kept in memory for each shard, in bytes. The last record is always kept.
-const KEPT: usize = 2 << 20;
+const MAX_KEPT_BYTES: usize = 2 << 20;
 
 pub(super) struct Tail {
     shards: Box<[Mutex<Recent>]>,
@@ -113,7 +116,7 @@ impl Tail {
         recent.bytes += bytes;
         recent.end = last;
 
-        while recent.bytes > KEPT && recent.batches.len() > 1 {
+        while recent.bytes > MAX_KEPT_BYTES && recent.batches.len() > 1 {
             let bytes = recent.batches.pop_front().map_or(0, |(_, bytes)| bytes);
             recent.bytes -= bytes;
         }
@@ -132,7 +135,7 @@ impl Tail {
         self.fault.lock().take()
     }
 
-    pub(super) fn has_news(&self, seen: &Token) -> bool {
+    pub(super) fn has_new_events(&self, seen: &Checkpoint) -> bool {
         (0..).zip(&self.shards).any(|(shard, recent)| {
             let recent = recent.lock();
             recent.is_damaged || recent.end > seen.at(shard)
@@ -157,14 +160,14 @@ impl Tail {
 
         let mut events = Batch::builder(shard);
         let mut at = after;
-        let most = after.saturating_add(limit as u64);
+        let last_wanted = after.saturating_add(limit as u64);
         let from = recent
             .batches
             .partition_point(|(batch, _)| last_of(batch) <= after);
 
         for (batch, _) in recent.batches.range(from..) {
             let rest = batch.after(at);
-            let added = events.extend(&rest, (most - at) as usize);
+            let added = events.extend(&rest, (last_wanted - at) as usize);
             at += added as u64;
             if added < rest.len() {
                 break;

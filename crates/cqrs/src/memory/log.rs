@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The number of events in a chunk.
-const PIECE: usize = 1_024;
+const CHUNK_LEN: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct Log {
@@ -19,9 +19,10 @@ pub(super) struct Log {
 impl Log {
     /// The number of the last event; 0 for an empty log.
     pub(super) const fn head(&self) -> u64 {
-        (self.full.len() * PIECE + self.tail.len()) as u64
+        (self.full.len() * CHUNK_LEN + self.tail.len()) as u64
     }
 
+    /// Appends an event. `back` is the distance to the previous event of its stream, or 0 for the first.
     pub(super) fn push(
         &mut self,
         version: u64,
@@ -31,18 +32,18 @@ impl Log {
         payload: &[u8],
         metadata: &[u8],
     ) {
-        if self.tail.len() == PIECE || self.full.is_empty() && self.tail.len() == 0 {
-            self.begin_piece();
+        if self.tail.len() == CHUNK_LEN || self.full.is_empty() && self.tail.len() == 0 {
+            self.begin_chunk();
         }
 
-        let place = EventPosition {
+        let position = EventPosition {
             from_base: self.tail.len() as u32,
             version,
             back,
         };
 
         self.tail.push(
-            place,
+            position,
             stream,
             (kind.name(), kind.version()),
             || kind.clone(),
@@ -51,14 +52,14 @@ impl Log {
         );
     }
 
-    fn begin_piece(&mut self) {
+    fn begin_chunk(&mut self) {
         let bytes = self.tail.bytes();
         let next = self.head() + 1;
 
         // Reserves a little more memory than the previous chunk took.
         let full = mem::replace(
             &mut self.tail,
-            Chunk::with_capacity(next, PIECE, bytes + bytes / 16),
+            Chunk::with_capacity(next, CHUNK_LEN, bytes + bytes / 16),
         );
 
         if full.len() > 0 {
@@ -73,16 +74,17 @@ impl Log {
             return Batch::empty(shard);
         }
 
-        let piece = after as usize / PIECE;
-        let from = after as usize % PIECE;
+        let chunk_index = after as usize / CHUNK_LEN;
+        let from = after as usize % CHUNK_LEN;
         let to = |length: usize| length.min(from.saturating_add(limit));
 
-        match self.full.get(piece) {
+        match self.full.get(chunk_index) {
             Some(chunk) => {
                 let to = to(chunk.len());
-                let is_end = (piece * PIECE + to) as u64 == head;
+                let is_end = (chunk_index * CHUNK_LEN + to) as u64 == head;
                 Batch::new(shard, Arc::clone(chunk), from..to, is_end)
             }
+            // The last chunk is still being written, so the reader gets a copy.
             None => {
                 let to = to(self.tail.len());
                 let part = self.tail.part(from..to);
@@ -94,12 +96,15 @@ impl Log {
     /// Returns the chunk of the event with this number, and its index there.
     pub(super) fn find(&self, number: u64) -> (&Chunk, usize) {
         let index = number as usize - 1;
-        let piece = self.full.get(index / PIECE).map_or(&self.tail, |chunk| &**chunk);
-        (piece, index % PIECE)
+        let chunk = self
+            .full
+            .get(index / CHUNK_LEN)
+            .map_or(&self.tail, |chunk| &**chunk);
+        (chunk, index % CHUNK_LEN)
     }
 
     pub(super) fn record(&self, number: u64) -> &Record {
-        let (piece, index) = self.find(number);
-        piece.record(index)
+        let (chunk, index) = self.find(number);
+        chunk.record(index)
     }
 }

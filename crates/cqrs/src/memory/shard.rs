@@ -1,19 +1,23 @@
-//! A shard: its log, and the positions of its streams.
+//! One shard of the in-memory store: its log, and the indexes of its streams and commands.
+//!
+//! The events are stored only in the log. Each links back to the previous event of its stream, so a
+//! stream is read backwards, from its last event or from a *mark*. `tag` identifies the store: a
+//! `StreamId` caches its index in `streams` under that tag, which saves a lookup.
 
 use backends::{Error, ErrorKind, Result, Retry};
 use hashbrown::{HashMap, HashTable};
 
-use super::{BACKEND, closed, log::Log, within};
+use super::{BACKEND, closed, command_end, log::Log};
 use crate::{AppendError, Appended, Batch, CommandId, NewEvents, Position, StreamId, stream_id::hash_of};
 
 /// The distance of the marks in a stream, in versions. Reads of long streams start at a mark.
-const MARK: u64 = 1_024;
+const MARK_INTERVAL: u64 = 1_024;
 
 pub(super) struct Shard {
     number: u32,
     log: Log,
     streams: Vec<Stream>,
-    /// For long streams, the numbers of the events whose versions are multiples of [`MARK`].
+    /// For long streams, the numbers of the events whose versions are multiples of [`MARK_INTERVAL`].
     marks: HashMap<u32, Vec<u64>>,
     names: HashTable<StreamName>,
     commands: HashTable<ExecutedCommand>,
@@ -70,7 +74,7 @@ impl Shard {
         let found = self.stream(tag, id);
         if let Some(stream) = found {
             for (command, _) in events.commands() {
-                if let Some(first) = self.done(stream, command) {
+                if let Some(first) = self.find_command(stream, command) {
                     return Err(AppendError::Repeated { command, first });
                 }
             }
@@ -103,7 +107,7 @@ impl Shard {
                 .push(*version, back, id.as_bytes(), kind, payload, metadata);
             *last = number;
 
-            if version.is_multiple_of(MARK) {
+            if version.is_multiple_of(MARK_INTERVAL) {
                 self.marks.entry(stream).or_default().push(number);
             }
         }
@@ -113,7 +117,7 @@ impl Shard {
         let appended = self.appended(version, last);
 
         for (command, count) in events.commands() {
-            let Appended { version, position } = within(appended, events.len(), count);
+            let Appended { version, position } = command_end(appended, events.len(), count);
             let hash = hash_of(&(stream, command));
 
             let done = ExecutedCommand {
@@ -131,26 +135,28 @@ impl Shard {
 
     pub(super) fn find(&self, tag: u32, id: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         self.check("find")?;
-        Ok(self.stream(tag, id).and_then(|stream| self.done(stream, command)))
+        Ok(self
+            .stream(tag, id)
+            .and_then(|stream| self.find_command(stream, command)))
     }
 
     pub(super) fn read(&self, tag: u32, id: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         self.check("read")?;
-        let Some(place) = self.stream(tag, id) else {
+        let Some(index) = self.stream(tag, id) else {
             return Ok(Batch::empty(self.number));
         };
 
-        let stream = &self.streams[place as usize];
+        let stream = &self.streams[index as usize];
         let to = stream.version.min(after.saturating_add(limit as u64));
         if after >= to {
             return Ok(Batch::empty(self.number));
         }
 
         // Starts at the next mark, or at the end, and goes back to the first requested event.
-        let next = (to.div_ceil(MARK) as usize).saturating_sub(1);
-        let mark = self.marks.get(&place).and_then(|marks| marks.get(next));
+        let next = (to.div_ceil(MARK_INTERVAL) as usize).saturating_sub(1);
+        let mark = self.marks.get(&index).and_then(|marks| marks.get(next));
         let (mut number, mut version) = mark.map_or((stream.last, stream.version), |&number| {
-            (number, to.div_ceil(MARK) * MARK)
+            (number, to.div_ceil(MARK_INTERVAL) * MARK_INTERVAL)
         });
 
         let mut numbers = Vec::with_capacity((to - after) as usize);
@@ -164,17 +170,16 @@ impl Shard {
 
         let mut batch = Batch::builder(self.number);
         let mut read = after;
-        let wanted = to;
 
         for number in numbers.into_iter().rev() {
-            let (piece, index) = self.log.find(number);
-            if !batch.push_copy(&piece.recorded(self.number, index)) {
+            let (chunk, index) = self.log.find(number);
+            if !batch.push_copy(&chunk.recorded(self.number, index)) {
                 break;
             }
             read += 1;
         }
 
-        Ok(batch.build(read == wanted && wanted == stream.version))
+        Ok(batch.build(read == to && to == stream.version))
     }
 
     pub(super) fn read_log(&self, after: u64, limit: usize) -> Result<Batch> {
@@ -201,18 +206,19 @@ impl Shard {
 
     /// Returns the index of a stream in `streams`.
     fn stream(&self, tag: u32, id: &StreamId) -> Option<u32> {
-        id.place(tag).or_else(|| {
-            let is_it =
+        id.cached_index(tag).or_else(|| {
+            let is_match =
                 |named: &StreamName| named.hash == id.hash() && self.streams[named.stream as usize].id == *id;
-            let stream = self.names.find(id.hash(), is_it)?.stream;
-            id.set_place(tag, stream);
+            let stream = self.names.find(id.hash(), is_match)?.stream;
+            id.cache_index(tag, stream);
             Some(stream)
         })
     }
 
+    /// Adds an empty stream, and returns its index.
     fn begin(&mut self, tag: u32, id: &StreamId) -> u32 {
         let stream = self.streams.len() as u32;
-        id.set_place(tag, stream);
+        id.cache_index(tag, stream);
 
         self.streams.push(Stream {
             id: id.clone(),
@@ -232,12 +238,13 @@ impl Shard {
         stream
     }
 
-    fn done(&self, stream: u32, command: CommandId) -> Option<Appended> {
+    /// Returns the last event of a command, if the stream contains it.
+    fn find_command(&self, stream: u32, command: CommandId) -> Option<Appended> {
         if self.commands.is_empty() {
             return None;
         }
-        let is_it = |done: &ExecutedCommand| done.stream == stream && done.command == command;
-        let done = self.commands.find(hash_of(&(stream, command)), is_it)?;
+        let is_match = |done: &ExecutedCommand| done.stream == stream && done.command == command;
+        let done = self.commands.find(hash_of(&(stream, command)), is_match)?;
         Some(self.appended(done.version, done.number))
     }
 

@@ -1,4 +1,7 @@
 //! Appends that are executed together, in one call of `events_append1`.
+//!
+//! That SQL function takes the appends to one shard as parallel arrays, and returns a row with the
+//! outcome of each.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -13,13 +16,17 @@ use backends::{
 use super::{BACKEND, Inner, appended};
 use crate::{
     AppendError, NewEvents, StreamId,
-    append_queue::{Answer, AppendWorker, PendingAppend, fail},
+    append_queue::{AppendWorker, PendingAppend, Response, fail},
 };
 
-/// The most appends of a batch.
-const MOST: usize = 256;
+/// The maximum number of appends of a batch.
+const MAX_APPENDS: usize = 256;
 /// A batch of this many bytes gets no further append.
-const FULL: usize = 1 << 20;
+const TARGET_BYTES: usize = 1 << 20;
+
+// The outcomes of an append. Any other means that one of its commands was appended before.
+const APPENDED: i32 = 0;
+const CONFLICT: i32 = 1;
 
 /// The arguments of `events_append1`.
 #[derive(Default)]
@@ -27,12 +34,15 @@ pub(super) struct AppendBatch<'a> {
     shard: i32,
     streams: Vec<&'a str>,
     expected: Vec<i64>,
+    /// The number of events of each append.
     sizes: Vec<i32>,
     kinds: Vec<&'a str>,
     kind_versions: Vec<i64>,
     payloads: Vec<&'a [u8]>,
+    /// The number of commands with an id of each append.
     command_sizes: Vec<i32>,
     commands: Vec<Vec<u8>>,
+    /// For each command, the number of events of its append up to its last one.
     ends: Vec<i32>,
     /// The further argument of `events_append_with_metadata1`.
     metadata: Vec<&'a [u8]>,
@@ -103,10 +113,10 @@ impl<'a> AppendBatch<'a> {
         (APPEND_WITH_METADATA, values)
     }
 
-    async fn append(&self, inner: &Inner) -> Result<Vec<Answer>> {
+    async fn append(&self, inner: &Inner) -> Result<Vec<Response>> {
         let (sql, values) = self.call(&inner.store);
         let rows = inner.postgres.query("append", sql, &values).await;
-        self.answers(&rows.map_err(early)?)
+        self.responses(&rows.map_err(retry_on_conflict)?)
     }
 
     #[cfg_attr(
@@ -117,43 +127,49 @@ impl<'a> AppendBatch<'a> {
         &self,
         inner: &Inner,
         tx: &(impl GenericClient + Sync),
-    ) -> Result<Vec<Answer>> {
+    ) -> Result<Vec<Response>> {
         let (sql, values) = self.call(&inner.store);
         let rows = inner.postgres.query_in(tx, "append", sql, &values).await;
-        self.answers(&rows.map_err(early)?)
+        self.responses(&rows.map_err(retry_on_conflict)?)
     }
 
     /// The results of the appends, in order.
-    fn answers(&self, rows: &[Row]) -> Result<Vec<Answer>> {
-        let mut command = 0;
-        let answer = |(row, size): (&Row, &i32)| {
-            let first = command;
-            command += *size as usize;
-            let last = appended("append", row, 2, self.shard.cast_unsigned())?;
-
-            Ok(match column::<i32>("append", row, 0)? {
-                0 => Ok(last),
-                1 => Err(AppendError::Conflict {
-                    version: last.version,
-                }),
-                _ => {
-                    let place = column::<i32>("append", row, 1)? as usize;
-                    let id = self
-                        .commands
-                        .get(first + place - 1)
-                        .and_then(|id| id.as_slice().try_into().ok());
-                    let id = id.ok_or_else(|| Error::unlike(BACKEND, "append"))?;
-                    let command = crate::CommandId(u128::from_be_bytes(id));
-
-                    Err(AppendError::Repeated { command, first: last })
-                }
-            })
-        };
-
+    fn responses(&self, rows: &[Row]) -> Result<Vec<Response>> {
         if rows.len() != self.streams.len() {
             return Err(Error::unlike(BACKEND, "append").with_retry(Retry::Ambiguous));
         }
-        rows.iter().zip(&self.command_sizes).map(answer).collect()
+
+        let mut responses = Vec::with_capacity(rows.len());
+        let mut first_command = 0;
+        for (row, command_count) in rows.iter().zip(&self.command_sizes) {
+            responses.push(self.response(row, first_command)?);
+            first_command += *command_count as usize;
+        }
+
+        Ok(responses)
+    }
+
+    /// Reads the row of one append, whose commands begin at the index `first_command`. The columns are the
+    /// outcome, the repeated command (counted from 1), and the version and number of the last event.
+    fn response(&self, row: &Row, first_command: usize) -> Result<Response> {
+        let last = appended("append", row, 2, self.shard.cast_unsigned())?;
+
+        match column::<i32>("append", row, 0)? {
+            APPENDED => Ok(Ok(last)),
+            CONFLICT => Ok(Err(AppendError::Conflict {
+                version: last.version,
+            })),
+            _ => {
+                let ordinal = column::<i32>("append", row, 1)? as usize;
+                let id = self
+                    .commands
+                    .get(first_command + ordinal - 1)
+                    .and_then(|id| id.as_slice().try_into().ok())
+                    .ok_or_else(|| Error::unlike(BACKEND, "append"))?;
+                let command = crate::CommandId(u128::from_be_bytes(id));
+                Ok(Err(AppendError::Repeated { command, first: last }))
+            }
+        }
     }
 }
 
@@ -164,7 +180,7 @@ const APPEND_WITH_METADATA: &str = "SELECT outcome, command, version, number
 
 /// A transaction that sees the tables as of its start, as with `REPEATABLE READ`, finds the numbers taken if
 /// another one has appended since.
-fn early(error: Error) -> Error {
+fn retry_on_conflict(error: Error) -> Error {
     if error.kind() == ErrorKind::Conflict {
         error.with_retry(Retry::Safe)
     } else {
@@ -186,10 +202,10 @@ fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
         let before = bytes;
         bytes += job.events.iter().map(|(_, payload)| payload.len()).sum::<usize>();
         bytes += job.events.raw_metadata().map(<[u8]>::len).sum::<usize>();
-        before < FULL
+        before < TARGET_BYTES
     };
 
-    waiting.iter().take(MOST).take_while(fits).count()
+    waiting.iter().take(MAX_APPENDS).take_while(fits).count()
 }
 
 /// Executes a batch. If the server refuses a value, such as a name outside its encoding, the halves are
@@ -199,12 +215,12 @@ async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
 
     while let Some(mut jobs) = batches.pop() {
         match execute(inner, shard, &jobs).await {
-            Ok(answers) => {
-                if let Some(last) = answers.iter().rev().find_map(|answer| answer.as_ref().ok()) {
-                    inner.saw(last.position);
+            Ok(responses) => {
+                if let Some(last) = responses.iter().rev().find_map(|response| response.as_ref().ok()) {
+                    inner.observe(last.position);
                 }
-                for (job, answer) in jobs.into_iter().zip(answers) {
-                    let _ = job.answer.send(answer);
+                for (job, response) in jobs.into_iter().zip(responses) {
+                    let _ = job.response.send(response);
                 }
             }
             Err(error) if error.kind() == ErrorKind::Invalid && jobs.len() > 1 => {
@@ -216,7 +232,7 @@ async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
     }
 }
 
-async fn execute(inner: &Inner, shard: u32, jobs: &[PendingAppend]) -> Result<Vec<Answer>> {
+async fn execute(inner: &Inner, shard: u32, jobs: &[PendingAppend]) -> Result<Vec<Response>> {
     let mut batch = AppendBatch::new(shard);
     for job in jobs {
         batch.add(&job.stream, job.expected, &job.events)?;

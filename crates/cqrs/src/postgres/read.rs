@@ -1,4 +1,7 @@
 //! Reads of the events of a shard or a stream.
+//!
+//! Each reply also identifies the run of the server, because a failover may have lost events that a
+//! reader has seen.
 
 use std::{num::NonZeroU64, sync::atomic::Ordering};
 
@@ -13,8 +16,20 @@ use backends::{
 use super::{BACKEND, Inner, SERVER};
 use crate::{Batch, BatchBuilder, StreamId};
 
-/// The most events of one read.
+/// The maximum number of events of one read.
 const MAX_READ: usize = 10_000;
+
+/// The columns of [`Read::sql`].
+mod col {
+    pub(super) const NUMBER: usize = 0;
+    pub(super) const STREAM: usize = 1;
+    pub(super) const VERSION: usize = 2;
+    pub(super) const KIND: usize = 3;
+    pub(super) const KIND_VERSION: usize = 4;
+    pub(super) const PAYLOAD: usize = 5;
+    pub(super) const SERVER: usize = 6;
+    pub(super) const METADATA: usize = 7;
+}
 
 /// A statement that reads events, with its arguments.
 pub(super) struct Read<'a> {
@@ -62,14 +77,14 @@ impl<'a> Read<'a> {
     }
 
     pub(super) fn values(&self) -> [Value<'_>; 4] {
-        let which: Value<'_> = match &self.stream {
+        let filter: Value<'_> = match &self.stream {
             Some(stream) => (stream, Type::TEXT),
             None => (&self.shard, Type::INT4),
         };
 
         [
             (&self.store, Type::INT4),
-            which,
+            filter,
             (&self.after, Type::INT8),
             (&self.rows, Type::INT8),
         ]
@@ -78,24 +93,27 @@ impl<'a> Read<'a> {
     /// The events in the rows that the statement has returned.
     pub(super) fn batch(&self, rows: &[Row]) -> Result<Batch> {
         let first = rows.first().ok_or_else(|| Error::unlike(BACKEND, "read"))?;
-        let server = NonZeroU64::new(unsigned(first, 6)?);
-        let has_events = column::<Option<i64>>("read", first, 0)?.is_some();
+        let server = NonZeroU64::new(unsigned(first, col::SERVER)?);
+        let has_events = column::<Option<i64>>("read", first, col::NUMBER)?.is_some();
         let rows = if has_events { rows } else { &[] };
 
         let mut batch = Batch::builder(self.shard.cast_unsigned());
         let mut bytes = 0;
         for (count, row) in (1..).zip(rows) {
-            let stream = column("read", row, 1)?;
-            let kind = (column::<&str>("read", row, 3)?, unsigned(row, 4)? as u32);
-            let payload: &[u8] = column("read", row, 5)?;
-            let metadata = column::<Option<&[u8]>>("read", row, 7)?.unwrap_or_default();
+            let stream = column("read", row, col::STREAM)?;
+            let kind = (
+                column::<&str>("read", row, col::KIND)?,
+                unsigned(row, col::KIND_VERSION)? as u32,
+            );
+            let payload: &[u8] = column("read", row, col::PAYLOAD)?;
+            let metadata = column::<Option<&[u8]>>("read", row, col::METADATA)?.unwrap_or_default();
             bytes += payload.len() + metadata.len();
 
             if count == self.rows
                 || !batch.push_with_metadata(
-                    unsigned(row, 0)?,
+                    unsigned(row, col::NUMBER)?,
                     stream,
-                    unsigned(row, 2)?,
+                    unsigned(row, col::VERSION)?,
                     kind,
                     payload,
                     metadata,
@@ -118,7 +136,7 @@ impl Inner {
 
         if batch.is_empty() && after > self.ends.at(shard) {
             // A failover to a replica that lags loses events.
-            self.look().await?;
+            self.refresh_ends().await?;
             let end = self.ends.at(shard);
             if after > end {
                 return Err(lost(&format!("the log of shard {shard}"), end, after));
@@ -160,8 +178,8 @@ impl Inner {
         Ok(batch)
     }
 
-    /// Asks the server for the ends of the logs.
-    pub(super) async fn look(&self) -> Result<()> {
+    /// Reads the ends of the logs from the server.
+    pub(super) async fn refresh_ends(&self) -> Result<()> {
         let before = self.ends.all();
         let sql = format!(
             "SELECT s.shard, coalesce((SELECT max(e.number) FROM patterns.events1 e WHERE e.store = s.store AND e.shard = s.shard), 0),

@@ -10,11 +10,11 @@ use backends::{
 };
 
 use super::{BACKEND, LOAD, PostgresStore, loaded, read::Read};
-use crate::{Batch, Feed, Token};
+use crate::{Batch, Checkpoint, Feed};
 
 const OP: &str = "advance";
 
-/// The first byte of a stored checkpoint. The text of its token follows.
+/// The first byte of a stored checkpoint. Its text follows.
 const FORMAT: u8 = 1;
 
 impl PostgresStore {
@@ -47,9 +47,9 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores;
-    /// `Corrupt` if this release cannot read the checkpoint; the errors of the server. Roll the transaction
-    /// back then.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots, dashes,
+    /// colons and underscores; [`Corrupt`](crate::ErrorKind::Corrupt) if this release cannot read the
+    /// checkpoint; the errors of the server. Roll the transaction back then.
     ///
     /// # Cancel safety
     ///
@@ -59,7 +59,7 @@ impl PostgresStore {
         tx: &(impl GenericClient + Sync),
         name: &str,
         limit: usize,
-    ) -> Result<(Vec<Batch>, Token)> {
+    ) -> Result<(Vec<Batch>, Checkpoint)> {
         self.0.check(OP)?;
         check_name("a read model", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, OP, text))?;
         let register = format!("tables/{name}");
@@ -78,7 +78,7 @@ impl PostgresStore {
                 )?;
 
                 if let Some(last) = batch.last() {
-                    checkpoint.see(last.position());
+                    checkpoint.advance(last.position());
                     batches.push(batch);
                 }
             }
@@ -104,13 +104,17 @@ impl PostgresStore {
     }
 
     /// Returns the revision and the checkpoint in `register`, as `tx` sees them.
-    async fn checkpoint(&self, tx: &(impl GenericClient + Sync), register: &str) -> Result<(u64, Token)> {
+    async fn checkpoint(
+        &self,
+        tx: &(impl GenericClient + Sync),
+        register: &str,
+    ) -> Result<(u64, Checkpoint)> {
         let values: [Value<'_>; 2] = [(&self.0.store, Type::INT4), (&register, Type::TEXT)];
         let Some(stored) = loaded(&self.0.postgres.query_in(tx, OP, LOAD, &values).await?)? else {
-            return Ok((0, Token::default()));
+            return Ok((0, Checkpoint::default()));
         };
 
-        let token = stored
+        let checkpoint = stored
             .value
             .strip_prefix(&[FORMAT])
             .and_then(|text| str::from_utf8(text).ok()?.parse().ok());
@@ -119,6 +123,6 @@ impl PostgresStore {
             let text = format!("the checkpoint {register} is damaged, or from a later release");
             Error::new(ErrorKind::Corrupt, BACKEND, OP, text)
         };
-        Ok((stored.revision, token.ok_or_else(unreadable)?))
+        Ok((stored.revision, checkpoint.ok_or_else(unreadable)?))
     }
 }

@@ -1,4 +1,7 @@
 //! Runs reactions. Each attempt is a task, so a slow one delays only its own stream.
+//!
+//! A task leaves a [`Report`] with the position from which its stream continues, and the reactor collects
+//! these. A new *round* is a request to retry all failed streams now.
 
 use std::{
     mem,
@@ -23,8 +26,9 @@ use crate::{Batch, DynFeed, EventError, Position, Recorded, telemetry};
 /// The pauses between attempts at an event.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(5));
 
+/// The tasks that call the reaction of one reactor.
 pub(super) struct Attempts<R> {
-    work: Arc<AttemptContext<R>>,
+    shared: Arc<AttemptContext<R>>,
     /// Aborted with the reactor.
     tasks: Mutex<JoinSet<()>>,
     /// The current round. A new one ends all pauses.
@@ -59,7 +63,7 @@ impl<R: Reaction> Attempts<R> {
         let reports = Mutex::default();
         let reported = Notify::new();
 
-        let work = Arc::new(AttemptContext {
+        let shared = Arc::new(AttemptContext {
             name,
             reaction,
             feed,
@@ -68,21 +72,21 @@ impl<R: Reaction> Attempts<R> {
         });
 
         Self {
-            work,
+            shared,
             tasks: Mutex::default(),
             round: watch::Sender::new(0),
         }
     }
 
-    /// Handles the events at `places`, which belong to one stream, up to the first failure.
-    pub(super) fn begin(&self, batch: Batch, places: Vec<usize>) {
-        self.spawn(|work| async move {
+    /// Handles the events at `indices`, which belong to one stream, up to the first failure.
+    pub(super) fn begin(&self, batch: Batch, indices: Vec<usize>) {
+        self.spawn(|shared| async move {
             let mut report = None;
-            for event in places.into_iter().filter_map(|place| batch.get(place)) {
+            for event in indices.into_iter().filter_map(|index| batch.get(index)) {
                 let stream = event.stream().into();
                 let mut next = event.position();
 
-                let failed = work.attempt(&event, 1).await.err();
+                let failed = shared.attempt(&event, 1).await.err();
                 if failed.is_none() {
                     next.number += 1;
                 }
@@ -103,19 +107,20 @@ impl<R: Reaction> Attempts<R> {
     /// event there belongs to another stream.
     pub(super) fn retry_later(&self, stream: Box<str>, at: Position, attempts: u32) {
         let mut round = self.round.subscribe();
-        self.spawn(move |work| async move {
+        self.spawn(move |shared| async move {
             if attempts > 0 {
                 let _ = timeout(BACKOFF.after(attempts - 1).pause(), round.changed()).await;
             }
 
-            let read = work.feed.read_shard(at.shard, at.number - 1, 1).await;
-            let failed = match &read {
+            let read = shared.feed.read_shard(at.shard, at.number - 1, 1).await;
+            // `Ok(true)` if the event was handled, and `Ok(false)` if it was skipped.
+            let result = match &read {
                 Ok(batch) => match batch.get(0).filter(|event| event.stream() == &*stream) {
-                    Some(event) => work.attempt(&event, attempts + 1).await.map(|()| true),
+                    Some(event) => shared.attempt(&event, attempts + 1).await.map(|()| true),
                     None => Ok(false),
                 },
                 Err(error) => {
-                    telemetry::held_up(&work.name, error);
+                    telemetry::held_up(&shared.name, error);
                     Err(Failed {
                         why: error.to_string(),
                         attempts: Some(attempts + 1),
@@ -124,47 +129,48 @@ impl<R: Reaction> Attempts<R> {
             };
 
             let next = Position {
-                number: at.number + u64::from(matches!(failed, Ok(true))),
+                number: at.number + u64::from(matches!(result, Ok(true))),
                 ..at
             };
 
             Some(Report {
                 stream,
                 next,
-                failed: failed.err(),
+                failed: result.err(),
             })
         });
     }
 
+    /// Spawns a task, and keeps its report for [`take`](Self::take).
     fn spawn<F: Future<Output = Option<Report>> + Send + 'static>(
         &self,
         task: impl FnOnce(Arc<AttemptContext<R>>) -> F,
     ) {
-        let work = Arc::clone(&self.work);
-        let task = task(Arc::clone(&self.work));
+        let shared = Arc::clone(&self.shared);
+        let task = task(Arc::clone(&self.shared));
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
 
         tasks.spawn(async move {
             let report = task.await;
-            work.reports.lock().extend(report);
-            work.reported.notify_one();
+            shared.reports.lock().extend(report);
+            shared.reported.notify_one();
         });
     }
 
     /// Takes the results since the last call.
     pub(super) fn take(&self) -> Vec<Report> {
-        mem::take(&mut *self.work.reports.lock())
+        mem::take(&mut *self.shared.reports.lock())
     }
 
     /// Returns when there are results, or after [`wake`](Self::wake). Cancel safe.
     pub(super) async fn reported(&self) {
-        self.work.reported.notified().await;
+        self.shared.reported.notified().await;
     }
 
     /// Makes [`reported`](Self::reported) return.
     pub(super) fn wake(&self) {
-        self.work.reported.notify_one();
+        self.shared.reported.notify_one();
     }
 
     pub(super) fn begin_round(&self, round: u64) {
@@ -184,7 +190,7 @@ impl<R: Reaction> AttemptContext<R> {
             source: &self.name,
             position: event.position(),
         };
-        let result = caught(async { self.reaction.react(event, ids).await }).await;
+        let result = catch_panic(async { self.reaction.react(event, ids).await }).await;
 
         let panicked = || {
             Err(Error::new(
@@ -214,7 +220,7 @@ impl<R: Reaction> AttemptContext<R> {
 }
 
 /// The output of a future, or `None` if it panics.
-async fn caught<T>(future: impl Future<Output = T>) -> Option<T> {
+async fn catch_panic<T>(future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     std::future::poll_fn(
         |context| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {

@@ -1,4 +1,9 @@
-//! Passes events to the reaction, and stores the progress.
+//! Passes the events of a reactor to its reaction, and stores its progress.
+//!
+//! The follower offers batches of events. Each stream of a batch is handled by a task of [`Attempts`],
+//! which sends a [`Report`]. A stream whose event fails or times out is *parked*: the reactor moves on
+//! without it, and retries the event in the background. After a success, the stream *catches up* on the
+//! events that it has missed. A *round* is one retry of all parked streams, after a start or a replay.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -18,24 +23,24 @@ use super::{
     attempts::{Attempts, Report},
 };
 use crate::{
-    Batch, BoxFuture, DynFeed, DynRegisters, Position,
+    Batch, BoxFuture, DynCheckpointStore, DynFeed, Position,
     follower::{BATCH, EventSink},
     progress::{Parked, ParkedUntil, Pass, Progress},
     telemetry,
-    view::full,
+    view::too_many_parked,
 };
 
 /// The number of streams that are handled at a time, not counting those that wait.
-const TOGETHER: usize = 16;
+const CONCURRENCY: usize = 16;
 /// A reaction that takes longer delays only its own stream.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REACTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses while the progress cannot be stored.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(5));
 
 pub(super) struct ReactorState<R> {
     pub(super) name: Arc<str>,
     pub(super) register: String,
-    pub(super) registers: Arc<dyn DynRegisters>,
+    pub(super) checkpoints: Arc<dyn DynCheckpointStore>,
     pub(super) feed: Arc<dyn DynFeed>,
     /// Only changed by the follower.
     pub(super) stored: Mutex<StoredProgress>,
@@ -49,75 +54,52 @@ pub(super) struct ReactorState<R> {
 impl<R: Reaction> ReactorState<R> {
     /// Handles the next events.
     async fn handle(&self, pass: Pass, batch: &Batch) -> Result<()> {
-        let mut kept = self.stored.lock().clone();
-        if kept.progress.room() == 0 {
-            return Err(full(&self.name));
+        let mut stored = self.stored.lock().clone();
+        if stored.progress.free_slots() == 0 {
+            return Err(too_many_parked(&self.name));
         }
-        self.pass_to_reaction(&mut kept.progress, pass, batch).await;
-        self.save(kept).await
+        self.pass_to_reaction(&mut stored.progress, pass, batch).await;
+        self.save(stored).await
     }
 
     /// Passes events to the reaction, several streams at a time, and records the results.
     async fn pass_to_reaction(&self, progress: &mut Progress, pass: Pass, batch: &Batch) {
-        let mut streams: Vec<Vec<usize>> = Vec::new();
-        let mut places = HashMap::new();
-        let mut last = None;
-
-        // Each of these streams may have to be parked.
-        let most = if pass == Pass::Next {
-            progress.room()
-        } else {
-            usize::MAX
-        };
-
-        for (place, event) in batch.iter().enumerate() {
-            if progress.admits(pass, &event) {
-                let stream = *places.entry(event.stream()).or_insert(streams.len());
-                if stream == most {
-                    break;
-                }
-
-                if stream == streams.len() {
-                    streams.push(Vec::new());
-                }
-                streams[stream].push(place);
-            }
-
-            last = Some(event.position());
-        }
-
+        let (streams, last) = group_by_stream(progress, pass, batch);
         let mut streams = streams.into_iter();
-        let mut open = HashMap::new();
-        let mut others = Vec::new();
+        // The streams whose tasks this call waits for, each with its first event.
+        let mut running = HashMap::new();
+        // Reports of tasks from earlier calls.
+        let mut late_reports = Vec::new();
 
-        let mut until = Instant::now() + PATIENCE;
+        let mut until = Instant::now() + REACTION_TIMEOUT;
         loop {
-            while open.len() < TOGETHER
-                && let Some(places) = streams.next()
-                && let Some(first) = places.first().and_then(|first| batch.get(*first))
+            while running.len() < CONCURRENCY
+                && let Some(indices) = streams.next()
+                && let Some(first) = indices.first().and_then(|first| batch.get(*first))
             {
-                open.insert(Box::from(first.stream()), first.position());
-                self.attempts.begin(batch.clone(), places);
+                running.insert(Box::from(first.stream()), first.position());
+                self.attempts.begin(batch.clone(), indices);
             }
 
-            if open.is_empty() {
+            if running.is_empty() {
                 break;
             }
 
+            // Streams that make no progress are parked. Their tasks continue, and report later.
             if timeout_at(until, self.attempts.reported()).await.is_err() {
-                for (stream, first) in open.drain() {
-                    let why = format!("no answer within {PATIENCE:?}");
+                for (stream, first) in running.drain() {
+                    let why = format!("no answer within {REACTION_TIMEOUT:?}");
                     progress.record_result(&stream, first, Some((&why, ParkedUntil::Retry)));
                     self.in_progress.lock().insert(stream);
                 }
             }
 
             for report in self.attempts.take() {
-                if open.remove(&report.stream).is_some() {
-                    until = Instant::now() + PATIENCE;
+                if running.remove(&report.stream).is_some() {
+                    until = Instant::now() + REACTION_TIMEOUT;
                     self.record_report(progress, report);
                 } else {
-                    others.push(report);
+                    late_reports.push(report);
                 }
             }
         }
@@ -127,7 +109,7 @@ impl<R: Reaction> ReactorState<R> {
         }
 
         // These streams missed their events of this batch, so the batch must not count as seen for them.
-        for report in others {
+        for report in late_reports {
             self.record_report(progress, report);
         }
     }
@@ -163,16 +145,16 @@ impl<R: Reaction> ReactorState<R> {
         let reports = self.attempts.take();
         let round = self.round.load(Ordering::Relaxed);
 
-        let mut kept = {
-            let kept = self.stored.lock();
-            if reports.is_empty() && kept.progress.round() == round && kept.progress.parked().is_empty() {
+        let mut stored = {
+            let stored = self.stored.lock();
+            if reports.is_empty() && stored.progress.round() == round && stored.progress.parked().is_empty() {
                 return Ok(0);
             }
-            kept.clone()
+            stored.clone()
         };
 
-        let progress = &mut kept.progress;
-        let mut is_further = false;
+        let progress = &mut stored.progress;
+        let mut has_progressed = false;
         for report in reports {
             // Another failure of the same event is not stored.
             let before = progress.parked().get(&report.stream).map(Parked::position);
@@ -181,7 +163,7 @@ impl<R: Reaction> ReactorState<R> {
                 .as_ref()
                 .is_some_and(|failed| failed.attempts.is_none());
 
-            is_further |= is_last || before != Some(report.next);
+            has_progressed |= is_last || before != Some(report.next);
             self.record_report(progress, report);
         }
 
@@ -214,39 +196,40 @@ impl<R: Reaction> ReactorState<R> {
             }
         }
 
-        if is_further || read > 0 {
-            self.save(kept).await?;
+        if has_progressed || read > 0 {
+            self.save(stored).await?;
         } else {
-            *self.stored.lock() = kept;
+            *self.stored.lock() = stored;
         }
 
         failed.map(|()| read)
     }
 
     /// Stores the progress. Retries while the registers fail, so that completed reactions are not repeated.
-    async fn save(&self, mut kept: StoredProgress) -> Result<()> {
-        let value = kept.progress.encode();
+    async fn save(&self, mut stored: StoredProgress) -> Result<()> {
+        let value = stored.progress.encode();
         let mut backoff = BACKOFF;
         loop {
             match self
-                .registers
-                .save(&self.register, kept.revision, value.clone())
+                .checkpoints
+                .save(&self.register, stored.revision, value.clone())
                 .await
             {
                 Ok(revision) => {
-                    kept.revision = revision;
-                    *self.stored.lock() = kept;
+                    stored.revision = revision;
+                    *self.stored.lock() = stored;
                     return Ok(());
                 }
                 Err(error) if error.kind() == ErrorKind::Conflict => {
-                    let found = StoredProgress::load(&self.registers, &self.register).await?;
+                    let found = StoredProgress::load(&self.checkpoints, &self.register).await?;
                     if found.progress.encode() == value {
-                        // This write had succeeded, and its answer was lost.
-                        kept.revision = found.revision;
-                        *self.stored.lock() = kept;
+                        // This write had succeeded, and its response was lost.
+                        stored.revision = found.revision;
+                        *self.stored.lock() = stored;
                         return Ok(());
                     }
 
+                    // Another process has written the progress, so this one continues from there.
                     self.attempts.abort();
                     self.in_progress.lock().clear();
                     *self.stored.lock() = found;
@@ -263,8 +246,8 @@ impl<R: Reaction> ReactorState<R> {
 }
 
 impl<R: Reaction> EventSink for ReactorState<R> {
-    fn read_progress(&self, look: &mut dyn FnMut(&Progress)) {
-        look(&self.stored.lock().progress);
+    fn read_progress(&self, inspect: &mut dyn FnMut(&Progress)) {
+        inspect(&self.stored.lock().progress);
     }
 
     fn take<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
@@ -291,4 +274,35 @@ impl<R: Reaction> EventSink for ReactorState<R> {
     fn work_ready(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.attempts.reported())
     }
+}
+
+/// Groups the events of `batch` that are to be handled by their streams, as indices into the batch. Also
+/// returns the position up to which the batch is covered.
+fn group_by_stream(progress: &Progress, pass: Pass, batch: &Batch) -> (Vec<Vec<usize>>, Option<Position>) {
+    // Each new stream may have to be parked, so it needs a free slot.
+    let max_streams = if pass == Pass::Next {
+        progress.free_slots()
+    } else {
+        usize::MAX
+    };
+
+    let mut groups: Vec<Vec<usize>> = Vec::new();
+    let mut group_of_stream = HashMap::new();
+    let mut last = None;
+
+    for (index, event) in batch.iter().enumerate() {
+        if progress.admits(pass, &event) {
+            let group = *group_of_stream.entry(event.stream()).or_insert(groups.len());
+            if group == max_streams {
+                break;
+            }
+            if group == groups.len() {
+                groups.push(Vec::new());
+            }
+            groups[group].push(index);
+        }
+        last = Some(event.position());
+    }
+
+    (groups, last)
 }

@@ -1,9 +1,21 @@
-//! Parses the replies of the server. Returns `None` for a reply of another form.
+//! Parses the replies of Redis to the commands and scripts of `RedisStore`. Each function returns `None`
+//! for a reply of an unexpected form.
+//!
+//! An event has a *number* in the log of its shard, and a *version* in its stream.
 
 use ::redis::Value;
 use backends::redis_1::kit::{number, numbers, text};
 
-use crate::{Appended, Batch, Position, Register, Token};
+use crate::{Appended, Batch, Checkpoint, Position, Register};
+
+// The first number in a reply of `append.lua`.
+const APPENDED: u64 = 0;
+const CONFLICT: u64 = 1;
+const REPEATED: u64 = 2;
+
+// The first number in a reply of `save.lua`.
+const NOT_SAVED: u64 = 0;
+const SAVED: u64 = 1;
 
 /// The reply to an append.
 #[derive(Debug, PartialEq)]
@@ -30,10 +42,10 @@ pub(super) fn append(reply: &Value, shard: u32) -> Option<Append> {
     };
 
     match *numbers(reply)? {
-        [0, version, number] => Some(Append::Done(at(version, number))),
-        [1, version] => Some(Append::Conflict(version)),
-        [2, place, version, number] => Some(Append::Repeated(
-            usize::try_from(place).ok()?.checked_sub(1)?,
+        [APPENDED, version, number] => Some(Append::Done(at(version, number))),
+        [CONFLICT, version] => Some(Append::Conflict(version)),
+        [REPEATED, ordinal, version, number] => Some(Append::Repeated(
+            usize::try_from(ordinal).ok()?.checked_sub(1)?,
             at(version, number),
         )),
         _ => None,
@@ -70,12 +82,13 @@ pub(super) fn pair(reply: Value) -> Option<[Value; 2]> {
     parts.try_into().ok()
 }
 
+/// Parses events whose `ordinal`, the number or the version, counts up from `after`.
 fn events(
     end: &Value,
     entries: &Value,
     shard: u32,
     after: u64,
-    place: fn(&Event<'_>) -> u64,
+    ordinal: fn(&Event<'_>) -> u64,
 ) -> Option<(u64, Batch)> {
     let Value::Array(entries) = entries else {
         return None;
@@ -88,7 +101,7 @@ fn events(
     let mut last = 0;
     for entry in entries {
         let event = event(entry)?;
-        if place(&event) != read + 1 || event.number <= last {
+        if ordinal(&event) != read + 1 || event.number <= last {
             return None;
         }
 
@@ -165,8 +178,8 @@ pub(super) fn register(reply: &Value) -> Option<Register> {
 /// The new revision, or the one that was found instead of the expected one.
 pub(super) fn saved(reply: &Value) -> Option<Result<u64, u64>> {
     match *numbers(reply)? {
-        [1, revision] => Some(Ok(revision)),
-        [0, found] => Some(Err(found)),
+        [SAVED, revision] => Some(Ok(revision)),
+        [NOT_SAVED, found] => Some(Err(found)),
         _ => None,
     }
 }
@@ -174,7 +187,7 @@ pub(super) fn saved(reply: &Value) -> Option<Result<u64, u64>> {
 /// The number of shards.
 pub(super) fn shards(reply: &Value) -> Option<u32> {
     let shards = text(reply)?.parse().ok()?;
-    (1..=Token::MOST_SHARDS).contains(&shards).then_some(shards)
+    (1..=Checkpoint::MAX_SHARDS).contains(&shards).then_some(shards)
 }
 
 /// A stored number; 0 if the key does not exist.

@@ -1,12 +1,15 @@
-//! The index of streams and commands. Its entries follow from the log, so they can be written repeatedly.
-
-use std::ops::ControlFlow;
+//! Writes and reads the index of a `CqlStore`, and reads its logs.
+//!
+//! The log of a shard is a sequence of *batches*, each with the appends of one transaction. An event has
+//! a *number* in its log, and a *version* in its stream. The index finds events by stream and version,
+//! and commands by id. Its entries follow from the log, so they can be written repeatedly. Both tables
+//! are split into partitions of [`SEGMENT`] events.
 
 use backends::Result;
 use futures_util::future::{BoxFuture, FutureExt as _, try_join_all};
 
 use super::{
-    NOTHING, large,
+    EMPTY, large,
     rows::{Rows, SEGMENT, Source, damaged, part, segment},
     stored_append,
     tables::Tables,
@@ -33,12 +36,12 @@ impl StreamHead {
 }
 
 impl Tables {
-    /// Indexes a batch that begins with the event `first`. `row` is its row in the log, and `whole` the batch
-    /// itself.
-    pub(super) async fn index(&self, first: u64, row: &[u8], whole: &[u8]) -> Result<()> {
+    /// Indexes a batch that begins with the event `first`. `row` is its row in the log, and `full_batch` the
+    /// batch itself.
+    pub(super) async fn index(&self, first: u64, row: &[u8], full_batch: &[u8]) -> Result<()> {
         let mut before = first - 1;
         let mut writes: Vec<BoxFuture<'_, Result<()>>> = Vec::new();
-        for append in stored_append::read(whole).ok_or_else(damaged)? {
+        for append in stored_append::read(full_batch).ok_or_else(damaged)? {
             let number = |version: u64| (before + version - append.before).cast_signed();
             let end = append.before + append.count;
 
@@ -48,31 +51,46 @@ impl Tables {
                 let segment = segment(version + 1);
                 version = end.min((segment.cast_unsigned() + 1) * SEGMENT);
 
-                let stored = if large::is_elsewhere(row) {
+                let stored = if large::is_reference(row) {
                     row.to_vec()
                 } else {
                     append.alone()
                 };
 
-                let place = version.cast_signed();
+                let last_version = version.cast_signed();
                 let values = (
                     self.store,
                     append.stream,
                     part(segment),
-                    place,
+                    last_version,
                     number(version),
                     stored,
                 );
 
-                writes.push(self.cql.write("append", &self.by.add_entry, values).boxed());
+                writes.push(
+                    self.cql
+                        .write("append", &self.statements.add_entry, values)
+                        .boxed(),
+                );
             }
 
             for (command, count) in append.commands() {
                 let version = append.before + count;
                 let id = command.0.to_be_bytes().to_vec();
-                let place = version.cast_signed();
-                let values = (self.store, append.stream, id, place, number(version), NOTHING);
-                writes.push(self.cql.write("append", &self.by.add_entry, values).boxed());
+                let last_version = version.cast_signed();
+                let values = (
+                    self.store,
+                    append.stream,
+                    id,
+                    last_version,
+                    number(version),
+                    EMPTY,
+                );
+                writes.push(
+                    self.cql
+                        .write("append", &self.statements.add_entry, values)
+                        .boxed(),
+                );
             }
 
             before += append.count;
@@ -91,49 +109,36 @@ impl Tables {
     ) -> Result<Batch> {
         let mut batch = Batch::builder(shard);
         let mut rows = Rows::new(self, Source::Stream(stream), after + 1, limit);
-        let mut version = after;
-        let most = after.saturating_add(limit as u64);
+        let mut last_read = after;
+        let last_wanted = after.saturating_add(limit as u64);
 
         while let Some(mut row) = rows.next().await? {
             // Behind `end`, the index may be incomplete.
             if row.number > end {
                 break;
             }
-
-            if version == most {
+            if last_read == last_wanted {
                 return Ok(batch.build(false));
             }
 
-            let last = row.last;
-            let number = row.number;
-            let whole = row.whole(self).await?;
+            // The row of a large batch also has the appends of other streams, and of other rows.
+            let stored = row.whole(self).await?;
+            let appends = stored_append::read(&stored).ok_or_else(damaged)?;
+            for append in appends.iter().filter(|append| append.stream == stream) {
+                for (version, event) in (append.before + 1..).zip(append.events()) {
+                    if version != last_read + 1 || version > row.last {
+                        continue;
+                    }
 
-            let mut add = |of: u64, event: stored_append::StoredEvent<'_>| {
-                if of != version + 1 || of > last {
-                    return ControlFlow::Continue(());
+                    let number = row.number + version - row.last;
+                    if last_read == last_wanted || !event.push_to(&mut batch, number, stream, version) {
+                        return Ok(batch.build(false));
+                    }
+                    last_read = version;
                 }
-
-                if version == most || !event.push_to(&mut batch, number + of - last, stream, of) {
-                    return ControlFlow::Break(());
-                }
-
-                version = of;
-                ControlFlow::Continue(())
-            };
-
-            let appends = stored_append::read(&whole).ok_or_else(damaged)?;
-            let mut appends = appends.iter().filter(|append| append.stream == stream);
-            let added = appends.try_for_each(|append| {
-                (append.before + 1..)
-                    .zip(append.events())
-                    .try_for_each(|(of, event)| add(of, event))
-            });
-
-            if added.is_break() {
-                return Ok(batch.build(false));
             }
 
-            if version != last {
+            if last_read != row.last {
                 return Err(damaged());
             }
         }
@@ -141,26 +146,27 @@ impl Tables {
         Ok(batch.build(true))
     }
 
-    /// Returns the last event of a stream.
+    /// Returns the last event of a stream. Searches for its last partition: first by doubling, and then by
+    /// bisection.
     pub(super) async fn head(&self, stream: &str) -> Result<StreamHead> {
         let mut head = StreamHead::default();
         // The first partition that is known to be empty.
-        let mut none = u64::MAX;
+        let mut first_empty = u64::MAX;
         loop {
             // The partitions before this one are full.
             let from = head.version / SEGMENT;
-            if from >= none {
+            if from >= first_empty {
                 return Ok(head);
             }
 
-            let probe = if none == u64::MAX {
+            let probe = if first_empty == u64::MAX {
                 (2 * from).saturating_sub(1)
             } else {
-                from.midpoint(none)
+                from.midpoint(first_empty)
             };
 
             let Some(found) = self.last(stream, part(probe.cast_signed())).await? else {
-                none = probe;
+                first_empty = probe;
                 continue;
             };
 
@@ -176,10 +182,11 @@ impl Tables {
         self.last(stream, command.0.to_be_bytes().to_vec()).await
     }
 
+    /// Returns the last entry in a partition of the index.
     async fn last(&self, stream: &str, part: Vec<u8>) -> Result<Option<StreamHead>> {
         let found = self
             .cql
-            .row("read", &self.by.last_entry, (self.store, stream, part))
+            .row("read", &self.statements.last_entry, (self.store, stream, part))
             .await?;
 
         let head = |(version, number): (i64, i64)| StreamHead {
@@ -190,6 +197,7 @@ impl Tables {
     }
 
     /// Reads events of a log after the number `after`. `end` is a number at which a batch is known to end.
+    /// Returns `None` if the log ends before `after`.
     pub(super) async fn read_log(
         &self,
         shard: u32,
@@ -217,26 +225,26 @@ impl Tables {
 
         let mut batch = Batch::builder(shard);
         let mut number = after;
-        let most = after.saturating_add(limit as u64);
+        let last_wanted = after.saturating_add(limit as u64);
 
         while let Some(mut row) = next {
             // Ends with a whole batch if possible, so that the next read begins with one.
-            if number == most || number > after && row.last > most {
+            if number == last_wanted || number > after && row.last > last_wanted {
                 return Ok(Some(batch.build(false)));
             }
 
             let mut at = row.number - 1;
             let last = row.last;
 
-            let whole = row.whole(self).await?;
-            for append in stored_append::read(&whole).ok_or_else(damaged)? {
+            let full_batch = row.whole(self).await?;
+            for append in stored_append::read(&full_batch).ok_or_else(damaged)? {
                 for (version, event) in (append.before + 1..).zip(append.events()) {
                     at += 1;
                     if at <= after {
                         continue;
                     }
 
-                    if number == most || !event.push_to(&mut batch, at, append.stream, version) {
+                    if number == last_wanted || !event.push_to(&mut batch, at, append.stream, version) {
                         return Ok(Some(batch.build(false)));
                     }
                     number = at;

@@ -1,4 +1,7 @@
 //! Reads the rows of a log or a stream in order, across partitions.
+//!
+//! A row holds a *batch* of appends. An event has a *number* in the log of its shard, and a *version* in
+//! its stream. Both are split into partitions of [`SEGMENT`] events, called *segments*.
 
 use std::{collections::VecDeque, mem};
 
@@ -8,7 +11,7 @@ use super::{BACKEND, large, tables::Tables};
 
 /// The number of events of a log or a stream whose rows are in the same partition.
 pub(super) const SEGMENT: u64 = 4_096;
-/// The most rows of one read. Each has at most [`large::INLINE`] bytes.
+/// The maximum number of rows of one read. Each has at most [`large::MAX_INLINE_BYTES`] bytes.
 const PAGE: usize = 256;
 
 /// The partition of the log that contains the row of an event.
@@ -16,7 +19,7 @@ pub(super) const fn segment(number: u64) -> i64 {
     ((number - 1) / SEGMENT).cast_signed()
 }
 
-/// The same partition as a key of the index.
+/// Encodes a segment for the column `part` of the index.
 pub(super) fn part(segment: i64) -> Vec<u8> {
     segment.to_be_bytes().to_vec()
 }
@@ -38,24 +41,24 @@ pub(super) enum Source<'a> {
 /// An iterator over rows.
 pub(super) struct Rows<'a> {
     tables: &'a Tables,
-    of: Source<'a>,
+    source: Source<'a>,
     /// The next event.
     next: u64,
     page: VecDeque<Row>,
-    most: usize,
+    page_size: usize,
     is_over: bool,
 }
 
 impl<'a> Rows<'a> {
     /// Starts at the event `next`. `limit` is the approximate number of events that are needed.
-    pub(super) fn new(tables: &'a Tables, of: Source<'a>, next: u64, limit: usize) -> Self {
-        let most = limit.saturating_add(1).min(PAGE);
+    pub(super) fn new(tables: &'a Tables, source: Source<'a>, next: u64, limit: usize) -> Self {
+        let page_size = limit.saturating_add(1).min(PAGE);
         Self {
             tables,
-            of,
+            source,
             next,
             page: VecDeque::new(),
-            most,
+            page_size,
             is_over: false,
         }
     }
@@ -71,18 +74,22 @@ impl<'a> Rows<'a> {
     /// only have a later one, the log ends here for now.
     pub(super) async fn next(&mut self) -> Result<Option<Row>> {
         if self.page.is_empty() && !self.is_over {
-            self.page = self.tables.page(self.of, self.next, self.most).await?.into();
+            self.page = self
+                .tables
+                .page(self.source, self.next, self.page_size)
+                .await?
+                .into();
             let last = self.page.back().map_or(0, |row| row.last);
             // If the page is not full, more rows can only be in the next partition.
             self.is_over =
-                last == 0 || self.page.len() < self.most && segment(last + 1) == segment(self.next);
+                last == 0 || self.page.len() < self.page_size && segment(last + 1) == segment(self.next);
         }
 
         let Some(row) = self.page.pop_front() else {
             return Ok(None);
         };
 
-        if !matches!(self.of, Source::Stream(_)) && row.number != self.next {
+        if !matches!(self.source, Source::Stream(_)) && row.number != self.next {
             self.is_over = true;
             self.page.clear();
             return Ok(None);
@@ -94,20 +101,20 @@ impl<'a> Rows<'a> {
 }
 
 impl Tables {
-    async fn page(&self, of: Source<'_>, next: u64, most: usize) -> Result<Vec<Row>> {
+    async fn page(&self, source: Source<'_>, next: u64, page_size: usize) -> Result<Vec<Row>> {
         let segment = segment(next);
         let from = next.cast_signed();
-        let most = most as i32;
+        let page_size = page_size as i32;
 
-        let rows: Vec<(i64, i64, Vec<u8>)> = match of {
+        let rows: Vec<(i64, i64, Vec<u8>)> = match source {
             Source::Log(shard) => {
-                let values = (self.store, shard.cast_signed(), segment, from, most);
-                let rows = self.cql.rows("read", &self.by.batches, values).await?;
+                let values = (self.store, shard.cast_signed(), segment, from, page_size);
+                let rows = self.cql.rows("read", &self.statements.batches, values).await?;
                 return Ok(rows.into_iter().map(Row::of_log).collect());
             }
             Source::Stream(stream) => {
-                let values = (self.store, stream, part(segment), from, most);
-                self.cql.rows("read", &self.by.entries, values).await?
+                let values = (self.store, stream, part(segment), from, page_size);
+                self.cql.rows("read", &self.statements.entries, values).await?
             }
         };
 
@@ -124,7 +131,11 @@ impl Tables {
     pub(super) async fn batch_before(&self, shard: u32, number: u64) -> Result<Option<Row>> {
         for segment in (0..=segment(number)).rev() {
             let values = (self.store, shard.cast_signed(), segment, number.cast_signed());
-            if let Some(row) = self.cql.row("read", &self.by.batch_before, values).await? {
+            if let Some(row) = self
+                .cql
+                .row("read", &self.statements.batch_before, values)
+                .await?
+            {
                 return Ok(Some(Row::of_log(row)));
             }
         }
@@ -138,7 +149,7 @@ impl Tables {
             let next = end + 1;
             let values = (self.store, shard.cast_signed(), segment(next), next.cast_signed());
 
-            let batches: Vec<(i64, i64)> = self.cql.rows("read", &self.by.counts, values).await?;
+            let batches: Vec<(i64, i64)> = self.cql.rows("read", &self.statements.counts, values).await?;
             for (number, count) in batches {
                 if number.cast_unsigned() != end + 1 {
                     return Ok(end);

@@ -1,18 +1,21 @@
-//! The known ends of the logs.
+//! Caches the *end* of the log of each shard, the number of its last event, for `CqlStore`.
+//!
+//! Writers publish their ends in the index table, where one request reads them all. A waiting reader
+//! compares its checkpoint with this cache, and polls those published ends.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::{Token, throttle::Throttle};
+use crate::{Checkpoint, throttle::Throttle};
 
-/// One in this many requests reads the logs themselves instead of the noted ends, because a writer may have
-/// died before it noted the end.
-const THOROUGH: u64 = 16;
+/// One in this many requests reads the logs themselves instead of the published ends, because a writer may
+/// have died before it noted the end.
+const SCAN_EVERY: u64 = 16;
 
 #[derive(Debug)]
 pub(super) struct ShardEnds {
     known: Box<[AtomicU64]>,
-    looks: AtomicU64,
-    pub(super) pace: Throttle,
+    polls: AtomicU64,
+    pub(super) throttle: Throttle,
 }
 
 impl ShardEnds {
@@ -20,8 +23,8 @@ impl ShardEnds {
         let known = (0..shards).map(|_| AtomicU64::new(0)).collect();
         Self {
             known,
-            looks: AtomicU64::new(0),
-            pace: Throttle::default(),
+            polls: AtomicU64::new(0),
+            throttle: Throttle::default(),
         }
     }
 
@@ -31,21 +34,22 @@ impl ShardEnds {
             .map_or(0, |end| end.load(Ordering::Acquire))
     }
 
-    /// Notes that an event of this number exists, and is the last of its batch.
-    pub(super) fn saw(&self, shard: u32, number: u64) {
+    /// Records that an event of this number exists, and is the last of its batch.
+    pub(super) fn observe(&self, shard: u32, number: u64) {
         if let Some(end) = self.known.get(shard as usize) {
             end.fetch_max(number, Ordering::AcqRel);
         }
     }
 
-    pub(super) fn is_thorough(&self) -> bool {
-        self.looks
+    /// Counts a poll, and returns whether it is one that reads the logs themselves.
+    pub(super) fn should_scan_logs(&self) -> bool {
+        self.polls
             .fetch_add(1, Ordering::Relaxed)
-            .is_multiple_of(THOROUGH)
+            .is_multiple_of(SCAN_EVERY)
     }
 
     /// Returns whether there are events that a reader at `seen` lacks.
-    pub(super) fn has_news(&self, seen: &Token) -> bool {
+    pub(super) fn has_new_events(&self, seen: &Checkpoint) -> bool {
         (0..)
             .zip(&self.known)
             .any(|(shard, end)| end.load(Ordering::Acquire) > seen.at(shard))

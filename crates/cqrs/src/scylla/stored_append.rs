@@ -1,11 +1,14 @@
 //! The format of a batch: appends that one transaction has added to the log together.
 //!
-//! A batch consists of the version of the format, 1 byte; the id of the batch, by which its writer recognises
-//! it, 16; and the appends. An append consists of the previous version of the stream, 8; the lengths of the
-//! name and of the events, 2 and 4; the numbers of commands and events, 4 and 4; the name; for each command
-//! its id, 16, and the number of events up to its last one, 4; and the events. An event consists of the
-//! lengths of its kind and its payload, 1 and 4; the version of the kind, 4; the kind; and the payload.
-//! Numbers are little-endian.
+//! Numbers are little-endian, and the sizes in parentheses are bytes.
+//!
+//! ```text
+//! batch:   format (1), id by which its writer recognises it (16), appends
+//! append:  version of the stream before (8), length of the name (2), length of the events (4),
+//!          number of commands (4), number of events (4), name of the stream, commands, events
+//! command: id (16), number of events up to its last one (4)
+//! event:   length of the kind (1), length of the payload (4), version of the kind (4), kind, payload
+//! ```
 //!
 //! If any event has metadata, the events are followed by [`METADATA`] and the [`list`] of their metadata,
 //! within the length of the events.
@@ -13,6 +16,8 @@
 use crate::{BatchBuilder, CommandId, NewEvents, StreamId, metadata::list, parts::take};
 
 const FORMAT: u8 = 1;
+/// The size of a stored command: its id, and the number of events up to its last one.
+const COMMAND_BYTES: usize = 16 + 4;
 /// The head of an event that is longer than any append. 0.1.0 stops reading events there.
 const METADATA: [u8; 9] = [0, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
@@ -51,7 +56,8 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
     batch.extend(before.to_le_bytes());
     batch.extend((name.len() as u16).to_le_bytes());
 
-    let length = batch.len();
+    // The length of the events is filled in at the end.
+    let length_offset = batch.len();
     batch.extend(0_u32.to_le_bytes());
     batch.extend((events.commands().count() as u32).to_le_bytes());
     batch.extend((events.len() as u32).to_le_bytes());
@@ -73,13 +79,13 @@ pub(super) fn add(batch: &mut Vec<u8>, stream: &StreamId, before: u64, events: &
 
     if events.has_metadata() {
         batch.extend(METADATA);
-        events
-            .raw_metadata()
-            .for_each(|metadata| list::push(batch, metadata));
+        for metadata in events.raw_metadata() {
+            list::push(batch, metadata);
+        }
     }
 
     let bytes = (batch.len() - start) as u32;
-    batch[length..length + 4].copy_from_slice(&bytes.to_le_bytes());
+    batch[length_offset..length_offset + 4].copy_from_slice(&bytes.to_le_bytes());
 }
 
 /// Returns the appends of a batch, or `None` if the format is another one.
@@ -96,7 +102,7 @@ pub(super) fn read(batch: &[u8]) -> Option<Vec<StoredAppend<'_>>> {
         let commands = number(&mut rest)?;
         let count = number(&mut rest)?;
         let stream = str::from_utf8(rest.split_off(..name)?).ok()?;
-        let commands = rest.split_off(..commands.checked_mul(20)?)?;
+        let commands = rest.split_off(..commands.checked_mul(COMMAND_BYTES)?)?;
 
         let events = rest.split_off(..events)?;
         let bytes = &all[..all.len() - rest.len()];
@@ -124,11 +130,15 @@ impl StoredEvent<'_> {
 impl<'a> StoredAppend<'a> {
     /// The commands, each with the number of events up to its last one.
     pub(super) fn commands(&self) -> impl Iterator<Item = (CommandId, u64)> + use<'a> {
-        self.commands.as_chunks::<20>().0.iter().filter_map(|command| {
-            let command = &mut &command[..];
-            let id = u128::from_le_bytes(take(command)?);
-            Some((CommandId(id), number(command)? as u64))
-        })
+        self.commands
+            .as_chunks::<COMMAND_BYTES>()
+            .0
+            .iter()
+            .filter_map(|command| {
+                let command = &mut &command[..];
+                let id = u128::from_le_bytes(take(command)?);
+                Some((CommandId(id), number(command)? as u64))
+            })
     }
 
     /// The events, up to the first that cannot be read.

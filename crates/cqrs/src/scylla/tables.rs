@@ -1,4 +1,8 @@
-//! The tables and the prepared statements.
+//! The CQL tables of an event store, and its prepared statements.
+//!
+//! All stores of a keyspace share three tables: the logs, an index by stream and command, and registers.
+//! The column `lot` holds a batch of appends, and `place` is the clustering key of the index. `scylla.rs`
+//! describes the rows.
 
 use ::scylla::{
     client::session::Session,
@@ -35,25 +39,28 @@ pub(super) struct Tables {
     pub(super) cql: Cql,
     /// The number of the store, which is unique.
     pub(super) store: i64,
-    pub(super) by: Statements,
+    pub(super) statements: Statements,
 }
 
 pub(super) struct Statements {
     /// Reads the batches of a log from a number on.
     pub(super) batches: PreparedStatement,
+    /// Reads the last batch of a segment that begins at or before a number.
     pub(super) batch_before: PreparedStatement,
-    /// The same without the batches themselves.
+    /// Reads only the first numbers and the counts of the batches from a number on.
     pub(super) counts: PreparedStatement,
     pub(super) add_batch: PreparedStatement,
-    /// Reads entries of the index from a place on.
+    /// Reads entries of the index from a `place` on.
     pub(super) entries: PreparedStatement,
     pub(super) last_entry: PreparedStatement,
     pub(super) add_entry: PreparedStatement,
-    /// The same with an explicit timestamp.
+    /// Writes an entry of the index with an explicit timestamp.
     pub(super) renew_entry: PreparedStatement,
     pub(super) drop_entries: PreparedStatement,
     pub(super) register: PreparedStatement,
+    /// Creates a register if it does not exist.
     pub(super) first_save: PreparedStatement,
+    /// Writes a register if it is at the expected revision.
     pub(super) save: PreparedStatement,
 }
 
@@ -64,11 +71,11 @@ impl Tables {
             cql.table("open", table, definition).await?;
         }
 
-        let by = Statements::new(&*cql.connected("open").await?).await?;
+        let statements = Statements::new(&*cql.connected("open").await?).await?;
         let mut tables = Self {
             cql: cql.clone(),
             store: STORES,
-            by,
+            statements,
         };
 
         // If several processes create the store, one of them succeeds.

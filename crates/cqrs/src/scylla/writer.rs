@@ -1,4 +1,9 @@
-//! Writes to a shard. Concurrent appends go into the log in one batch.
+//! Appends to the log of one shard of a `CqlStore`. Concurrent appends go into the log as one *batch*.
+//!
+//! The writer checks the appends against the *heads* of their streams (the last events), and inserts the
+//! batch at the next number by a lightweight transaction. If another process took that number, the writer
+//! catches up with the log, and checks again. After a success, it writes the index, which finds events by
+//! stream and command.
 
 use std::{collections::VecDeque, sync::atomic::Ordering, time::Duration};
 
@@ -16,21 +21,21 @@ use super::{
 };
 use crate::{
     AppendError, Appended, CommandId, StreamId,
-    append_queue::{Answer, PendingAppend, fail},
-    memory::within,
+    append_queue::{PendingAppend, Response, fail},
+    memory::command_end,
     stream_id::hash_of,
 };
 
-/// The most streams of a shard whose last events are kept in memory.
-const HEADS: usize = 8_192;
+/// The maximum number of streams of a shard whose last events are kept in memory.
+const MAX_CACHED_HEADS: usize = 8_192;
 /// After reading this many batches of other writers, the writer checks whether it can skip some.
-const FAR: usize = 64;
-/// The most attempts at a transaction whose outcome is unknown.
-const ATTEMPTS: usize = 4;
+const SKIP_CHECK_AFTER: usize = 64;
+/// The maximum number of attempts at a transaction whose outcome is unknown.
+const MAX_ATTEMPTS: usize = 4;
 /// How often an append is retried because other writers were first.
-const LOSSES: u32 = 1_000;
+const MAX_CONFLICTS: u32 = 1_000;
 /// The longest pause between these attempts.
-const PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 /// The writer of a shard, and its knowledge of the log.
 pub(super) struct Writer {
@@ -43,12 +48,12 @@ pub(super) struct Writer {
     heads: HashMap<StreamId, StreamHead>,
 }
 
-/// The answers to some appends, valid if the log still ends where it did.
+/// The responses to some appends, valid if the log still ends where it did.
 struct PlannedWrite {
     id: u128,
     batch: Vec<u8>,
     end: u64,
-    answers: Vec<Answer>,
+    responses: Vec<Response>,
     /// The last events of the streams that the batch changes.
     heads: HashMap<StreamId, StreamHead>,
 }
@@ -64,27 +69,28 @@ impl Writer {
         }
     }
 
-    /// Appends as many jobs as possible, and answers all of them.
+    /// Appends as many jobs as possible, and responds to all of them.
     pub(super) async fn serve(&mut self, inner: &Inner, jobs: Vec<PendingAppend>) {
-        let answers = match self.append(inner, &jobs).await {
-            Ok(answers) => answers,
+        let responses = match self.append(inner, &jobs).await {
+            Ok(responses) => responses,
             Err(error) => {
                 self.is_current = false;
                 return fail(jobs, BACKEND, &error);
             }
         };
 
-        for (job, answer) in jobs.into_iter().zip(answers) {
-            let _ = job.answer.send(answer);
+        for (job, response) in jobs.into_iter().zip(responses) {
+            let _ = job.response.send(response);
         }
     }
 
-    async fn append(&mut self, inner: &Inner, jobs: &[PendingAppend]) -> Result<Vec<Answer>> {
-        for losses in 0..LOSSES {
-            if losses > 2 {
+    /// Plans and inserts a batch, again and again until no other writer is first.
+    async fn append(&mut self, inner: &Inner, jobs: &[PendingAppend]) -> Result<Vec<Response>> {
+        for conflicts in 0..MAX_CONFLICTS {
+            if conflicts > 2 {
                 // A random pause lets other writers finish.
-                let most = PAUSE.min(Duration::from_millis(1) * losses).as_micros() as u64;
-                sleep(Duration::from_micros(hash_of(&CommandId::unique()) % most)).await;
+                let max = MAX_PAUSE.min(Duration::from_millis(1) * conflicts).as_micros() as u64;
+                sleep(Duration::from_micros(hash_of(&CommandId::unique()) % max)).await;
             }
 
             if !self.is_current {
@@ -95,7 +101,7 @@ impl Writer {
             if plan.end == self.end {
                 // A refusal is only valid if the log has not changed since it was read.
                 if inner.tables.end(self.shard, self.end).await? == self.end {
-                    return Ok(plan.answers);
+                    return Ok(plan.responses);
                 }
                 self.is_current = false;
                 continue;
@@ -112,7 +118,7 @@ impl Writer {
             // that needs the entries writes them.
             match inner.tables.index(self.end + 1, &row, &plan.batch).await {
                 Ok(()) => {
-                    if self.heads.len() + plan.heads.len() > HEADS {
+                    if self.heads.len() + plan.heads.len() > MAX_CACHED_HEADS {
                         self.heads.clear();
                     }
                     self.heads.extend(plan.heads);
@@ -121,11 +127,11 @@ impl Writer {
                 Err(_) => self.is_current = false,
             }
 
-            inner.saw(self.shard, plan.end);
-            return Ok(plan.answers);
+            inner.observe(self.shard, plan.end);
+            return Ok(plan.responses);
         }
 
-        let text = format!("{LOSSES} appends of others came first");
+        let text = format!("{MAX_CONFLICTS} appends of others came first");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "append", text))
     }
 
@@ -137,7 +143,7 @@ impl Writer {
         let shard = self.shard.cast_signed();
 
         let mut last_error: Option<Error> = None;
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let values = (
                 tables.store,
                 shard,
@@ -147,7 +153,11 @@ impl Writer {
                 row,
             );
 
-            match tables.cql.transact("append", &tables.by.add_batch, values).await {
+            match tables
+                .cql
+                .transact("append", &tables.statements.add_batch, values)
+                .await
+            {
                 Ok(true) => return Ok(true),
                 // An earlier attempt may have succeeded although it returned an error.
                 Ok(false) => {}
@@ -185,13 +195,15 @@ impl Writer {
             last = Some((row.number, stored, whole));
             batches += 1;
 
-            if batches == FAR
-                && let Some(noted) = inner.noted_end(self.shard).await?
-                && noted > end
+            // Far behind: jump to where another process has completed the index. The cached heads would
+            // miss the skipped batches.
+            if batches == SKIP_CHECK_AFTER
+                && let Some(published) = inner.published_end(self.shard).await?
+                && published > end
             {
                 self.heads.clear();
-                rows.skip_to(noted + 1);
-                end = noted;
+                rows.skip_to(published + 1);
+                end = published;
                 last = None;
             }
         }
@@ -202,7 +214,7 @@ impl Writer {
 
         self.is_current = true;
         self.advance_to(inner, end);
-        inner.saw(self.shard, end);
+        inner.observe(self.shard, end);
         Ok(())
     }
 
@@ -242,7 +254,7 @@ impl Writer {
             id,
             batch: stored_append::begin(id),
             end: self.end,
-            answers: Vec::new(),
+            responses: Vec::new(),
             heads: HashMap::new(),
         };
 
@@ -258,40 +270,40 @@ impl Writer {
                 .commands()
                 .find_map(|(command, _)| Some((command, *commands.get(&(stream, command))?)));
 
-            plan.answers.push(if let Some((command, first)) = repeated {
-                Err(AppendError::Repeated {
-                    command,
-                    first: first.of_shard(self.shard),
-                })
-            } else if head.version != *expected {
-                Err(AppendError::Conflict {
+            if let Some((command, first)) = repeated {
+                let first = first.of_shard(self.shard);
+                plan.responses.push(Err(AppendError::Repeated { command, first }));
+                continue;
+            }
+
+            if head.version != *expected {
+                plan.responses.push(Err(AppendError::Conflict {
                     version: head.version,
-                })
-            } else {
-                if !events.is_empty() {
-                    stored_append::add(&mut plan.batch, stream, *expected, events);
-                    plan.end += events.len() as u64;
-                    *head = StreamHead {
-                        version: expected + events.len() as u64,
-                        number: plan.end,
-                    };
-                    plan.heads.insert(stream.clone(), *head);
-                }
+                }));
+                continue;
+            }
 
-                let appended = head.of_shard(self.shard);
-                for (command, count) in events.commands() {
-                    let Appended { version, position } = within(appended, events.len(), count);
-                    commands.insert(
-                        (stream, command),
-                        StreamHead {
-                            version,
-                            number: position.number,
-                        },
-                    );
-                }
+            if !events.is_empty() {
+                stored_append::add(&mut plan.batch, stream, *expected, events);
+                plan.end += events.len() as u64;
+                *head = StreamHead {
+                    version: expected + events.len() as u64,
+                    number: plan.end,
+                };
+                plan.heads.insert(stream.clone(), *head);
+            }
 
-                Ok(appended)
-            });
+            // Later appends of this batch may repeat these commands.
+            let appended = head.of_shard(self.shard);
+            for (command, count) in events.commands() {
+                let Appended { version, position } = command_end(appended, events.len(), count);
+                let last_event = StreamHead {
+                    version,
+                    number: position.number,
+                };
+                commands.insert((stream, command), last_event);
+            }
+            plan.responses.push(Ok(appended));
         }
 
         Ok(plan)
@@ -324,10 +336,10 @@ impl Writer {
         let find_heads = unknown
             .into_iter()
             .map(async |stream| Ok::<_, Error>((stream, inner.tables.head(stream.as_str()).await?)));
-        let asked = jobs
+        let command_ids = jobs
             .iter()
             .flat_map(|job| job.events.commands().map(|(command, _)| (&job.stream, command)));
-        let find_commands = asked.map(async |(stream, command)| {
+        let find_commands = command_ids.map(async |(stream, command)| {
             let found = inner.tables.command(stream.as_str(), command).await?;
             Ok::<_, Error>(found.map(|head| ((stream, command), head)))
         });
@@ -343,7 +355,7 @@ pub(super) fn batch_size(waiting: &VecDeque<PendingAppend>) -> usize {
     let mut bytes = 0;
     let fits = |job: &&PendingAppend| {
         bytes += 64 + job.stream.as_str().len() + job.events.stored_bytes();
-        bytes < large::INLINE
+        bytes < large::MAX_INLINE_BYTES
     };
     waiting.iter().take_while(fits).count().max(1)
 }

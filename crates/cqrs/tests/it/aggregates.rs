@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cqrs::{
-    Aggregate, Aggregates, CommandError, CommandId, Error, ErrorKind, EventError, Memory, NewEvents,
-    Registers, Scenario, Snapshot, StreamId,
+    Aggregate, Aggregates, CheckpointStore, CommandError, CommandId, Error, ErrorKind, EventError, Memory,
+    NewEvents, Scenario, Snapshot, StreamId,
 };
 
 use crate::bank::{Account, Ask, Happened, TooLittle};

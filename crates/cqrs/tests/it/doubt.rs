@@ -6,8 +6,8 @@ use std::sync::{
 };
 
 use cqrs::{
-    Aggregates, AppendError, Appended, Batch, Capability, CommandError, CommandId, Error, ErrorKind,
-    EventStore, Feed, Memory, Metadata, NewEvents, Result, StreamId, Token,
+    Aggregates, AppendError, Appended, Batch, Capability, Checkpoint, CommandError, CommandId, Error,
+    ErrorKind, EventStore, Feed, Memory, Metadata, NewEvents, Result, StreamId,
 };
 use testkit::SplitMix64;
 use tokio::task::JoinSet;
@@ -41,7 +41,7 @@ impl Feed for Doubtful {
         self.store.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         self.store.news(seen).await
     }
 

@@ -10,8 +10,8 @@ use std::{
 
 use backends::Disk;
 use cqrs::{
-    Aggregates, CommandError, CommandId, CommandIds, DiskStore, EventStore as _, Feed as _, Reaction,
-    Reactor, Recorded, Result, StreamId, Tables, Token,
+    Aggregates, Checkpoint, CommandError, CommandId, CommandIds, DiskStore, EventStore as _, Feed as _,
+    Reaction, Reactor, Recorded, Result, StreamId, Tables,
 };
 use testkit::{Scratch, SplitMix64};
 
@@ -20,7 +20,7 @@ use crate::{
     tables::{Rows, rows},
 };
 
-/// The environment variable with the folder of the service.
+/// The environment variable with the directory of the service.
 const FOLDER: &str = "CQRS_TEST_FOLDER";
 /// The environment variable with the progress of each client.
 const CLIENTS: &str = "CQRS_TEST_CLIENTS";
@@ -226,12 +226,12 @@ async fn nothing_is_lost_skipped_or_done_twice_by_a_service_that_is_killed() {
     expected.sort_unstable();
 
     // Every position, without a gap.
-    let mut seen = Token::default();
+    let mut seen = Checkpoint::default();
     loop {
         let batch = store.read_shard(0, seen.total(), 1_000).await.unwrap();
         batch.iter().for_each(|event| {
             assert_eq!(event.position().number, seen.total() + 1);
-            seen.see(event.position());
+            seen.advance(event.position());
         });
 
         if batch.is_end() {

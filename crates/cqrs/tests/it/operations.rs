@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use cqrs::{
-    Aggregates, Batch, Capability, CommandIds, Error, ErrorKind, Feed, Memory, Reaction, Reactor, Recorded,
-    Register, Registers, Result, Token,
+    Aggregates, Batch, Capability, Checkpoint, CheckpointStore, CommandIds, Error, ErrorKind, Feed, Memory,
+    Reaction, Reactor, Recorded, Register, Result,
 };
 use testkit::{
     Failed,
@@ -30,7 +30,7 @@ fn restarts_and_outages_of_a_reactor_lose_no_event_and_keep_order() -> Result<()
 struct Bank {
     store: Memory,
     accounts: Aggregates<Account, Memory>,
-    written: Token,
+    written: Checkpoint,
 }
 
 impl Bank {
@@ -39,7 +39,7 @@ impl Bank {
         Self {
             accounts: Aggregates::new(&store),
             store,
-            written: Token::default(),
+            written: Checkpoint::default(),
         }
     }
 }
@@ -88,7 +88,7 @@ impl Service for Bank {
                 .execute(&account, Ask::Deposit(item.id as u64 + 1))
                 .await
                 .unwrap();
-            self.written.see(done.position);
+            self.written.advance(done.position);
         }
 
         vec![Receipt::Accepted; items.len()]
@@ -148,7 +148,7 @@ impl Feed for Remote {
             .map_err(error)?
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         self.process.request(self.store.news(seen)).await.map_err(error)?
     }
 
@@ -161,7 +161,7 @@ impl Feed for Remote {
     }
 }
 
-impl Registers for Remote {
+impl CheckpointStore for Remote {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         self.process.request(self.store.load(name)).await.map_err(error)?
     }

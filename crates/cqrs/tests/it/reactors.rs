@@ -10,8 +10,8 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, CommandError, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded, Result,
-    Token,
+    Aggregates, Checkpoint, CommandError, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded,
+    Result,
 };
 use parking_lot::Mutex;
 use testkit::SplitMix64;
@@ -76,14 +76,14 @@ async fn what_a_broker_refuses_for_a_minute_is_published_in_order() {
         .await
         .unwrap();
 
-    let mut all = Token::default();
+    let mut all = Checkpoint::default();
     for round in 0..100 {
         for account in 0..30 {
             let done = accounts
                 .execute(&account.to_string(), Ask::Deposit(round))
                 .await
                 .unwrap();
-            all.see(done.position);
+            all.advance(done.position);
         }
 
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -340,12 +340,12 @@ async fn whatever_fails_each_stream_is_done_once_and_in_its_order() {
         let reactor = Reactor::start("moody", &store, &store, moody).await.unwrap();
 
         let mut random = SplitMix64(!seed);
-        let mut all = Token::default();
+        let mut all = Checkpoint::default();
 
         let mut counts = [0; 20];
         for _ in 0..600 {
             let account = random.below(20);
-            all.see(
+            all.advance(
                 accounts
                     .execute(&account.to_string(), Ask::Deposit(1))
                     .await
@@ -422,10 +422,10 @@ async fn commands_that_follow_are_done_once_however_often_they_are_sent() {
         }
     }
 
-    let all: Token = {
-        let mut all = Token::default();
+    let all: Checkpoint = {
+        let mut all = Checkpoint::default();
         for account in 0..20 {
-            all.see(accounts.current(&format!("of-{account}")).await.unwrap().position);
+            all.advance(accounts.current(&format!("of-{account}")).await.unwrap().position);
         }
         all
     };

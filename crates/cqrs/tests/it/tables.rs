@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use backends::{Disk, rusqlite_0_39::rusqlite};
 use cqrs::{
-    Aggregates, DiskStore, ErrorKind, NewEvents, Recorded, StreamId, TableError, TableProjection, Tables,
-    Token, View,
+    Aggregates, Checkpoint, DiskStore, ErrorKind, NewEvents, Recorded, StreamId, TableError, TableProjection,
+    Tables, View,
 };
 use rusqlite::Connection;
 use testkit::Scratch;
@@ -81,11 +81,11 @@ async fn tables_go_on_where_they_were_and_are_built_anew_in_another_version() {
     let store = DiskStore::open(&disk, "bank").await.unwrap();
     let accounts = Aggregates::<Account, _>::new(&store);
 
-    let mut last = Token::default();
+    let mut last = Checkpoint::default();
     for round in 1..=3 {
         let tables = Tables::follow(&store, Rows::<1>::default()).await.unwrap();
         for _ in 0..10 {
-            last.see(accounts.execute("a", Ask::Deposit(2)).await.unwrap().position);
+            last.advance(accounts.execute("a", Ask::Deposit(2)).await.unwrap().position);
         }
         tables.wait(last.clone(), SOON).await.unwrap();
         assert_eq!(rows(&disk).await, [row("a", 20 * round, 10 * round)]);
@@ -206,9 +206,9 @@ async fn a_transaction_that_is_open_for_five_seconds_is_missed_by_no_reader() {
         .collect();
 
     view.wait(before, SOON).await.unwrap();
-    let mut all = Token::from(held.await.unwrap().position);
+    let mut all = Checkpoint::from(held.await.unwrap().position);
     for other in others {
-        all.see(other.await.unwrap().position);
+        all.advance(other.await.unwrap().position);
     }
 
     tables.wait(all.clone(), SOON).await.unwrap();

@@ -9,8 +9,8 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, ErrorKind, EventError, Feed, Memory, NewEvents, Position, Projection, Recorded, StreamId,
-    Token, View,
+    Aggregates, Checkpoint, ErrorKind, EventError, Feed, Memory, NewEvents, Position, Projection, Recorded,
+    StreamId, View,
 };
 
 use crate::bank::{Account, Ask, Balances, Happened, SOON};
@@ -45,7 +45,7 @@ async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
     let a = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
     let c = accounts.execute("c", Ask::Deposit(1)).await.unwrap().position;
     let b = accounts.execute("b", Ask::Deposit(100)).await.unwrap().position;
-    view.wait(Token::from_iter([a, c]), SOON).await.unwrap();
+    view.wait(Checkpoint::from_iter([a, c]), SOON).await.unwrap();
     assert_eq!(
         view.read(|balances| (balances.accounts["a"], balances.accounts["c"])),
         (6, 6)
@@ -62,7 +62,7 @@ async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
 
     let parked = view.parked();
     assert_eq!(
-        (parked.len(), parked[0].0.as_str(), parked[0].1.why()),
+        (parked.len(), parked[0].0.as_str(), parked[0].1.reason()),
         (1, "account-b", "this amount is cursed")
     );
     assert_eq!(view.read(|balances| balances.accounts["b"]), 11 + 12);
@@ -186,7 +186,7 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
         written += writer.await.unwrap();
     }
 
-    let all: Token = (0..Memory::SHARDS)
+    let all: Checkpoint = (0..Memory::SHARDS)
         .map(|shard| {
             let batch = |after| store.read_shard_now(shard, after, 10_000).unwrap();
             let mut last = Position { shard, number: 0 };
@@ -309,9 +309,9 @@ async fn an_append_that_is_open_for_five_seconds_is_missed_by_no_view() {
         })
         .collect();
 
-    let mut all = Token::from(held.await.unwrap().position);
+    let mut all = Checkpoint::from(held.await.unwrap().position);
     for other in others {
-        all.see(other.await.unwrap().position);
+        all.advance(other.await.unwrap().position);
     }
 
     for view in &views {

@@ -11,8 +11,8 @@ use backends::{
     },
 };
 use cqrs::{
-    AppendError, Batch, CommandId, Event, EventError, EventStore, Feed, Kind, NewEvents, PostgresStore,
-    Retry, StreamId, Token,
+    AppendError, Batch, Checkpoint, CommandId, Event, EventError, EventStore, Feed, Kind, NewEvents,
+    PostgresStore, Retry, StreamId,
 };
 use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Setup, Suite, Trials, unique};
 use tokio::{sync::watch, task::JoinSet};
@@ -108,7 +108,7 @@ fn stream(key: u64) -> StreamId {
 /// Follows a store until it has seen this many events, and returns their streams and versions in the order of
 /// the logs.
 async fn follow(store: PostgresStore, count: usize) -> Result<Vec<(String, u64)>, Failed> {
-    let mut seen = Token::default();
+    let mut seen = Checkpoint::default();
     let mut events = Vec::new();
     while events.len() < count {
         if store.news(&seen).await.is_err() {
@@ -121,7 +121,7 @@ async fn follow(store: PostgresStore, count: usize) -> Result<Vec<(String, u64)>
             };
 
             for event in batch.iter() {
-                seen.see(event.position());
+                seen.advance(event.position());
                 events.push((event.stream().to_owned(), event.version()));
             }
         }
@@ -194,7 +194,13 @@ async fn no_event_is_skipped(postgres: &Postgres, store: &PostgresStore) -> Resu
 }
 
 async fn rows_and_events_commit_together(postgres: &Postgres, store: &PostgresStore) -> Result<(), Failed> {
-    let register = async || Ok::<_, Failed>(cqrs::Registers::load(store, "sum").await?.map(|it| it.revision));
+    let register = async || {
+        Ok::<_, Failed>(
+            cqrs::CheckpointStore::load(store, "sum")
+                .await?
+                .map(|it| it.revision),
+        )
+    };
     for commits in [false, true] {
         let mut connection = postgres.connection().await?;
         let tx = connection.transaction().await?;
@@ -506,7 +512,7 @@ async fn events_survive_faults(program: &str) -> Result<(), Failed> {
     let proxy = FaultProxy::start(server.addr())?;
     let through = format!("postgres://{}/postgres?max_connections=100", proxy.addr());
     let postgres = Postgres::connect(&Config::parse(&through)?).await?;
-    let store = PostgresStore::sized(postgres.clone(), "bank", 4).await?;
+    let store = PostgresStore::open_with_shards(postgres.clone(), "bank", 4).await?;
 
     let mut readers = JoinSet::new();
     for _ in 0..READERS {

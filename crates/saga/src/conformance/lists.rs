@@ -1,7 +1,10 @@
 //! Lists contain exactly the sagas that they should, and old sagas can be forgotten.
+//!
+//! These are conformance cases. `f.log` and `f.other` are two handles on one log, and `f.apart` is
+//! another log. `f.begin` starts a saga whose lease ends at the time 100.
 
 use super::{Case, Fixture, ids, lease, record};
-use crate::{Append, Phase, Which};
+use crate::{Append, ListFilter, Phase};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -24,21 +27,16 @@ async fn what_is_due_is_listed(f: Fixture) {
 
     for (id, phase) in [("ended", Phase::Ended), ("parked", Phase::Parked)] {
         let saga = f.begin(id).await;
-        f.log
-            .append(
-                &saga,
-                Append {
-                    phase,
-                    ..record(1, b"second")
-                },
-            )
-            .await
-            .unwrap();
+        let append = Append {
+            phase,
+            ..record(1, b"second")
+        };
+        f.log.append(&saga, append).await.unwrap();
     }
 
-    assert_eq!(ids(&f.other, Which::Due(100), 10).await, ["late", "now"]);
+    assert_eq!(ids(&f.other, ListFilter::Due(100), 10).await, ["late", "now"]);
     assert_eq!(
-        ids(&f.other, Which::Due(1 << 53), 10).await,
+        ids(&f.other, ListFilter::Due(1 << 53), 10).await,
         ["late", "later", "now"]
     );
 
@@ -49,8 +47,8 @@ async fn what_is_due_is_listed(f: Fixture) {
     };
 
     f.log.append(&"late".into(), renewal).await.unwrap();
-    assert_eq!(ids(&f.other, Which::Due(100), 10).await, ["now"]);
-    assert_eq!(ids(&f.apart, Which::All, 10).await, [""; 0]);
+    assert_eq!(ids(&f.other, ListFilter::Due(100), 10).await, ["now"]);
+    assert_eq!(ids(&f.apart, ListFilter::All, 10).await, [""; 0]);
 }
 
 async fn parked_sagas_are_listed_apart(f: Fixture) {
@@ -58,21 +56,16 @@ async fn parked_sagas_are_listed_apart(f: Fixture) {
         f.begin(id).await;
     }
 
-    f.log
-        .append(
-            &"b".into(),
-            Append {
-                phase: Phase::Parked,
-                ..record(1, b"parked")
-            },
-        )
-        .await
-        .unwrap();
+    let append = Append {
+        phase: Phase::Parked,
+        ..record(1, b"parked")
+    };
+    f.log.append(&"b".into(), append).await.unwrap();
 
-    assert_eq!(ids(&f.other, Which::Parked, 10).await, ["b"]);
+    assert_eq!(ids(&f.other, ListFilter::Parked, 10).await, ["b"]);
     f.log.append(&"b".into(), record(2, b"retried")).await.unwrap();
-    assert_eq!(ids(&f.other, Which::Parked, 10).await, [""; 0]);
-    assert_eq!(ids(&f.other, Which::All, 10).await, ["a", "b", "c"]);
+    assert_eq!(ids(&f.other, ListFilter::Parked, 10).await, [""; 0]);
+    assert_eq!(ids(&f.other, ListFilter::All, 10).await, ["a", "b", "c"]);
 }
 
 async fn pages_have_each_saga_once(f: Fixture) {
@@ -83,14 +76,14 @@ async fn pages_have_each_saga_once(f: Fixture) {
 
     let all: Vec<String> = (0..150).map(name).collect();
     for page in [1, 7, 50, 150, 1_000] {
-        assert_eq!(ids(&f.other, Which::All, page).await, all, "pages of {page}");
+        assert_eq!(ids(&f.other, ListFilter::All, page).await, all, "pages of {page}");
     }
 
     // Recovery claims the sagas of a page before it asks for the next one.
     let mut claimed = Vec::new();
     let mut after = None;
     loop {
-        let heads = f.log.list(Which::Due(100), after.as_ref(), 7).await.unwrap();
+        let heads = f.log.list(ListFilter::Due(100), after.as_ref(), 7).await.unwrap();
         let Some(last) = heads.last() else { break };
         after = Some(last.saga.clone());
 
@@ -112,23 +105,21 @@ async fn old_sagas_are_forgotten_once_they_ended(f: Fixture) {
         ("running", 5, Phase::Running),
     ] {
         let saga = f.begin(id).await;
-        f.log
-            .append(
-                &saga,
-                Append {
-                    phase,
-                    at,
-                    ..record(1, b"second")
-                },
-            )
-            .await
-            .unwrap();
+        let append = Append {
+            phase,
+            at,
+            ..record(1, b"second")
+        };
+        f.log.append(&saga, append).await.unwrap();
     }
 
     assert_eq!(f.other.forget(20, 1).await.unwrap(), 1);
     assert_eq!(f.other.forget(20, 10).await.unwrap(), 1);
     assert_eq!(f.other.forget(20, 10).await.unwrap(), 0);
-    assert_eq!(ids(&f.log, Which::All, 10).await, ["new", "parked", "running"]);
+    assert_eq!(
+        ids(&f.log, ListFilter::All, 10).await,
+        ["new", "parked", "running"]
+    );
 
     // The id is free again, and the new saga has none of the old records.
     let saga = f.begin("old").await;

@@ -1,4 +1,8 @@
 //! A saga has one owner at a time, and an earlier owner cannot change it.
+//!
+//! These are conformance cases. `f.log` and `f.other` are two handles on one log. `f.begin` starts a saga
+//! in epoch 1, owned by `one` until the time 100. `record(n, ..)` is an append of the record `n` in that
+//! epoch.
 
 use super::{Case, Fixture, lease, record};
 use crate::{Append, ErrorKind, Phase, Retry};
@@ -43,16 +47,11 @@ async fn a_former_owner_changes_nothing(f: Fixture) {
         );
     }
 
-    f.other
-        .append(
-            &saga,
-            Append {
-                epoch: 2,
-                ..record(1, b"fresh")
-            },
-        )
-        .await
-        .unwrap();
+    let append = Append {
+        epoch: 2,
+        ..record(1, b"fresh")
+    };
+    f.other.append(&saga, append).await.unwrap();
 
     // This one looks like a repetition.
     f.log.append(&saga, record(1, b"stale")).await.unwrap_err();
@@ -74,17 +73,12 @@ async fn a_renewed_lease_holds(f: Fixture) {
     let saga = f.begin("a").await;
     let seen = f.head(&saga).await;
 
-    f.log
-        .append(
-            &saga,
-            Append {
-                record: None,
-                until: Some(200),
-                ..record(1, b"")
-            },
-        )
-        .await
-        .unwrap();
+    let append = Append {
+        record: None,
+        until: Some(200),
+        ..record(1, b"")
+    };
+    f.log.append(&saga, append).await.unwrap();
 
     assert_eq!(f.other.claim(&seen, &lease("two", 300)).await.unwrap(), None);
     let head = f.head(&saga).await;
@@ -119,8 +113,8 @@ async fn of_many_that_claim_one_wins(f: Fixture) {
 
 async fn a_new_owner_gets_every_record(f: Fixture) {
     let saga = f.begin("a").await;
-    for place in 1..100 {
-        f.log.append(&saga, record(place, &[place as u8])).await.unwrap();
+    for index in 1..100 {
+        f.log.append(&saga, record(index, &[index as u8])).await.unwrap();
     }
 
     let claimed = f
@@ -136,7 +130,7 @@ async fn a_new_owner_gets_every_record(f: Fixture) {
         claimed.records[1..]
             .iter()
             .zip(1..)
-            .all(|(record, place)| *record == [place])
+            .all(|(record, index)| *record == [index])
     );
 }
 
@@ -183,16 +177,11 @@ async fn a_cancel_keeps_a_record_from_ending_the_saga(f: Fixture) {
         assert_eq!(f.head(&saga).await.phase, Phase::Running);
     }
 
-    f.log
-        .append(
-            &saga,
-            Append {
-                record: None,
-                ..Append { place: 2, ..end }
-            },
-        )
-        .await
-        .unwrap();
+    let append = Append {
+        record: None,
+        ..Append { place: 2, ..end }
+    };
+    f.log.append(&saga, append).await.unwrap();
 
     assert_eq!(f.head(&saga).await.phase, Phase::Ended);
     assert_eq!(f.records(&saga).await.len(), 2);
@@ -201,16 +190,11 @@ async fn a_cancel_keeps_a_record_from_ending_the_saga(f: Fixture) {
 async fn what_does_not_run_cannot_be_cancelled(f: Fixture) {
     for (id, phase) in [("a", Phase::Parked), ("b", Phase::Ended)] {
         let saga = f.begin(id).await;
-        f.log
-            .append(
-                &saga,
-                Append {
-                    phase,
-                    ..record(1, b"second")
-                },
-            )
-            .await
-            .unwrap();
+        let append = Append {
+            phase,
+            ..record(1, b"second")
+        };
+        f.log.append(&saga, append).await.unwrap();
 
         assert!(!f.other.cancel(&saga).await.unwrap());
         assert!(!f.head(&saga).await.is_cancelled);
@@ -219,16 +203,11 @@ async fn what_does_not_run_cannot_be_cancelled(f: Fixture) {
 
 async fn a_parked_saga_goes_on(f: Fixture) {
     let saga = f.begin("a").await;
-    f.log
-        .append(
-            &saga,
-            Append {
-                phase: Phase::Parked,
-                ..record(1, b"parked")
-            },
-        )
-        .await
-        .unwrap();
+    let append = Append {
+        phase: Phase::Parked,
+        ..record(1, b"parked")
+    };
+    f.log.append(&saga, append).await.unwrap();
 
     let claimed = f
         .other
@@ -239,16 +218,11 @@ async fn a_parked_saga_goes_on(f: Fixture) {
 
     assert_eq!(claimed.head.phase, Phase::Parked);
 
-    f.other
-        .append(
-            &saga,
-            Append {
-                epoch: 2,
-                ..record(2, b"retried")
-            },
-        )
-        .await
-        .unwrap();
+    let append = Append {
+        epoch: 2,
+        ..record(2, b"retried")
+    };
+    f.other.append(&saga, append).await.unwrap();
 
     assert_eq!(f.head(&saga).await.phase, Phase::Running);
 }

@@ -1,4 +1,8 @@
 //! A log returns the appended records once, and in order.
+//!
+//! These are conformance cases. `f.log` and `f.other` are two handles on one log, and `f.apart` is
+//! another log. `f.begin` starts a saga with the record `first`, and `record(n, ..)` is an append of the
+//! record `n`.
 
 use super::{Case, Fixture, lease, record};
 use crate::{Append, ErrorKind, Phase, Retry, SagaId};
@@ -20,7 +24,7 @@ pub(super) fn cases() -> Vec<Case> {
 
 async fn a_saga_begins_once(f: Fixture) {
     let saga = f.begin("a").await;
-    // A repeated call, whose answer was lost.
+    // A repeated call, whose response was lost.
     assert!(
         f.other
             .begin(&saga, &lease("one", 100), b"first", 1)
@@ -48,8 +52,8 @@ async fn records_keep_their_order_and_their_bytes(f: Fixture) {
     let long = vec![0xff; 300_000];
 
     let records: [&[u8]; 5] = [b"\0", b"{\"a\": 'b'}", &long, b"", b"last"];
-    for (place, bytes) in (1..).zip(records) {
-        assert!(!f.log.append(&saga, record(place, bytes)).await.unwrap());
+    for (index, bytes) in (1..).zip(records) {
+        assert!(!f.log.append(&saga, record(index, bytes)).await.unwrap());
     }
 
     let stored = f.other.load(&saga).await.unwrap().unwrap();
@@ -77,8 +81,8 @@ async fn a_repeated_record_is_kept_once(f: Fixture) {
 
 async fn a_record_that_leaves_a_gap_is_refused(f: Fixture) {
     let saga = f.begin("a").await;
-    for place in [2, 3, 100] {
-        let error = f.log.append(&saga, record(place, b"late")).await.unwrap_err();
+    for index in [2, 3, 100] {
+        let error = f.log.append(&saga, record(index, b"late")).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.retry()),
             (ErrorKind::Conflict, Retry::Never),
@@ -91,16 +95,11 @@ async fn a_record_that_leaves_a_gap_is_refused(f: Fixture) {
 
 async fn nothing_follows_the_end(f: Fixture) {
     let saga = f.begin("a").await;
-    f.log
-        .append(
-            &saga,
-            Append {
-                phase: Phase::Ended,
-                ..record(1, b"end")
-            },
-        )
-        .await
-        .unwrap();
+    let append = Append {
+        phase: Phase::Ended,
+        ..record(1, b"end")
+    };
+    f.log.append(&saga, append).await.unwrap();
 
     let error = f.log.append(&saga, record(2, b"more")).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Conflict);
@@ -163,9 +162,9 @@ async fn many_sagas_grow_at_once(f: Fixture) {
         let f = f.clone();
         tokio::spawn(async move {
             let saga = f.begin(&n.to_string()).await;
-            for place in 1..6 {
+            for index in 1..6 {
                 f.log
-                    .append(&saga, record(place, &(n * place).to_le_bytes()))
+                    .append(&saga, record(index, &(n * index).to_le_bytes()))
                     .await
                     .unwrap();
             }
@@ -183,7 +182,7 @@ async fn many_sagas_grow_at_once(f: Fixture) {
             records[1..]
                 .iter()
                 .zip(1..)
-                .all(|(record, place)| **record == (n * place).to_le_bytes())
+                .all(|(record, index)| **record == (n * index).to_le_bytes())
         );
 
         assert_eq!(records.len(), 6);

@@ -1,3 +1,8 @@
+//! A barrier in SQLite, which makes the steps of a saga idempotent in the service that they call.
+//!
+//! The table has a row for each step that has arrived: its response, or null once it is undone. The row
+//! is written in the transaction of the effect, and [`admit`] decides by it what to do with a call.
+
 use std::sync::Arc;
 
 use backends::{
@@ -7,10 +12,10 @@ use backends::{
 use clock::{Clock, WallClock};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{Admission, Fail, Key, Mark, StepResult, admit, barrier::LATE};
+use crate::{Admission, Key, Mark, StepError, StepResult, admit, barrier::LATE_STEP};
 
-/// `answer` is JSON, or null for a step that was undone.
-const STEPS: &[&str] = &["
+/// The column `answer` has the response of the step as JSON, or null for a step that was undone.
+const MIGRATIONS: &[&str] = &["
     CREATE TABLE saga_barriers (
         barrier TEXT NOT NULL,
         saga TEXT NOT NULL,
@@ -21,9 +26,9 @@ const STEPS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
     "];
 
-/// Guards the effects of a participant that stores its rows in this folder: each is applied once and undone
-/// once, in whatever order and however often the calls arrive. The effect and its mark are written in one
-/// transaction.
+/// Guards the effects of a participant that stores its rows in this directory: each is applied once and
+/// undone once, in whatever order and however often the calls arrive. The effect and its mark are written in
+/// one transaction.
 #[derive(Clone, Debug)]
 pub struct DiskBarrier {
     disk: Disk,
@@ -37,16 +42,17 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// `Unsupported` if a newer release has written the folder; the errors of [`Disk`].
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release has written the directory; the
+    /// errors of [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
-        disk.migrate("saga_barrier", STEPS).await?;
+        disk.migrate("saga_barrier", MIGRATIONS).await?;
         Ok(Self {
             disk,
             name: name.into(),
         })
     }
 
-    /// Applies the effect of a step. If it was applied before, returns the same answer instead. If `effect`
+    /// Applies the effect of a step. If it was applied before, returns the same response instead. If `effect`
     /// fails, its writes are rolled back.
     ///
     /// Not cancel safe: the effect may be applied after the future is dropped.
@@ -57,31 +63,31 @@ impl DiskBarrier {
     pub async fn act<R: Serialize + DeserializeOwned + Send + 'static>(
         &self,
         key: Key<'_>,
-        effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, Fail>> + Send + 'static,
-    ) -> Result<R, Fail> {
+        effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, StepError>> + Send + 'static,
+    ) -> Result<R, StepError> {
         let name = StepKey::new(&self.name, key);
         let acted = self.disk.write("act", move |connection| {
-            let kept = name.read(connection)?;
-            match (admit(kept.as_ref().map(StepState::mark), false), kept) {
-                (Admission::Repeat, Some(StepState::Acted(answer))) => return Ok(Ok(answer)),
-                (Admission::Late, _) => return Ok(Err(Fail::refused(LATE))),
+            let stored = name.read(connection)?;
+            match (admit(stored.as_ref().map(StepState::mark), false), stored) {
+                (Admission::Repeat, Some(StepState::Acted(response))) => return Ok(Ok(response)),
+                (Admission::Late, _) => return Ok(Err(StepError::refused(LATE_STEP))),
                 _ => {}
             }
 
-            alone(connection, |connection| {
-                let answer = effect(connection)?.and_then(|answer| Ok(serde_json::to_string(&answer)?));
-                if let Ok(answer) = &answer {
-                    name.write(connection, Some(answer))?;
+            in_savepoint(connection, |connection| {
+                let response = effect(connection)?.and_then(|response| Ok(serde_json::to_string(&response)?));
+                if let Ok(response) = &response {
+                    name.write(connection, Some(response))?;
                 }
-                Ok(answer)
+                Ok(response)
             })
         });
 
         Ok(serde_json::from_str(&acted.await??)?)
     }
 
-    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the answer of the
-    /// step.
+    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the response of
+    /// the step.
     ///
     /// Not cancel safe: the effect may be undone after the future is dropped.
     ///
@@ -95,20 +101,22 @@ impl DiskBarrier {
     ) -> StepResult {
         let name = StepKey::new(&self.name, key);
         let undone = self.disk.write("undo", move |connection| {
-            let kept = name.read(connection)?;
-            match (admit(kept.as_ref().map(StepState::mark), true), kept) {
+            let stored = name.read(connection)?;
+            match (admit(stored.as_ref().map(StepState::mark), true), stored) {
                 (Admission::Repeat, _) => Ok(Ok(())),
-                (Admission::Run, Some(StepState::Acted(answer))) => alone(connection, |connection| {
-                    let undone = match serde_json::from_str(&answer) {
-                        Ok(answer) => effect(connection, answer)?,
-                        Err(error) => Err(error.into()),
-                    };
+                (Admission::Run, Some(StepState::Acted(response))) => {
+                    in_savepoint(connection, |connection| {
+                        let undone = match serde_json::from_str(&response) {
+                            Ok(response) => effect(connection, response)?,
+                            Err(error) => Err(error.into()),
+                        };
 
-                    if undone.is_ok() {
-                        name.write(connection, None)?;
-                    }
-                    Ok(undone)
-                }),
+                        if undone.is_ok() {
+                            name.write(connection, None)?;
+                        }
+                        Ok(undone)
+                    })
+                }
                 _ => name.write(connection, None).map(Ok),
             }
         });
@@ -118,6 +126,8 @@ impl DiskBarrier {
 
     /// Forgets the steps that were marked before this time, in microseconds since the Unix epoch, and returns
     /// their number. Choose a time before which no call can still be in flight.
+    ///
+    /// Not cancel safe, but safe to repeat.
     ///
     /// # Errors
     ///
@@ -154,24 +164,24 @@ impl StepKey {
     fn read(&self, connection: &Connection) -> rusqlite::Result<Option<StepState>> {
         let sql = "SELECT answer FROM saga_barriers WHERE barrier = ?1 AND saga = ?2 AND step = ?3";
         let values = params![&*self.barrier, self.saga, self.step];
-        let kept = |answer: Option<String>| answer.map_or(StepState::Undone, StepState::Acted);
+        let stored = |response: Option<String>| response.map_or(StepState::Undone, StepState::Acted);
         connection
             .prepare_cached(sql)?
-            .query_row(values, |row| row.get(0).map(kept))
+            .query_row(values, |row| row.get(0).map(stored))
             .optional()
     }
 
-    fn write(&self, connection: &Connection, answer: Option<&str>) -> rusqlite::Result<()> {
+    fn write(&self, connection: &Connection, response: Option<&str>) -> rusqlite::Result<()> {
         let sql = "INSERT OR REPLACE INTO saga_barriers (barrier, saga, step, answer, at) VALUES (?1, ?2, ?3, ?4, ?5)";
         let at = i64::try_from(WallClock.now().as_micros()).unwrap_or(i64::MAX);
-        let values = params![&*self.barrier, self.saga, self.step, answer, at];
+        let values = params![&*self.barrier, self.saga, self.step, response, at];
         connection.prepare_cached(sql)?.execute(values).map(|_| ())
     }
 }
 
 /// The stored state of a step.
 enum StepState {
-    /// The answer of the step as JSON.
+    /// The response of the step as JSON.
     Acted(String),
     Undone,
 }
@@ -186,10 +196,10 @@ impl StepState {
 }
 
 /// Runs `effect` in a savepoint, and rolls back its writes if it fails.
-fn alone<R>(
+fn in_savepoint<R>(
     connection: &Connection,
-    effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, Fail>>,
-) -> rusqlite::Result<Result<R, Fail>> {
+    effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, StepError>>,
+) -> rusqlite::Result<Result<R, StepError>> {
     let execute = |sql| connection.prepare_cached(sql)?.execute([]).map(|_| ());
     execute("SAVEPOINT effect")?;
 

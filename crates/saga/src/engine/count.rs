@@ -8,6 +8,7 @@ use std::{
 
 use tokio::{sync::Notify, time::timeout};
 
+/// The sagas in progress are the difference of two counters that only grow.
 #[derive(Debug, Default)]
 pub(super) struct Count {
     /// Also numbers the sagas.
@@ -57,6 +58,7 @@ impl Count {
         self.wait(time, || self.is_closed()).await
     }
 
+    /// Waits at most `time` for a condition, and returns whether it holds.
     async fn wait(&self, time: Duration, holds: impl Fn() -> bool) -> bool {
         let until = async {
             loop {

@@ -1,5 +1,9 @@
 //! Runs a saga from the state in its log to its end: asks `rule.rs` what comes next, calls the steps, and
 //! appends the results.
+//!
+//! A step that runs alone changes the value in place. Parallel steps each get a copy, and their parts are
+//! merged when they are done. The value is also kept as JSON, as the log has it: a record contains the
+//! value only if that has changed, and a failed attempt is rolled back from it.
 
 use std::{future::poll_fn, mem, pin::pin, sync::Arc, task::Poll};
 
@@ -7,12 +11,12 @@ use backends::{Error, ErrorKind, Result};
 
 use super::{
     Inner, Value, micros,
-    outcome::known,
+    outcome::stored_outcome,
     owned_saga::{OwnedSaga, with_retries},
     step_call::{StepCall, StepOutcome},
 };
 use crate::{
-    BoxFuture, Call, Cause, Ended, Lease, Phase, SagaId, SagaLog, Stored,
+    BoxFuture, Call, Cause, Lease, Phase, SagaId, SagaLog, SagaOutcome, Stored,
     call::SagaContext,
     plan::{Plan, StepSet, each, one},
     record::Event,
@@ -23,7 +27,7 @@ use crate::{
 };
 
 /// The largest value, in bytes of JSON.
-const LARGEST: usize = 1 << 20;
+const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// A saga that this process is running.
 pub(super) struct SagaRun<'e, T, S, L> {
@@ -32,21 +36,24 @@ pub(super) struct SagaRun<'e, T, S, L> {
     /// Reused by every step that runs alone.
     call: Call<S>,
     /// Maps the steps of the plan to those of this release, if the two differ.
-    steps: Option<Vec<usize>>,
+    definitions: Option<Vec<usize>>,
     state: State,
     /// Steps that were called, or that an earlier owner may have called.
     called: StepSet,
-    /// Steps that an earlier owner may have called without recording the answer.
+    /// Steps that an earlier owner may have called without recording the response.
     inherited: StepSet,
+    /// The phase that the log has.
     phase: Phase,
     deadline: Option<u64>,
     cause: Option<Cause>,
+    /// The first step that waits for an operator, and its error.
     stuck: Option<(usize, String)>,
     value: T,
     /// The value in the log, as JSON.
-    before: Vec<u8>,
+    stored_json: Vec<u8>,
     /// The next value as JSON.
-    after: Vec<u8>,
+    next_json: Vec<u8>,
+    /// A buffer for the next record.
     record: Vec<u8>,
 }
 
@@ -56,11 +63,12 @@ struct ParallelSteps<'e, T> {
     work: Vec<BoxFuture<'e, FinishedStep<T>>>,
 }
 
+/// A step or compensation after its last attempt.
 struct FinishedStep<T> {
     step: usize,
     kind: Kind,
     attempt: u32,
-    verdict: StepOutcome,
+    outcome: StepOutcome,
     /// The copy that a parallel step has worked on.
     copy: Option<T>,
 }
@@ -68,8 +76,8 @@ struct FinishedStep<T> {
 /// A saga that an earlier owner left unfinished, read from its records.
 pub(super) struct UnfinishedSaga<T, S> {
     state: State,
-    place: Arc<SagaContext<S>>,
-    steps: Option<Vec<usize>>,
+    context: Arc<SagaContext<S>>,
+    definitions: Option<Vec<usize>>,
     value: T,
     json: Vec<u8>,
     deadline: Option<u64>,
@@ -82,19 +90,20 @@ impl<T: Value, S> UnfinishedSaga<T, S> {
     pub(super) fn read<L: SagaLog>(engine: &Inner<T, S, L>, stored: &Stored) -> Result<Self> {
         let backend = engine.log.capability().backend;
         let replay = Replay::of(stored, backend, |_, _, _| {})?;
-        let mut place = Arc::clone(&engine.context);
+        let mut context = Arc::clone(&engine.context);
 
-        let mut steps = None;
+        // The saga follows the plan that it began with, which another release may have written.
+        let mut definitions = None;
         if replay.plan != engine.context.plan {
             let find = |name: &str| engine.saga.steps.all.iter().position(|step| step.name == name);
-            steps = replay.plan.steps().iter().map(|step| find(&step.name)).collect();
+            definitions = replay.plan.steps().iter().map(|step| find(&step.name)).collect();
 
-            if steps.is_none() {
+            if definitions.is_none() {
                 let why = format!("this release lacks a step of saga {}", stored.head.saga);
                 return Err(Error::new(ErrorKind::Unsupported, backend, "recover", why));
             }
 
-            place = Arc::new(SagaContext {
+            context = Arc::new(SagaContext {
                 plan: replay.plan,
                 services: Arc::clone(&engine.context.services),
             });
@@ -102,9 +111,9 @@ impl<T: Value, S> UnfinishedSaga<T, S> {
 
         Ok(Self {
             state: replay.state,
-            place,
-            steps,
-            value: read(&replay.value, backend)?,
+            context,
+            definitions,
+            value: decode_value(&replay.value, backend)?,
             json: replay.value,
             deadline: replay.deadline,
             cause: replay.cause,
@@ -118,30 +127,30 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: Arc<Inner<T, S, L>>,
     saga: SagaId,
     mut value: T,
-) -> Result<Ended<T>> {
+) -> Result<SagaOutcome<T>> {
     let backend = engine.log.capability().backend;
-    let refuse = |kind, why: String| Error::new(kind, backend, "execute", why);
+    let error = |kind, why: String| Error::new(kind, backend, "execute", why);
     saga.check(backend)?;
 
     let Some(entered) = engine.count.enter() else {
-        return Err(refuse(ErrorKind::Closed, "the engine was closed".to_owned()));
+        return Err(error(ErrorKind::Closed, "the engine was closed".to_owned()));
     };
 
-    if engine.count.running() > engine.most {
-        return Err(refuse(
+    if engine.count.running() > engine.max_running {
+        return Err(error(
             ErrorKind::Overloaded,
-            format!("{} sagas are running", engine.most),
+            format!("{} sagas are running", engine.max_running),
         ));
     }
 
     if let Some((a, b)) = find_overlap(&engine, &mut value) {
         let why = format!("{a} and {b} run at the same time and change the same part of the value");
-        return Err(refuse(ErrorKind::Invalid, why));
+        return Err(error(ErrorKind::Invalid, why));
     }
 
-    let mut before = Vec::with_capacity(128);
+    let mut stored_json = Vec::with_capacity(128);
     let mut record = Vec::with_capacity(256);
-    write(&value, &mut before).map_err(|why| refuse(ErrorKind::Invalid, why))?;
+    encode_value(&value, &mut stored_json).map_err(|why| error(ErrorKind::Invalid, why))?;
 
     let at = engine.now();
     let deadline = engine
@@ -153,10 +162,11 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         run: entered.number,
         deadline,
         plan: &engine.context.plan.bytes,
-        value: &before,
+        value: &stored_json,
     };
 
     begun.write(at, &mut record);
+
     let lease = Lease {
         owner: Arc::clone(&engine.owner),
         until: at + engine.lease,
@@ -167,12 +177,13 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         return existing_outcome(&engine, &saga).await;
     }
 
+    // A new saga is in epoch 1, and has one record.
     let owned = OwnedSaga::new(saga, 1, 1, lease.until);
     let run = SagaRun {
         engine: &engine,
         owned: &owned,
         call: Call::new(&owned.saga, &engine.context),
-        steps: None,
+        definitions: None,
         state: State::new(&engine.context.plan),
         called: 0,
         inherited: 0,
@@ -181,8 +192,8 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         cause: None,
         stuck: None,
         value,
-        before,
-        after: Vec::with_capacity(128),
+        stored_json,
+        next_json: Vec::with_capacity(128),
         record,
     };
 
@@ -193,12 +204,12 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 async fn existing_outcome<T: Value, S, L: SagaLog>(
     engine: &Inner<T, S, L>,
     saga: &SagaId,
-) -> Result<Ended<T>> {
+) -> Result<SagaOutcome<T>> {
     let backend = engine.log.capability().backend;
     if let Some(stored) = engine.log.load(saga).await?
-        && let Some(ended) = known(&stored, backend)?
+        && let Some(outcome) = stored_outcome(&stored, backend)?
     {
-        return Ok(ended);
+        return Ok(outcome);
     }
 
     Err(Error::new(
@@ -209,20 +220,21 @@ async fn existing_outcome<T: Value, S, L: SagaLog>(
     ))
 }
 
-pub(super) fn ended<T>(
+/// The outcome of a saga that has stopped. `name` returns the name of a step.
+pub(super) fn outcome_of<T>(
     value: T,
     cause: Option<Cause>,
     stuck: Option<&(usize, String)>,
     name: impl Fn(usize) -> String,
-) -> Ended<T> {
+) -> SagaOutcome<T> {
     match (stuck, cause) {
-        (Some((step, why)), _) => Ended::Parked {
+        (Some((step, why)), _) => SagaOutcome::Parked {
             value,
             step: name(*step),
             why: why.clone(),
         },
-        (None, Some(cause)) => Ended::Undone { value, cause },
-        (None, None) => Ended::Completed(value),
+        (None, Some(cause)) => SagaOutcome::Undone { value, cause },
+        (None, None) => SagaOutcome::Completed(value),
     }
 }
 
@@ -231,91 +243,89 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
     pub(super) fn resume(
         engine: &'e Inner<T, S, L>,
         owned: &'e OwnedSaga,
-        left: UnfinishedSaga<T, S>,
+        unfinished: UnfinishedSaga<T, S>,
     ) -> Self {
         let UnfinishedSaga {
             state,
-            place,
-            steps,
+            context,
+            definitions,
             value,
             json,
             deadline,
             cause,
             stuck,
-        } = left;
+        } = unfinished;
 
         Self {
             engine,
             owned,
-            call: Call::new(&owned.saga, &place),
-            steps,
+            call: Call::new(&owned.saga, &context),
+            definitions,
             called: state.started,
-            inherited: state.unanswered(),
+            inherited: state.in_doubt(),
             state,
             phase: Phase::Running,
             deadline,
             cause,
             stuck,
             value,
-            before: json,
-            after: Vec::new(),
+            stored_json: json,
+            next_json: Vec::new(),
             record: Vec::new(),
         }
     }
 
-    pub(super) async fn finish(self) -> Result<Ended<T>> {
+    /// Runs the saga to its end, and wakes the callers that wait for it.
+    pub(super) async fn finish(self) -> Result<SagaOutcome<T>> {
         let engine = self.engine;
         let owned = self.owned;
 
-        let ended = self.drive().await;
-        if let Err(error) = &ended {
+        let result = self.drive().await;
+        if let Err(error) = &result {
             telemetry::left(&owned.saga, error);
         }
 
         owned.leave(engine);
         engine.waiters.notify(&owned.saga);
-        ended
+        result
     }
 
-    async fn drive(mut self) -> Result<Ended<T>> {
+    /// Calls steps until the saga has ended or is parked.
+    async fn drive(mut self) -> Result<SagaOutcome<T>> {
         let mut busy = ParallelSteps {
             steps: 0,
             work: Vec::new(),
         };
 
-        loop {
+        let final_phase = loop {
             self.turn_back_if_due(busy.steps).await?;
-            let next = self.state.next(self.plan(), busy.steps);
-            match next {
-                Next::Do(todo) | Next::Undo(todo) => {
-                    self.call(todo, &mut busy).await?;
-                    continue;
-                }
+
+            match self.state.next(self.plan(), busy.steps) {
+                Next::Do(todo) | Next::Undo(todo) => self.call(todo, &mut busy).await?,
                 Next::Wait => {
                     let finished = run_with_lease(self.owned.renew(self.engine), busy.next()).await?;
-                    self.settle(finished, busy.steps).await?;
-                    continue;
+                    self.record_outcome(finished, busy.steps).await?;
                 }
-                Next::Parked | Next::Completed | Next::Undone => {}
+                end @ (Next::Parked | Next::Completed | Next::Undone) => break end.phase(),
             }
+        };
 
-            if self.phase != next.phase() {
-                self.owned
-                    .append(self.engine, None, next.phase(), self.engine.now())
-                    .await?;
-            }
-
-            let call = self.call;
-            return Ok(ended(self.value, self.cause, self.stuck.as_ref(), |step| {
-                call.place.plan.name(step).to_owned()
-            }));
+        // The last record usually sets the phase. After a cancel request, it leaves the saga running.
+        if self.phase != final_phase {
+            let now = self.engine.now();
+            self.owned.append(self.engine, None, final_phase, now).await?;
         }
+
+        let plan = &self.call.context.plan;
+        Ok(outcome_of(self.value, self.cause, self.stuck.as_ref(), |step| {
+            plan.name(step).to_owned()
+        }))
     }
 
     /// Turns the saga back if a cancel was requested or the deadline has passed, and if that is still
     /// possible.
     async fn turn_back_if_due(&mut self, busy: StepSet) -> Result<()> {
-        if self.state.is_back {
+        if self.state.is_undoing {
             return Ok(());
         }
 
@@ -323,117 +333,133 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             .deadline
             .is_some_and(|deadline| self.engine.now() >= deadline);
 
-        if !(is_overdue || self.owned.is_cancelled()) || !self.state.can_turn(self.plan(), self.called) {
+        if !(is_overdue || self.owned.is_cancelled()) || !self.state.can_turn_back(self.plan(), self.called) {
             return Ok(());
         }
 
-        let is_overdue = is_overdue && !self.owned.is_cancelled();
-        self.log(
-            &Event::Turned {
-                is_overdue,
-                called: self.called,
-            },
-            busy,
-        )
-        .await
+        // If both apply, the cancel is recorded as the cause.
+        let event = Event::Turned {
+            is_overdue: is_overdue && !self.owned.is_cancelled(),
+            called: self.called,
+        };
+        self.log(&event, busy).await
     }
 
     /// Calls the steps in `todo`: a single one on the value itself, parallel ones on copies.
     async fn call(&mut self, todo: StepSet, busy: &mut ParallelSteps<'e, T>) -> Result<()> {
         let is_alone = todo.count_ones() == 1 && busy.steps == 0;
+
         for step in each(todo) {
-            let defined = self.definition(step);
-            let kind = match one(step) {
-                _ if self.state.is_back => Kind::Undo,
-                step if step == self.plan().pivot() => Kind::Pivot,
-                step if step & self.plan().forward != 0 => Kind::Forward,
-                _ => Kind::Step,
-            };
-
             self.called |= one(step);
-            let engine = self.engine;
-            let owned = self.owned;
-            let deadline = self.deadline;
-            let was_called = self.inherited & one(step) != 0;
-
             let work = StepCall {
-                engine,
-                owned,
-                step: defined,
-                kind,
-                deadline,
+                engine: self.engine,
+                owned: self.owned,
+                step: self.definition(step),
+                kind: self.kind_of(step),
+                deadline: self.deadline,
             };
 
-            if is_alone && defined.keep.is_none() {
-                self.call.begin(step, kind == Kind::Undo, was_called);
-                let work = work.run(&mut self.call, &mut self.value, &self.before);
-                let verdict = run_with_lease(owned.renew(engine), work).await?;
-                let attempt = self.call.attempt();
-
-                return self
-                    .settle(
-                        FinishedStep {
-                            step,
-                            kind,
-                            attempt,
-                            verdict,
-                            copy: None,
-                        },
-                        0,
-                    )
-                    .await;
+            // A step of a branch may change only its part of the value, so it always gets a copy.
+            if !is_alone || work.step.merger.is_some() {
+                self.start_on_copy(step, work, busy)?;
+                continue;
             }
 
-            let mut call = Call::new(&owned.saga, &self.call.place);
-            call.begin(step, kind == Kind::Undo, was_called);
-            let mut copy = read(&self.before, engine.log.capability().backend)?;
-            let before = self.before.clone();
-            busy.steps |= one(step);
+            let kind = work.kind;
+            self.call.begin(step, kind == Kind::Undo, self.is_inherited(step));
+            let work = work.run(&mut self.call, &mut self.value, &self.stored_json);
+            let outcome = run_with_lease(self.owned.renew(self.engine), work).await?;
 
-            busy.work.push(Box::pin(async move {
-                let verdict = work.run(&mut call, &mut copy, &before).await;
-                FinishedStep {
-                    step,
-                    kind,
-                    attempt: call.attempt(),
-                    verdict,
-                    copy: Some(copy),
-                }
-            }));
+            let finished = FinishedStep {
+                step,
+                kind,
+                attempt: self.call.attempt(),
+                outcome,
+                copy: None,
+            };
+            return self.record_outcome(finished, busy.steps).await;
         }
 
         Ok(())
     }
 
-    fn plan(&self) -> &Plan {
-        &self.call.place.plan
+    /// Adds a step to the parallel ones, with its own copy of the value.
+    fn start_on_copy(
+        &self,
+        step: usize,
+        work: StepCall<'e, T, S, L>,
+        busy: &mut ParallelSteps<'e, T>,
+    ) -> Result<()> {
+        let kind = work.kind;
+        let mut call = Call::new(&self.owned.saga, &self.call.context);
+        call.begin(step, kind == Kind::Undo, self.is_inherited(step));
+
+        let mut copy = decode_value(&self.stored_json, self.engine.log.capability().backend)?;
+        let stored_json = self.stored_json.clone();
+
+        busy.steps |= one(step);
+        busy.work.push(Box::pin(async move {
+            let outcome = work.run(&mut call, &mut copy, &stored_json).await;
+            FinishedStep {
+                step,
+                kind,
+                attempt: call.attempt(),
+                outcome,
+                copy: Some(copy),
+            }
+        }));
+        Ok(())
     }
 
+    /// What a call of `step` means now, which decides how its failures are handled.
+    fn kind_of(&self, step: usize) -> Kind {
+        if self.state.is_undoing {
+            Kind::Undo
+        } else if one(step) == self.plan().pivot() {
+            Kind::Pivot
+        } else if one(step) & self.plan().forward != 0 {
+            Kind::Forward
+        } else {
+            Kind::Step
+        }
+    }
+
+    /// Whether an earlier owner may have called `step`.
+    fn is_inherited(&self, step: usize) -> bool {
+        self.inherited & one(step) != 0
+    }
+
+    fn plan(&self) -> &Plan {
+        &self.call.context.plan
+    }
+
+    /// The code of a step of the plan.
     fn definition(&self, step: usize) -> &'e StepDefinition<T, S> {
-        let place = self.steps.as_ref().map_or(step, |steps| steps[step]);
-        &self.engine.saga.steps.all[place]
+        let index = self.definitions.as_ref().map_or(step, |indices| indices[step]);
+        &self.engine.saga.steps.all[index]
     }
 
     /// Appends the result of a step, with the value if it has changed.
-    async fn settle(&mut self, finished: FinishedStep<T>, busy: StepSet) -> Result<()> {
+    async fn record_outcome(&mut self, finished: FinishedStep<T>, busy: StepSet) -> Result<()> {
         let FinishedStep {
             step,
             kind,
             attempt,
-            mut verdict,
+            mut outcome,
             copy,
         } = finished;
 
-        if matches!(verdict, StepOutcome::Done) {
-            match (copy, &self.definition(step).keep) {
-                (Some(mut copy), Some(keep)) => keep.merge(&mut self.value, &mut copy),
+        if matches!(outcome, StepOutcome::Done) {
+            match (copy, &self.definition(step).merger) {
+                (Some(mut copy), Some(merger)) => merger.merge(&mut self.value, &mut copy),
                 (Some(copy), None) => self.value = copy,
                 (None, _) => {}
             }
 
-            if let Err(why) = write(&self.value, &mut self.after) {
-                self.value = read(&self.before, self.engine.log.capability().backend)?;
-                verdict = if kind == Kind::Step {
+            // The step had its effect, but counts as failed if its value cannot be stored.
+            if let Err(why) = encode_value(&self.value, &mut self.next_json) {
+                self.value = decode_value(&self.stored_json, self.engine.log.capability().backend)?;
+                outcome = if kind == Kind::Step {
                     StepOutcome::Unknown(why)
                 } else {
                     StepOutcome::Stuck(why)
@@ -441,10 +467,10 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             }
         }
 
-        let after = mem::take(&mut self.after);
-        let value = (after != self.before).then_some(&*after);
+        let next_json = mem::take(&mut self.next_json);
+        let value = (next_json != self.stored_json).then_some(&*next_json);
 
-        let event = match &verdict {
+        let event = match &outcome {
             StepOutcome::Done if kind == Kind::Undo => Event::Undone { step, value },
             StepOutcome::Done => Event::Done { step, value },
             StepOutcome::Refused(why) => Event::Refused { step, why },
@@ -454,19 +480,20 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
         self.log(&event, busy).await?;
 
-        if let StepOutcome::Done = verdict {
-            self.after = mem::replace(&mut self.before, after);
+        // The two buffers are reused. They swap roles if the log now has the new value.
+        if let StepOutcome::Done = outcome {
+            self.next_json = mem::replace(&mut self.stored_json, next_json);
         } else {
-            self.after = after;
+            self.next_json = next_json;
         }
 
-        if let StepOutcome::Unknown(why) | StepOutcome::Stuck(why) = &verdict {
+        if let StepOutcome::Unknown(why) | StepOutcome::Stuck(why) = &outcome {
             let name = self.plan().name(step);
-            let parks = matches!(verdict, StepOutcome::Stuck(_));
+            let parks = matches!(outcome, StepOutcome::Stuck(_));
             telemetry::given_up(&self.owned.saga, name, kind == Kind::Undo, attempt, parks, why);
         }
 
-        if let StepOutcome::Stuck(why) = verdict {
+        if let StepOutcome::Stuck(why) = outcome {
             self.stuck.get_or_insert((step, why));
         }
         Ok(())
@@ -474,7 +501,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
     /// Appends a record, and updates the state.
     async fn log(&mut self, event: &Event<'_>, busy: StepSet) -> Result<()> {
-        let plan = &self.call.place.plan;
+        let plan = &self.call.context.plan;
         let mut state = self.state;
         if event
             .change()
@@ -508,9 +535,9 @@ impl<T> ParallelSteps<'_, T> {
     /// Waits until one of the steps has ended.
     async fn next(&mut self) -> FinishedStep<T> {
         let finished = poll_fn(|cx| {
-            for place in 0..self.work.len() {
-                if let Poll::Ready(finished) = self.work[place].as_mut().poll(cx) {
-                    drop(self.work.swap_remove(place));
+            for index in 0..self.work.len() {
+                if let Poll::Ready(finished) = self.work[index].as_mut().poll(cx) {
+                    drop(self.work.swap_remove(index));
                     return Poll::Ready(finished);
                 }
             }
@@ -538,11 +565,16 @@ async fn run_with_lease<R>(lease: impl Future<Output = Error>, work: impl Future
 /// Finds two parallel steps that change the same part of the value.
 fn find_overlap<'e, T, S, L>(engine: &'e Inner<T, S, L>, value: &mut T) -> Option<(&'e str, &'e str)> {
     let steps = &engine.saga.steps.all;
-    let mut place = |step: usize| steps[step].keep.as_ref().map(|keep| keep.place(value));
+    let mut range_of = |step: usize| {
+        steps[step]
+            .merger
+            .as_ref()
+            .map(|merger| merger.address_range(value))
+    };
     let (a, b) = engine
         .parallel
         .iter()
-        .find(|(a, b)| match (place(*a), place(*b)) {
+        .find(|(a, b)| match (range_of(*a), range_of(*b)) {
             (Some(a), Some(b)) => a.start < b.end && b.start < a.end,
             _ => false,
         })?;
@@ -550,14 +582,15 @@ fn find_overlap<'e, T, S, L>(engine: &'e Inner<T, S, L>, value: &mut T) -> Optio
     Some((&steps[*a].name, &steps[*b].name))
 }
 
-fn write<T: Value>(value: &T, out: &mut Vec<u8>) -> Result<(), String> {
+/// Replaces the content of `out` by the value as JSON.
+fn encode_value<T: Value>(value: &T, out: &mut Vec<u8>) -> Result<(), String> {
     out.clear();
     serde_json::to_writer(&mut *out, value)
         .map_err(|error| format!("the value cannot be stored: {error}"))?;
 
-    if out.len() > LARGEST {
+    if out.len() > MAX_VALUE_BYTES {
         return Err(format!(
-            "the value has {} bytes as JSON: the maximum is {LARGEST}",
+            "the value has {} bytes as JSON: the maximum is {MAX_VALUE_BYTES}",
             out.len()
         ));
     }
@@ -565,7 +598,7 @@ fn write<T: Value>(value: &T, out: &mut Vec<u8>) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) fn read<T: Value>(json: &[u8], backend: &'static str) -> Result<T> {
+pub(super) fn decode_value<T: Value>(json: &[u8], backend: &'static str) -> Result<T> {
     serde_json::from_slice(json).map_err(|error| {
         let why = format!("the stored value cannot be read by this release: {error}");
         Error::new(ErrorKind::Unsupported, backend, "read", why).with_source(error)

@@ -1,5 +1,8 @@
 //! Waits for the end of a saga that another task or process runs.
-#![expect(clippy::manual_async_fn, reason = "as in engine.rs")]
+#![expect(
+    clippy::manual_async_fn,
+    reason = "an `async fn` is not provably `Send` with a `dyn` log"
+)]
 
 use std::{
     collections::HashMap,
@@ -17,10 +20,10 @@ use tokio::{sync::Notify, time::timeout};
 
 use super::{
     Engine, Inner, Value,
-    drive::{ended, read},
+    drive::{decode_value, outcome_of},
     owned_saga::with_retries,
 };
-use crate::{Ended, Phase, SagaId, SagaLog, Stored, replay::Replay};
+use crate::{Phase, SagaId, SagaLog, SagaOutcome, Stored, replay::Replay};
 
 /// The pauses between two reads of a saga that another process runs.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -35,35 +38,35 @@ pub(super) struct Waiters {
 
 /// A caller that waits, until it is dropped.
 struct Waiter<'a> {
-    joined: &'a Waiters,
+    waiters: &'a Waiters,
     saga: &'a SagaId,
     end: Arc<Notify>,
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
-    /// The same as [`execute`](Self::execute), but if a saga of this id is in progress, waits for its end, in
-    /// whichever process it runs, instead of returning `Conflict`. So a client may repeat a request at any
+    /// Runs a saga to its end, or waits for the saga of this id that is in progress, in whichever process it
+    /// runs, where [`execute`](Self::execute) returns `Conflict`. So a client may repeat a request at any
     /// time, and gets the outcome of the first one.
     ///
-    /// Put a time-out around the call. A saga whose process has ended continues when another one
+    /// Put a timeout around the call. A saga whose process has ended continues when another one
     /// [recovers](Self::watch) it.
     ///
     /// Cancel safe: the saga continues.
     ///
     /// # Errors
     ///
-    /// The errors of [`execute`](Self::execute), without `Conflict`.
+    /// The errors of [`execute`](Self::execute), without [`Conflict`](crate::ErrorKind::Conflict).
     pub fn execute_or_join(
         &self,
         id: impl Into<SagaId> + Send,
         value: T,
-    ) -> impl Future<Output = Result<Ended<T>>> + Send {
+    ) -> impl Future<Output = Result<SagaOutcome<T>>> + Send {
         async move {
             let saga = id.into();
             match self.execute(saga.clone(), value).await {
                 // Also if this call began the saga, and another process has taken it over.
                 Err(error) if error.kind() == ErrorKind::Conflict => wait(&self.0, &saga).await?.ok_or(error),
-                ended => ended,
+                result => result,
             }
         }
     }
@@ -78,13 +81,13 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// `Timeout` if the saga is still in progress after `within`; the errors of the log; `Unsupported` if a
-    /// newer release wrote the saga.
+    /// [`Timeout`](crate::ErrorKind::Timeout) if the saga is still in progress after `within`; the errors of
+    /// the log; [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote the saga.
     pub fn outcome(
         &self,
         id: impl Into<SagaId> + Send,
         within: Duration,
-    ) -> impl Future<Output = Result<Option<Ended<T>>>> + Send {
+    ) -> impl Future<Output = Result<Option<SagaOutcome<T>>>> + Send {
         async move {
             let engine = &*self.0;
             let saga = id.into();
@@ -104,11 +107,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     }
 }
 
-async fn wait<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>, saga: &SagaId) -> Result<Option<Ended<T>>> {
-    let joining = engine.waiters.join(saga);
+async fn wait<T: Value, S, L: SagaLog>(
+    engine: &Inner<T, S, L>,
+    saga: &SagaId,
+) -> Result<Option<SagaOutcome<T>>> {
+    let waiter = engine.waiters.join(saga);
     let mut backoff = BACKOFF;
     loop {
-        let mut end = pin!(joining.end.notified());
+        let mut end = pin!(waiter.end.notified());
         // Registered before the read, so that an end in between is not missed.
         end.as_mut().enable();
 
@@ -116,15 +122,18 @@ async fn wait<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>, saga: &SagaId) -
             return Ok(None);
         };
 
-        if let Some(ended) = known(&stored, engine.log.capability().backend)? {
-            return Ok(Some(ended));
+        if let Some(outcome) = stored_outcome(&stored, engine.log.capability().backend)? {
+            return Ok(Some(outcome));
         }
         let _ = timeout(backoff.pause(), end).await;
     }
 }
 
 /// The outcome of a saga, if it has ended or is parked.
-pub(super) fn known<T: Value>(stored: &Stored, backend: &'static str) -> Result<Option<Ended<T>>> {
+pub(super) fn stored_outcome<T: Value>(
+    stored: &Stored,
+    backend: &'static str,
+) -> Result<Option<SagaOutcome<T>>> {
     if stored.head.phase == Phase::Running {
         return Ok(None);
     }
@@ -138,7 +147,12 @@ pub(super) fn known<T: Value>(stored: &Stored, backend: &'static str) -> Result<
     } = Replay::of(stored, backend, |_, _, _| {})?;
 
     let name = |step| plan.name(step).to_owned();
-    Ok(Some(ended(read(&value, backend)?, cause, stuck.first(), name)))
+    Ok(Some(outcome_of(
+        decode_value(&value, backend)?,
+        cause,
+        stuck.first(),
+        name,
+    )))
 }
 
 impl Waiters {
@@ -147,7 +161,7 @@ impl Waiters {
         let end = Arc::clone(self.ends.lock().entry(saga.clone()).or_default());
 
         Waiter {
-            joined: self,
+            waiters: self,
             saga,
             end,
         }
@@ -165,13 +179,13 @@ impl Waiters {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut ends = self.joined.ends.lock();
+        let mut ends = self.waiters.ends.lock();
         // One reference is in the map, the other in `self`.
         if Arc::strong_count(&self.end) == 2 {
             ends.remove(self.saga);
         }
 
         drop(ends);
-        self.joined.count.fetch_sub(1, Ordering::SeqCst);
+        self.waiters.count.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -1,4 +1,8 @@
-//! A saga that this process owns: its place in the log, and its lease.
+//! A saga that this process owns: appends its records, and renews its lease.
+//!
+//! A *recovered* saga was claimed from another engine. Two semaphores keep a recovery from flooding the
+//! services: one limits the sagas that are recovered at a time, and one the attempts at their steps. A
+//! saga that is slow returns both permits, so that it does not block the others.
 
 use std::{
     pin::pin,
@@ -20,23 +24,27 @@ use super::Inner;
 use crate::{Append, Phase, SagaId, SagaLog, telemetry};
 
 /// Attempts at a write while the log fails: about 10 s in total.
-const WRITES: u32 = 16;
+const MAX_ATTEMPTS: u32 = 16;
 /// An attempt at a step of a recovered saga that takes longer gives up its turn.
-const PROMPT: Duration = Duration::from_millis(100);
+const SLOW_ATTEMPT: Duration = Duration::from_millis(100);
 
+/// What the owner knows of the head of its saga. The fields are atomic, because parallel steps share
+/// them.
 #[derive(Debug)]
 pub(super) struct OwnedSaga {
     pub(super) saga: SagaId,
     pub(super) epoch: u64,
     /// The number of records.
     length: AtomicU64,
+    /// The end of the lease, in microseconds since the Unix epoch.
     until: AtomicU64,
     /// Whether a cancel was requested.
     is_cancelled: AtomicBool,
+    /// Ends a pause between two attempts after a cancel. Created at the first pause.
     pausing: OnceLock<Arc<Notify>>,
     is_recovered: bool,
     /// The permit of a recovered saga: only so many are recovered at a time.
-    room: Mutex<Option<OwnedSemaphorePermit>>,
+    recovery_permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl OwnedSaga {
@@ -49,15 +57,19 @@ impl OwnedSaga {
             is_cancelled: AtomicBool::new(false),
             pausing: OnceLock::new(),
             is_recovered: false,
-            room: Mutex::new(None),
+            recovery_permit: Mutex::new(None),
         }
     }
 
     /// Marks the saga as recovered.
-    pub(super) fn recovered(mut self, is_cancelled: bool, room: Option<OwnedSemaphorePermit>) -> Self {
+    pub(super) fn recovered(
+        mut self,
+        is_cancelled: bool,
+        recovery_permit: Option<OwnedSemaphorePermit>,
+    ) -> Self {
         self.is_cancelled = AtomicBool::new(is_cancelled);
         self.is_recovered = true;
-        self.room = Mutex::new(room);
+        self.recovery_permit = Mutex::new(recovery_permit);
         self
     }
 
@@ -78,8 +90,9 @@ impl OwnedSaga {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let is_old = self.until.load(Ordering::Relaxed) < at + engine.lease / 2;
-            let until = (is_old || record.is_none()).then_some(at + engine.lease);
+            let needs_renewal = self.until.load(Ordering::Relaxed) < at + engine.lease / 2;
+            // An append without a record always renews the lease.
+            let until = (needs_renewal || record.is_none()).then_some(at + engine.lease);
 
             let append = Append {
                 epoch: self.epoch,
@@ -103,8 +116,9 @@ impl OwnedSaga {
                         self.is_cancelled.store(true, Ordering::Relaxed);
                     }
 
-                    let is_held = is_cancelled && record.is_some() && phase == Phase::Ended;
-                    return Ok(if is_held { Phase::Running } else { phase });
+                    // After a cancel request, the log does not let a record end the saga.
+                    let is_end_deferred = is_cancelled && record.is_some() && phase == Phase::Ended;
+                    return Ok(if is_end_deferred { Phase::Running } else { phase });
                 }
                 Err(error) if error.retry() == Retry::Never || gives_up(attempt) => return Err(error),
                 Err(error) => {
@@ -144,19 +158,19 @@ impl OwnedSaga {
         // The semaphore is never closed.
         let permit = engine.attempt_permits.acquire().await.ok();
         let mut attempt = pin!(attempt);
-        if let Ok(result) = timeout(PROMPT, &mut attempt).await {
+        if let Ok(result) = timeout(SLOW_ATTEMPT, &mut attempt).await {
             return result;
         }
 
         drop(permit);
-        self.make_room(engine);
+        self.release_recovery_permit(engine);
         attempt.await
     }
 
     /// Allows another saga to be recovered while this one waits, unless too many sagas are in progress.
-    pub(super) fn make_room<T, S, L>(&self, engine: &Inner<T, S, L>) {
-        if engine.count.running() < engine.most {
-            drop(self.room.lock().take());
+    pub(super) fn release_recovery_permit<T, S, L>(&self, engine: &Inner<T, S, L>) {
+        if engine.count.running() < engine.max_running {
+            drop(self.recovery_permit.lock().take());
         }
     }
 
@@ -188,11 +202,13 @@ impl OwnedSaga {
 }
 
 /// Repeats an idempotent call to the log for about 10 s while it fails.
-pub(super) async fn with_retries<R, F: Future<Output = Result<R>>>(mut ask: impl FnMut() -> F) -> Result<R> {
+pub(super) async fn with_retries<R, F: Future<Output = Result<R>>>(
+    mut request: impl FnMut() -> F,
+) -> Result<R> {
     let mut attempt = 0;
     loop {
         attempt += 1;
-        match ask().await {
+        match request().await {
             Err(error) if error.retry() != Retry::Never && !gives_up(attempt) => sleep(pause(attempt)).await,
             result => return result,
         }
@@ -204,7 +220,7 @@ fn pause(attempt: u32) -> Duration {
     Duration::from_millis(10 << attempt.min(7))
 }
 
-/// See [`WRITES`].
+/// Whether this was the last attempt at a call to the log.
 const fn gives_up(attempt: u32) -> bool {
-    attempt >= WRITES
+    attempt >= MAX_ATTEMPTS
 }

@@ -1,5 +1,11 @@
 //! Finishes the sagas that other processes left unfinished.
-#![expect(clippy::manual_async_fn, reason = "as in engine.rs")]
+//!
+//! A running saga is *due* when the lease of its owner has expired. A *sweep* lists the due sagas page by
+//! page, and spawns a task for each, which claims it and continues from its records.
+#![expect(
+    clippy::manual_async_fn,
+    reason = "an `async fn` is not provably `Send` with a `dyn` log"
+)]
 
 use std::{ops::AddAssign, sync::Arc, time::Duration};
 
@@ -16,15 +22,15 @@ use super::{
     owned_saga::{OwnedSaga, with_retries},
     skewed_leases::SkewedLeases,
 };
-use crate::{BoxFuture, Ended, Head, Lease, SagaId, SagaLog, Which, telemetry};
+use crate::{BoxFuture, Head, Lease, ListFilter, SagaId, SagaLog, SagaOutcome, telemetry};
 
 /// The number of sagas per listing. It is high because a listing may have to read all sagas.
-pub(super) const PAGE: usize = 10_000;
+pub(super) const PAGE_SIZE: usize = 10_000;
 /// The number of sagas that are recovered at a time, not counting those that wait for a step. Their writes
 /// share a synchronisation of the disk, which takes hardly longer than for a single one.
 const MAX_RECOVERIES: usize = 4_096;
 /// The number of sagas that are forgotten at a time: other writes wait meanwhile.
-const FORGOTTEN: usize = 1_000;
+const FORGET_BATCH: usize = 1_000;
 
 /// Counts the sagas of a recovery by their outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +61,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// If the log cannot be listed. The errors of single sagas are counted in [`Recovered`].
     pub fn recover(&self) -> impl Future<Output = Result<Recovered>> + Send {
-        async move { self.sweep(false, true).await }
+        async move { self.sweep(Sweep::Due).await }
     }
 
     /// Claims the unfinished sagas of all other engines, even if their lease has not ended, and runs each to
@@ -67,7 +73,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// The errors of [`recover`](Self::recover).
     pub fn take_over(&self) -> impl Future<Output = Result<Recovered>> + Send {
-        async move { self.sweep(true, true).await }
+        async move { self.sweep(Sweep::TakeOver).await }
     }
 
     /// Recovers sagas and forgets old ones at every interval, until the engine is closed. Spawn it once in
@@ -76,56 +82,55 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Cancel safe.
     pub fn watch(&self, every: Duration) -> impl Future<Output = ()> + Send {
         async move {
-            let mut search = SkewedLeases::default();
+            let engine = &self.0;
+            let mut skewed_leases = SkewedLeases::default();
+
             loop {
                 // A saga that fails now is due again at the next interval. The loop does not wait for the
                 // sagas, which may take long.
-                if let Err(error) = self.sweep(false, false).await {
-                    telemetry::not_searched(&self.0.name, &error);
+                if let Err(error) = self.sweep(Sweep::InBackground).await {
+                    telemetry::not_searched(&engine.name, &error);
                 }
 
-                let room = Arc::new(Semaphore::new(MAX_RECOVERIES));
-                let mut tasks = Tasks(JoinSet::new());
-                let early = search.due(&self.0).await;
-
-                let early = early.inspect_err(|error| telemetry::not_searched(&self.0.name, error));
-                for head in early.unwrap_or_default() {
-                    let place = Arc::clone(&room).acquire_owned().await.ok();
-                    tasks.spawn(one(Arc::clone(&self.0), head, place));
+                match skewed_leases.due(engine).await {
+                    Ok(heads) => recover_in_background(engine, heads).await,
+                    Err(error) => telemetry::not_searched(&engine.name, &error),
                 }
 
-                drop(tasks);
-                let before = self.0.now().saturating_sub(micros(self.0.keep));
-                while let Ok(FORGOTTEN..) = self.0.log.forget(before, FORGOTTEN).await {}
+                // A full batch means that there may be more to forget.
+                let before = engine.now().saturating_sub(micros(engine.retention));
+                while let Ok(FORGET_BATCH..) = engine.log.forget(before, FORGET_BATCH).await {}
 
-                if self.0.count.closed_within(every).await {
+                if engine.count.closed_within(every).await {
                     return;
                 }
             }
         }
     }
 
-    async fn sweep(&self, is_everything: bool, waits: bool) -> Result<Recovered> {
+    /// Lists sagas page by page, and recovers each in a task of its own.
+    async fn sweep(&self, mode: Sweep) -> Result<Recovered> {
+        let ignore_leases = mode == Sweep::TakeOver;
         let engine = &self.0;
-        let room = Arc::new(Semaphore::new(MAX_RECOVERIES));
+        let permits = Arc::new(Semaphore::new(MAX_RECOVERIES));
         let mut tasks = Tasks(JoinSet::new());
         let mut total = Recovered::default();
 
         let mut after: Option<SagaId> = None;
         loop {
-            let due = Which::Due(if is_everything { FAR } else { engine.now() });
-            let heads = with_retries(|| engine.log.list(due, after.as_ref(), PAGE)).await?;
+            let due = ListFilter::Due(if ignore_leases { FAR_FUTURE } else { engine.now() });
+            let heads = with_retries(|| engine.log.list(due, after.as_ref(), PAGE_SIZE)).await?;
             let Some(last) = heads.last() else { break };
             after = Some(last.saga.clone());
 
             for head in heads {
-                if is_everything && head.lease.owner == engine.owner {
+                if ignore_leases && head.lease.owner == engine.owner {
                     continue;
                 }
 
                 // The semaphore is never closed.
-                let place = Arc::clone(&room).acquire_owned().await.ok();
-                tasks.spawn(one(Arc::clone(engine), head, place));
+                let permit = Arc::clone(&permits).acquire_owned().await.ok();
+                tasks.spawn(recover_one(Arc::clone(engine), head, permit));
 
                 while let Some(done) = tasks.0.try_join_next() {
                     total += done.unwrap_or_default();
@@ -133,15 +138,42 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             }
         }
 
-        while waits && let Some(done) = tasks.0.join_next().await {
+        while mode != Sweep::InBackground
+            && let Some(done) = tasks.0.join_next().await
+        {
             total += done.unwrap_or_default();
         }
         Ok(total)
     }
 }
 
+/// Which sagas a sweep recovers, and whether it waits for them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sweep {
+    /// Those whose lease has ended. Waits for them.
+    Due,
+    /// Those whose lease has ended. Returns once all have started.
+    InBackground,
+    /// Those of all other engines, whatever their leases. Waits for them.
+    TakeOver,
+}
+
+/// Starts the recovery of these sagas, and does not wait for their ends.
+async fn recover_in_background<T: Value, S: Send + Sync + 'static, L: SagaLog>(
+    engine: &Arc<Inner<T, S, L>>,
+    heads: Vec<Head>,
+) {
+    let permits = Arc::new(Semaphore::new(MAX_RECOVERIES));
+    let mut tasks = Tasks(JoinSet::new());
+
+    for head in heads {
+        let permit = Arc::clone(&permits).acquire_owned().await.ok();
+        tasks.spawn(recover_one(Arc::clone(engine), head, permit));
+    }
+}
+
 /// Later than any lease ends, and an exact integer on every backend.
-pub(super) const FAR: u64 = 1 << 53;
+pub(super) const FAR_FUTURE: u64 = 1 << 53;
 
 /// Recovered sagas, which continue when this is dropped.
 struct Tasks(JoinSet<Recovered>);
@@ -158,19 +190,20 @@ impl Drop for Tasks {
     }
 }
 
-async fn one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
+/// Recovers one saga, and counts it by its outcome.
+async fn recover_one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: Arc<Inner<T, S, L>>,
     head: Head,
-    room: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> Recovered {
     let mut result = Recovered::default();
-    let ended = resume(&engine, head, room).await;
+    let ended = resume(&engine, head, permit).await;
     telemetry::recovered(engine.log.capability().backend, &engine.name, &ended);
 
     let count = match ended {
-        Ok(Some(Ended::Completed(()))) => &mut result.completed,
-        Ok(Some(Ended::Undone { .. })) => &mut result.undone,
-        Ok(Some(Ended::Parked { .. })) => &mut result.parked,
+        Ok(Some(SagaOutcome::Completed(()))) => &mut result.completed,
+        Ok(Some(SagaOutcome::Undone { .. })) => &mut result.undone,
+        Ok(Some(SagaOutcome::Parked { .. })) => &mut result.parked,
         Ok(None) => &mut result.taken,
         Err(error) => match error.kind() {
             ErrorKind::Conflict => &mut result.taken,
@@ -183,11 +216,13 @@ async fn one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     result
 }
 
+/// Claims a saga and runs it to its end. Returns the outcome without the value, or `None` if another
+/// engine has the saga.
 async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Inner<T, S, L>,
     head: Head,
-    room: Option<OwnedSemaphorePermit>,
-) -> Result<Option<Ended<()>>> {
+    permit: Option<OwnedSemaphorePermit>,
+) -> Result<Option<SagaOutcome<()>>> {
     let backend = engine.log.capability().backend;
     let Some(_entered) = engine.count.enter() else {
         return Err(Error::new(
@@ -205,20 +240,20 @@ async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     let claimed = claim(engine, &head, &lease).await;
 
     let claimed = claimed.inspect_err(|error| telemetry::not_recovered(&head.saga, error));
-    let Some((head, left)) = claimed? else {
+    let Some((head, unfinished)) = claimed? else {
         return Ok(None);
     };
 
     let owned =
-        OwnedSaga::new(head.saga, head.epoch, head.length, lease.until).recovered(head.is_cancelled, room);
+        OwnedSaga::new(head.saga, head.epoch, head.length, lease.until).recovered(head.is_cancelled, permit);
 
-    Ok(Some(
-        match SagaRun::resume(engine, &owned, left).finish().await? {
-            Ended::Completed(_) => Ended::Completed(()),
-            Ended::Undone { cause, .. } => Ended::Undone { value: (), cause },
-            Ended::Parked { step, why, .. } => Ended::Parked { value: (), step, why },
-        },
-    ))
+    let outcome = SagaRun::resume(engine, &owned, unfinished).finish().await?;
+
+    Ok(Some(match outcome {
+        SagaOutcome::Completed(_) => SagaOutcome::Completed(()),
+        SagaOutcome::Undone { cause, .. } => SagaOutcome::Undone { value: (), cause },
+        SagaOutcome::Parked { step, why, .. } => SagaOutcome::Parked { value: (), step, why },
+    }))
 }
 
 /// Claims a saga and reads its state. `None` if another engine has it.
@@ -232,15 +267,16 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         return Ok(None);
     };
 
-    let mut left = UnfinishedSaga::read(engine, &seen)?;
+    let mut unfinished = UnfinishedSaga::read(engine, &seen)?;
     let Some(stored) = engine.log.claim(head, lease).await? else {
         return Ok(None);
     };
 
+    // The earlier owner may have appended between the read and the claim.
     if stored.head.length != seen.head.length {
-        left = UnfinishedSaga::read(engine, &stored)?;
+        unfinished = UnfinishedSaga::read(engine, &stored)?;
     }
-    Ok(Some((stored.head, left)))
+    Ok(Some((stored.head, unfinished)))
 }
 
 impl AddAssign for Recovered {

@@ -1,4 +1,8 @@
 //! Finds sagas whose leases end too late, because the clock was set back after they were written.
+//!
+//! Such a saga would not become due until the clock has caught up. A *suspect* is a running saga whose
+//! last change seems to be in the future. If it does not change for a whole lease, by the monotonic
+//! clock, its owner is gone.
 
 use std::mem;
 
@@ -8,12 +12,12 @@ use tokio::time::Instant;
 use super::{
     Inner, micros,
     owned_saga::with_retries,
-    recover::{FAR, PAGE},
+    recover::{FAR_FUTURE, PAGE_SIZE},
 };
-use crate::{Head, SagaLog, Which};
+use crate::{Head, ListFilter, SagaLog};
 
-/// The most suspects that are collected at a time.
-const MOST: usize = 10 * PAGE;
+/// The maximum number of suspects that are collected at a time.
+const MAX_SUSPECTS: usize = 10 * PAGE_SIZE;
 
 /// Unfinished sagas whose last owner seems to have had a clock that was ahead.
 #[derive(Debug, Default)]
@@ -21,6 +25,7 @@ pub(super) struct SkewedLeases {
     /// The time of the last call.
     last: Option<u64>,
     suspects: Vec<Head>,
+    /// When the suspects were found.
     since: Option<Instant>,
 }
 
@@ -44,10 +49,14 @@ impl SkewedLeases {
             for head in mem::take(&mut self.suspects) {
                 // A live owner has renewed its lease by now, which changed the head.
                 let stored = engine.log.load(&head.saga).await?;
-                due.extend(stored.map(|stored| stored.head).filter(|now| *now == head));
+                due.extend(
+                    stored
+                        .map(|stored| stored.head)
+                        .filter(|current| *current == head),
+                );
             }
 
-            // The search may have stopped at `MOST`, so the next call searches again.
+            // The search may have stopped at `MAX_SUSPECTS`, so the next call searches again.
             self.last = None;
         }
 
@@ -61,7 +70,12 @@ async fn suspects<T, S, L: SagaLog>(engine: &Inner<T, S, L>, now: u64) -> Result
     let mut suspects = Vec::new();
     let mut after = None;
     loop {
-        let mut heads = with_retries(|| engine.log.list(Which::Due(FAR), after.as_ref(), PAGE)).await?;
+        let mut heads = with_retries(|| {
+            engine
+                .log
+                .list(ListFilter::Due(FAR_FUTURE), after.as_ref(), PAGE_SIZE)
+        })
+        .await?;
         let Some(last) = heads.last() else {
             return Ok(suspects);
         };
@@ -70,7 +84,7 @@ async fn suspects<T, S, L: SagaLog>(engine: &Inner<T, S, L>, now: u64) -> Result
         heads.retain(|head| head.changed > now.saturating_add(engine.lease));
         suspects.append(&mut heads);
 
-        if suspects.len() >= MOST {
+        if suspects.len() >= MAX_SUSPECTS {
             return Ok(suspects);
         }
     }

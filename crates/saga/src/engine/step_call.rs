@@ -1,4 +1,4 @@
-//! Calls one step or compensation until it is done or given up. Handles retries, pauses, time-outs and
+//! Calls one step or compensation until it is done or given up. Handles retries, pauses, timeouts and
 //! panics.
 
 use std::{
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Inner, micros, owned_saga::OwnedSaga};
 use crate::{
-    Backoff, Call, Fail, Phase, SagaLog, StepResult, Value,
+    Backoff, Call, Phase, SagaLog, StepError, StepResult, Value,
     action::DynAction,
     rule::{Kind, Refusal},
     step::StepDefinition,
@@ -31,6 +31,7 @@ pub(super) enum StepOutcome {
     Stuck(String),
 }
 
+/// A step or compensation that is about to be called, with what its retries depend on.
 pub(super) struct StepCall<'e, T, S, L> {
     pub(super) engine: &'e Inner<T, S, L>,
     pub(super) owned: &'e OwnedSaga,
@@ -40,8 +41,9 @@ pub(super) struct StepCall<'e, T, S, L> {
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
-    /// `before` is the value as JSON. It replaces the changes of a failed attempt.
-    pub(super) async fn run(self, call: &mut Call<S>, value: &mut T, before: &[u8]) -> StepOutcome {
+    /// Calls the step until it is done or given up. The value is restored from `stored_json` after each
+    /// failed attempt.
+    pub(super) async fn run(self, call: &mut Call<S>, value: &mut T, stored_json: &[u8]) -> StepOutcome {
         let (action, backoff): (_, &Backoff) = match (&self.step.undo, self.kind) {
             (Some(undo), Kind::Undo) => (undo, &self.step.undo_backoff),
             // This release has no compensation for the step.
@@ -50,11 +52,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         };
 
         loop {
-            // The time-out starts when the attempt gets its turn.
-            let attempt = async { attempt(&**action, value, call, self.time()).await };
+            // The timeout starts when the attempt gets its turn.
+            let attempt = async { attempt(&**action, value, call, self.time_limit()).await };
             let why = match self.owned.with_attempt_permit(self.engine, attempt).await {
                 Ok(()) => return StepOutcome::Done,
-                Err(Fail::Refused(why)) => match self.kind.refusal(!call.is_first()) {
+                Err(StepError::Refused(why)) => match self.kind.refusal(!call.is_first()) {
                     Refusal::Refused => return StepOutcome::Refused(why),
                     Refusal::Unknown => {
                         let why = format!("refused, but an earlier call may have had an effect: {why}");
@@ -63,14 +65,15 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                     }
                     Refusal::Failure => why,
                 },
-                Err(Fail::Unknown(why)) => why,
+                Err(StepError::Unknown(why)) => why,
             };
 
             telemetry::failed(call, &why);
-            if let Ok(before) = serde_json::from_slice(before) {
-                *value = before;
+            if let Ok(stored_json) = serde_json::from_slice(stored_json) {
+                *value = stored_json;
             }
 
+            // Only an ordinary step can be given up and undone. Any other call parks the saga.
             match backoff.pause(call.attempt) {
                 Some(pause) if self.pause(pause).await => {}
                 _ if self.kind == Kind::Step => return StepOutcome::Unknown(why),
@@ -82,7 +85,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     }
 
     /// The time limit of the next attempt.
-    fn time(&self) -> Option<Duration> {
+    fn time_limit(&self) -> Option<Duration> {
         let left = self.deadline.filter(|_| self.kind == Kind::Step).map(|deadline| {
             // No attempt begins after the deadline.
             Duration::from_micros(deadline.saturating_sub(self.engine.now()))
@@ -92,7 +95,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
 
     /// Waits for the next attempt. Returns `false` if there is none, because the saga has to turn back.
     async fn pause(&self, pause: Duration) -> bool {
-        self.owned.make_room(self.engine);
+        self.owned.release_recovery_permit(self.engine);
         if self.kind != Kind::Step {
             sleep(pause).await;
             return true;
@@ -108,7 +111,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         let mut cancelled = pin!(self.owned.pausing(self.engine).notified());
         cancelled.as_mut().enable();
 
-        // The answer tells of an earlier cancel. If the append fails, the next one reports the error.
+        // The response reports an earlier cancel. If the append fails, the next one reports the error.
         let _ = self
             .owned
             .append(self.engine, None, Phase::Running, self.engine.now())
@@ -117,14 +120,15 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     }
 }
 
-/// Calls the action once, and turns a panic or a time-out into an error.
+/// Calls the action once, and turns a panic or a timeout into an error.
 async fn attempt<T, S>(
     action: &dyn DynAction<T, S>,
     value: &mut T,
     call: &Call<S>,
-    time: Option<Duration>,
+    time_limit: Option<Duration>,
 ) -> StepResult {
     let begun = catch_unwind(AssertUnwindSafe(move || {
+        // Moves the reference into the body, so that the returned future may borrow from it.
         let value = value;
         action.run(value, call)
     }));
@@ -134,7 +138,7 @@ async fn attempt<T, S>(
         Err(panic) => return Err(panicked(&*panic)),
     };
 
-    let mut over = None;
+    let mut timer = None;
     poll_fn(move |cx| {
         match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
             Ok(Poll::Pending) => {}
@@ -143,18 +147,21 @@ async fn attempt<T, S>(
         }
 
         // Most steps in memory are ready at once, and need no timer.
-        let Some(time) = time else { return Poll::Pending };
-        let over = over.get_or_insert_with(|| Box::pin(sleep(time)));
-        over.as_mut()
+        let Some(time_limit) = time_limit else {
+            return Poll::Pending;
+        };
+        let timer = timer.get_or_insert_with(|| Box::pin(sleep(time_limit)));
+        timer
+            .as_mut()
             .poll(cx)
-            .map(|()| Err(Fail::Unknown(format!("no answer within {time:?}"))))
+            .map(|()| Err(StepError::Unknown(format!("no answer within {time_limit:?}"))))
     })
     .await
 }
 
 #[cold]
-fn panicked(panic: &(dyn Any + Send)) -> Fail {
+fn panicked(panic: &(dyn Any + Send)) -> StepError {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    Fail::Unknown(format!("panicked: {}", text.unwrap_or("no reason given")))
+    StepError::Unknown(format!("panicked: {}", text.unwrap_or("no reason given")))
 }

@@ -1,4 +1,8 @@
-//! The records of the topic. The documentation of the parent module has the table of the format.
+//! Encodes and decodes the records of the topic. Each is a [`Command`] that all processes apply in order.
+//!
+//! A record has the version of the format, the [`Ticket`] of its writer, a byte for the kind, and the
+//! fields of that kind; `kafka.rs` has the table. `Mark`, `Part` and `Whole` are for compaction: they are
+//! the start, the pieces and the end of a snapshot of all sagas, called a *copy*.
 
 use crate::{
     Append, Lease, Phase, SagaId,
@@ -8,6 +12,19 @@ use crate::{
 
 /// The version of the format.
 const VERSION: u8 = 1;
+
+/// The byte that says what kind a record is. These values are stored, and must not change.
+mod kind {
+    pub(super) const BEGIN: u8 = 0;
+    pub(super) const APPEND: u8 = 1;
+    pub(super) const APPEND_WITHOUT_RECORD: u8 = 2;
+    pub(super) const CLAIM: u8 = 3;
+    pub(super) const CANCEL: u8 = 4;
+    pub(super) const FORGET: u8 = 5;
+    pub(super) const MARK: u8 = 6;
+    pub(super) const PART: u8 = 7;
+    pub(super) const WHOLE: u8 = 8;
+}
 
 /// A command about sagas, or a part of a copy for readers that start there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +67,7 @@ pub(super) enum Command<'a> {
     },
 }
 
-/// Identifies a command by its writer, which waits for the answer, and by its number.
+/// Identifies a command by its writer, which waits for the response, and by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ticket {
     pub(super) writer: u64,
@@ -71,15 +88,19 @@ impl<'a> Command<'a> {
                 at,
                 record,
             } => {
-                out.push(0);
-                put_bytes(out, saga.as_str().as_bytes());
+                out.push(kind::BEGIN);
+                put_id(out, saga);
                 put_lease(out, lease);
                 put(out, *at);
                 out.extend_from_slice(record);
             }
             Self::Append { saga, append } => {
-                out.push(if append.record.is_some() { 1 } else { 2 });
-                put_bytes(out, saga.as_str().as_bytes());
+                out.push(if append.record.is_some() {
+                    kind::APPEND
+                } else {
+                    kind::APPEND_WITHOUT_RECORD
+                });
+                put_id(out, saga);
                 put(out, append.epoch);
                 put(out, append.place);
                 out.push(append.phase.number());
@@ -101,31 +122,31 @@ impl<'a> Command<'a> {
                 until,
                 lease,
             } => {
-                out.push(3);
-                put_bytes(out, saga.as_str().as_bytes());
+                out.push(kind::CLAIM);
+                put_id(out, saga);
                 put(out, *epoch);
                 put(out, *until);
                 put_lease(out, lease);
             }
             Self::Cancel { saga } => {
-                out.push(4);
-                put_bytes(out, saga.as_str().as_bytes());
+                out.push(kind::CANCEL);
+                put_id(out, saga);
             }
             Self::Forget { before, sagas } => {
-                out.push(5);
+                out.push(kind::FORGET);
                 put(out, *before);
-                sagas
-                    .iter()
-                    .for_each(|saga| put_bytes(out, saga.as_str().as_bytes()));
+                for saga in sagas {
+                    put_id(out, saga);
+                }
             }
-            Self::Mark => out.push(6),
+            Self::Mark => out.push(kind::MARK),
             Self::Part { mark, sagas } => {
-                out.push(7);
+                out.push(kind::PART);
                 put(out, *mark);
                 out.extend_from_slice(sagas);
             }
             Self::Whole { mark, sagas } => {
-                out.push(8);
+                out.push(kind::WHOLE);
                 put(out, *mark);
                 put(out, *sagas);
             }
@@ -153,7 +174,7 @@ impl<'a> Command<'a> {
 
         let kind = rest.byte()?;
         let command = match kind {
-            0 => {
+            kind::BEGIN => {
                 let saga = read_id(&mut rest)?;
                 let lease = read_lease(&mut rest)?;
                 let at = rest.number()?;
@@ -165,10 +186,10 @@ impl<'a> Command<'a> {
                     record: take(&mut rest),
                 }
             }
-            1 | 2 => {
+            kind::APPEND | kind::APPEND_WITHOUT_RECORD => {
                 let saga = read_id(&mut rest)?;
                 let epoch = rest.number()?;
-                let place = rest.number()?;
+                let index = rest.number()?;
                 let phase = read_phase(&mut rest)?;
                 let at = rest.number()?;
 
@@ -178,12 +199,12 @@ impl<'a> Command<'a> {
                     _ => return None,
                 };
 
-                let record = (kind == 1).then(|| take(&mut rest));
+                let record = (kind == kind::APPEND).then(|| take(&mut rest));
                 Self::Append {
                     saga,
                     append: Append {
                         epoch,
-                        place,
+                        place: index,
                         record,
                         phase,
                         until,
@@ -191,7 +212,7 @@ impl<'a> Command<'a> {
                     },
                 }
             }
-            3 => {
+            kind::CLAIM => {
                 let saga = read_id(&mut rest)?;
                 let epoch = rest.number()?;
                 let until = rest.number()?;
@@ -203,10 +224,10 @@ impl<'a> Command<'a> {
                     lease: read_lease(&mut rest)?,
                 }
             }
-            4 => Self::Cancel {
+            kind::CANCEL => Self::Cancel {
                 saga: read_id(&mut rest)?,
             },
-            5 => {
+            kind::FORGET => {
                 let before = rest.number()?;
                 let mut sagas = Vec::new();
                 while !rest.0.is_empty() {
@@ -214,12 +235,12 @@ impl<'a> Command<'a> {
                 }
                 Self::Forget { before, sagas }
             }
-            6 => Self::Mark,
-            7 => Self::Part {
+            kind::MARK => Self::Mark,
+            kind::PART => Self::Part {
                 mark: rest.number()?,
                 sagas: take(&mut rest),
             },
-            8 => Self::Whole {
+            kind::WHOLE => Self::Whole {
                 mark: rest.number()?,
                 sagas: rest.number()?,
             },
@@ -233,6 +254,10 @@ impl<'a> Command<'a> {
 /// The rest of the record.
 fn take<'a>(rest: &mut Reader<'a>) -> &'a [u8] {
     std::mem::take(&mut rest.0)
+}
+
+fn put_id(out: &mut Vec<u8>, saga: &SagaId) {
+    put_bytes(out, saga.as_str().as_bytes());
 }
 
 pub(super) fn put_lease(out: &mut Vec<u8>, lease: &Lease) {
@@ -336,7 +361,9 @@ mod tests {
             assert_eq!(Command::read(&record), Ok((TICKET, command.clone())));
 
             // A truncated record is damaged, or happens to be another valid one.
-            (0..record.len()).for_each(|end| drop(Command::read(&record[..end])));
+            for end in 0..record.len() {
+                drop(Command::read(&record[..end]));
+            }
             record[0] = 2;
             assert_eq!(Command::read(&record), Err(Unreadable::Newer(2)));
             record[0] = 0;

@@ -1,23 +1,26 @@
-//! Frees the space that forgotten sagas take in the topic.
+//! Compacts the topic, which frees the space of forgotten sagas.
+//!
+//! A *mark* record fixes an offset. A snapshot of all sagas at that offset (the *copy*) follows in parts,
+//! and a last record declares it complete. The records before the mark can then be deleted.
 
 use backends::{Error, Result, rdkafka_0_39::kit::Topic};
 
 use super::{
     BACKEND,
     command::Command,
-    copy::{CopyParts, PART},
-    sagas::Answer,
+    copy::{CopyParts, PART_BYTES},
+    sagas::Response,
     topic_log::TopicLog,
 };
 
 impl TopicLog {
     /// Writes a copy of all sagas, and deletes the records before it.
     pub(super) async fn compact(&self, op: &'static str) -> Result<()> {
-        let Answer::Marked(mark, kept) = self.send(op, Command::Mark).await? else {
+        let Response::Marked(mark, stored) = self.send(op, Command::Mark).await? else {
             return Err(Error::unlike(BACKEND, op));
         };
 
-        for sagas in CopyParts::of(&kept, PART) {
+        for sagas in CopyParts::of(&stored, PART_BYTES) {
             // Each part is stored before the copy is declared complete.
             self.send(op, Command::Part { mark, sagas: &sagas }).await?;
         }
@@ -26,7 +29,7 @@ impl TopicLog {
             op,
             Command::Whole {
                 mark,
-                sagas: kept.len() as u64,
+                sagas: stored.len() as u64,
             },
         )
         .await?;

@@ -3,6 +3,9 @@
 //! A part contains one saga after the other: the id, the phase, the epoch, the lease, whether a cancel was
 //! requested, the time of the last change, and the number of its records in earlier parts. Its records
 //! follow, each after a 1, and a 0 ends them.
+//!
+//! Compaction writes such a copy, a snapshot of all sagas, so that the records before the mark can be
+//! deleted. A saga with many records may continue in the next part.
 
 use std::{collections::BTreeMap, slice, sync::Arc};
 
@@ -14,20 +17,24 @@ use crate::{
 };
 
 /// The usual length of a part in bytes.
-pub(super) const PART: usize = 256 << 10;
+pub(super) const PART_BYTES: usize = 256 << 10;
 
+const RECORD_FOLLOWS: u8 = 1;
+const END_OF_SAGA: u8 = 0;
+
+/// Encodes sagas, and yields one part after the other.
 pub(super) struct CopyParts<'a> {
     /// The length limit. Only a part with a single record exceeds it.
-    most: usize,
+    max_bytes: usize,
     sagas: slice::Iter<'a, Arc<StoredSaga>>,
     /// The next saga, and the number of its records that were written.
     next: Option<(&'a StoredSaga, usize)>,
 }
 
 impl<'a> CopyParts<'a> {
-    pub(super) fn of(sagas: &'a [Arc<StoredSaga>], most: usize) -> Self {
+    pub(super) fn of(sagas: &'a [Arc<StoredSaga>], max_bytes: usize) -> Self {
         Self {
-            most,
+            max_bytes,
             sagas: sagas.iter(),
             next: None,
         }
@@ -39,27 +46,28 @@ impl Iterator for CopyParts<'_> {
 
     fn next(&mut self) -> Option<Vec<u8>> {
         let mut part = Vec::new();
-        let most = self.most;
+        let max_bytes = self.max_bytes;
 
-        while let Some((kept, from)) = self.next.take().or_else(|| Some((&**self.sagas.next()?, 0))) {
-            let mut records = kept.records().skip(from).peekable();
-            let fits = |part: &Vec<u8>, record: &&[u8]| part.len() + record.len() < most;
+        while let Some((stored, from)) = self.next.take().or_else(|| Some((&**self.sagas.next()?, 0))) {
+            let mut records = stored.records().skip(from).peekable();
+            let fits = |part: &Vec<u8>, record: &&[u8]| part.len() + record.len() < max_bytes;
             if !part.is_empty() && !records.peek().is_some_and(|record| fits(&part, record)) {
-                self.next = Some((kept, from));
+                self.next = Some((stored, from));
                 break;
             }
 
-            put_head(&mut part, kept.head(), from);
+            put_head(&mut part, stored.head(), from);
+            // The first record is always written, however large, so that every part makes progress.
             let mut written = from;
             while let Some(record) = records.next_if(|record| written == from || fits(&part, record)) {
-                part.push(1);
+                part.push(RECORD_FOLLOWS);
                 put_bytes(&mut part, record);
                 written += 1;
             }
 
-            part.push(0);
+            part.push(END_OF_SAGA);
             if records.peek().is_some() {
-                self.next = Some((kept, written));
+                self.next = Some((stored, written));
                 break;
             }
         }
@@ -93,22 +101,22 @@ pub(super) fn read(part: &[u8], sagas: &mut BTreeMap<SagaId, StoredSaga>) -> Opt
             changed: rest.number()?,
         };
 
-        let mut place = rest.number()?;
-        let kept = sagas
+        let mut index = rest.number()?;
+        let stored = sagas
             .entry(head.saga.clone())
             .or_insert_with(|| StoredSaga::of(head));
 
-        while rest.byte()? != 0 {
+        while rest.byte()? != END_OF_SAGA {
             let record = rest.bytes()?;
-            let length = kept.head().length;
-            if place > length {
+            let length = stored.head().length;
+            if index > length {
                 return None;
             }
 
-            if place == length {
-                kept.restore(record);
+            if index == length {
+                stored.restore(record);
             }
-            place += 1;
+            index += 1;
         }
     }
 
@@ -128,37 +136,37 @@ mod tests {
         };
 
         let saga = |id: &str, lengths: &[usize]| {
-            let mut kept = StoredSaga::begin(&id.into(), &lease, &vec![7; lengths[0]], 1);
-            for (place, length) in (1..).zip(&lengths[1..]) {
-                let record = vec![place as u8; *length];
+            let mut stored = StoredSaga::begin(&id.into(), &lease, &vec![7; lengths[0]], 1);
+            for (index, length) in (1..).zip(&lengths[1..]) {
+                let record = vec![index as u8; *length];
                 let append = Append {
                     epoch: 1,
-                    place,
+                    place: index,
                     record: Some(&record),
                     phase: Phase::Parked,
                     until: None,
-                    at: place,
+                    at: index,
                 };
 
-                kept.append(append).unwrap();
+                stored.append(append).unwrap();
             }
 
-            Arc::new(kept)
+            Arc::new(stored)
         };
 
-        let half = PART / 2;
-        let most = 900_000;
+        let half = PART_BYTES / 2;
+        let max_bytes = 900_000;
 
         let sagas = [
             saga("a", &[0]),
-            saga("b", &[half, half, half, 0, 0, most, 1]),
-            saga("c", &[most]),
+            saga("b", &[half, half, half, 0, 0, max_bytes, 1]),
+            saga("c", &[max_bytes]),
             saga("d", &[1, 2, 3]),
         ];
 
-        let parts: Vec<_> = CopyParts::of(&sagas, PART).collect();
+        let parts: Vec<_> = CopyParts::of(&sagas, PART_BYTES).collect();
         assert!(
-            parts.iter().all(|part| part.len() < most + 100) && parts.len() < 8,
+            parts.iter().all(|part| part.len() < max_bytes + 100) && parts.len() < 8,
             "{}",
             parts.len()
         );
@@ -171,7 +179,7 @@ mod tests {
         assert!(
             read_back
                 .into_values()
-                .eq(sagas.iter().map(|kept| StoredSaga::clone(kept)))
+                .eq(sagas.iter().map(|stored| StoredSaga::clone(stored)))
         );
 
         assert_eq!(read(&parts[0][..parts[0].len() - 1], &mut BTreeMap::new()), None);
@@ -182,6 +190,6 @@ mod tests {
             "the beginning is missing"
         );
 
-        assert_eq!(CopyParts::of(&[], PART).next(), None);
+        assert_eq!(CopyParts::of(&[], PART_BYTES).next(), None);
     }
 }

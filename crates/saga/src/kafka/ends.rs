@@ -25,18 +25,18 @@ use super::PARTITION;
 /// The pause before the brokers are asked again for the leader of the partition.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Asks for the end. Callers that arrive during a request share the next one.
+/// Fetches the end offset. Callers that arrive during a request share the next one.
 #[derive(Default)]
 pub(super) struct Ends {
     /// The number of requests.
     begun: AtomicU64,
-    /// The number of the last request, and its answer.
+    /// The number of the last request, and its response.
     last: Mutex<(u64, Option<KafkaResult<u64>>)>,
 }
 
 impl Ends {
     /// Returns an end that was current after this call began.
-    pub(super) async fn ask(
+    pub(super) async fn fetch(
         &self,
         consumer: &Arc<BaseConsumer>,
         topic: &str,
@@ -65,8 +65,9 @@ pub(super) async fn find_leader(
 ) -> KafkaResult<()> {
     let consumer = Arc::clone(consumer);
     let topic = topic.to_owned();
-    let ask = move || consumer.fetch_metadata(Some(&topic), until.saturating_duration_since(Instant::now()));
-    spawn_blocking(ask)
+    let fetch =
+        move || consumer.fetch_metadata(Some(&topic), until.saturating_duration_since(Instant::now()));
+    spawn_blocking(fetch)
         .await
         .map_err(|_| KafkaError::Canceled)?
         .map(drop)
@@ -77,32 +78,32 @@ pub(super) async fn find_leader(
 pub(super) async fn offset(
     consumer: &Arc<BaseConsumer>,
     topic: &str,
-    which: Offset,
+    boundary: Offset,
     may_be_new: bool,
     until: Instant,
 ) -> KafkaResult<u64> {
     loop {
         let mut list = TopicPartitionList::new();
-        list.add_partition_offset(topic, PARTITION, which)?;
+        list.add_partition_offset(topic, PARTITION, boundary)?;
         let consumer = Arc::clone(consumer);
         let left = until.saturating_duration_since(Instant::now());
 
-        let ask = move || {
+        let fetch = move || {
             // Drains the events of the driver: nothing else polls this consumer.
             while consumer.poll(Duration::ZERO).is_some() {}
-            answer(&consumer.offsets_for_times(list, left)?)
+            parse_offset(&consumer.offsets_for_times(list, left)?)
         };
 
-        match spawn_blocking(ask).await.map_err(|_| KafkaError::Canceled)? {
-            Err(error) if is_passing(&error, may_be_new) && Instant::now() + PAUSE < until => {
+        match spawn_blocking(fetch).await.map_err(|_| KafkaError::Canceled)? {
+            Err(error) if is_transient(&error, may_be_new) && Instant::now() + PAUSE < until => {
                 sleep(PAUSE).await;
             }
-            answered => return answered,
+            reply => return reply,
         }
     }
 }
 
-fn answer(list: &TopicPartitionList) -> KafkaResult<u64> {
+fn parse_offset(list: &TopicPartitionList) -> KafkaResult<u64> {
     let elements = list.elements();
     let element = elements
         .first()
@@ -116,7 +117,7 @@ fn answer(list: &TopicPartitionList) -> KafkaResult<u64> {
 }
 
 /// Returns whether the partition is about to get a new leader.
-fn is_passing(error: &KafkaError, may_be_new: bool) -> bool {
+fn is_transient(error: &KafkaError, may_be_new: bool) -> bool {
     match error.rdkafka_error_code() {
         Some(Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition) => may_be_new,
         Some(

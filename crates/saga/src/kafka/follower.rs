@@ -1,4 +1,7 @@
 //! The thread that reads the topic, and applies its records.
+//!
+//! Each record is a command. The thread applies it to the shared state, sends the response to the caller
+//! if that is in this process, and publishes how far it has read.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -11,15 +14,15 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     BACKEND,
-    state::{Answers, Fault, Progress},
+    state::{Fault, Progress, Responses},
     topic_log::TopicLog,
 };
 use crate::{record::Unreadable, store::closed};
 
 /// How long the thread sleeps if no record wakes it.
-const REST: Duration = Duration::from_millis(100);
-/// The most records that are taken at once.
-const RECORDS: usize = 1_000;
+const IDLE_SLEEP: Duration = Duration::from_millis(100);
+/// The maximum number of records that are taken at once.
+const MAX_BATCH: usize = 1_000;
 
 pub(super) struct Follower {
     fetched: Fetched<DefaultConsumerContext>,
@@ -64,20 +67,20 @@ impl Follower {
 
     fn run(&self) {
         while !self.shared.is_over() {
-            let taken = self.fetched.take(RECORDS);
+            let taken = self.fetched.take(MAX_BATCH);
             if taken.iter().len() == 0 {
-                thread::park_timeout(REST);
+                thread::park_timeout(IDLE_SLEEP);
                 continue;
             }
 
-            *self.shared.trouble.lock() = None;
-            let mut answers = Answers::new();
+            *self.shared.last_error.lock() = None;
+            let mut responses = Responses::new();
             let followed = taken
                 .iter()
-                .try_for_each(|record| self.take(record, &mut answers));
+                .try_for_each(|record| self.take(record, &mut responses));
 
-            for (number, answer) in answers {
-                self.shared.waiting.answer(number, answer);
+            for (number, response) in responses {
+                self.shared.waiting.response(number, response);
             }
 
             self.progress.send_replace(self.shared.state.lock().progress());
@@ -88,7 +91,7 @@ impl Follower {
     }
 
     /// Returns `None` if the thread cannot continue.
-    fn take(&self, record: &Record, answers: &mut Answers) -> Option<()> {
+    fn take(&self, record: &Record, responses: &mut Responses) -> Option<()> {
         let shared = &self.shared;
         if let Some(code) = record.error() {
             if code == Code::BadMessage {
@@ -101,7 +104,7 @@ impl Follower {
 
             // The consumer does not join a group, so it does not need the right to one.
             if code != Code::GroupAuthorizationFailed {
-                *shared.trouble.lock() = Some(code);
+                *shared.last_error.lock() = Some(code);
             }
             return Some(());
         }
@@ -109,22 +112,22 @@ impl Follower {
         let taken = shared
             .state
             .lock()
-            .take(record.offset() as u64, record.payload(), answers);
+            .take(record.offset() as u64, record.payload(), responses);
         let Err(fault) = taken else { return Some(()) };
-        let place = format!("record {} of the topic {}", record.offset(), shared.topic);
+        let location = format!("record {} of the topic {}", record.offset(), shared.topic);
 
         let (kind, text) = match fault {
             Fault::Unreadable(Unreadable::Newer(version)) => (
                 ErrorKind::Unsupported,
-                format!("{place} has format {version}, of a later release"),
+                format!("{location} has format {version}, of a later release"),
             ),
             Fault::Unreadable(Unreadable::Damaged) => (
                 ErrorKind::Corrupt,
-                format!("{place} is damaged, or not of a log of sagas"),
+                format!("{location} is damaged, or not of a log of sagas"),
             ),
-            Fault::Anew => (
+            Fault::OffsetReused => (
                 ErrorKind::Corrupt,
-                format!("{place} appears twice: the topic was created again, or has lost records"),
+                format!("{location} appears twice: the topic was created again, or has lost records"),
             ),
         };
 

@@ -1,4 +1,7 @@
-//! Callers that wait for the answers to their commands.
+//! Matches responses to the callers that wait for them.
+//!
+//! A caller registers before it writes its command to the topic, and gets a number for it. The thread
+//! that reads the topic applies the command, and sends the response to the caller with that number.
 
 use std::{
     collections::HashMap,
@@ -8,40 +11,40 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::sagas::Answer;
+use super::sagas::Response;
 
 #[derive(Default)]
 pub(super) struct PendingCommands {
     last: AtomicU64,
     /// By the number of the command.
-    callers: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
-    was_cut: AtomicBool,
+    callers: Mutex<HashMap<u64, oneshot::Sender<Response>>>,
+    had_waiters_at_end: AtomicBool,
 }
 
 /// A caller that waits until it is dropped.
 pub(super) struct PendingCommand<'a> {
     waiting: &'a PendingCommands,
     pub(super) number: u64,
-    pub(super) answer: oneshot::Receiver<Answer>,
+    pub(super) response: oneshot::Receiver<Response>,
 }
 
 impl PendingCommands {
     pub(super) fn enter(&self) -> PendingCommand<'_> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         self.callers.lock().insert(number, sender);
 
         PendingCommand {
             waiting: self,
             number,
-            answer,
+            response,
         }
     }
 
-    pub(super) fn answer(&self, number: u64, answer: Answer) {
+    pub(super) fn response(&self, number: u64, response: Response) {
         if let Some(caller) = self.callers.lock().remove(&number) {
             // The caller may have been dropped.
-            let _ = caller.send(answer);
+            let _ = caller.send(response);
         }
     }
 
@@ -50,14 +53,15 @@ impl PendingCommands {
     }
 
     /// Returns whether callers were still waiting at the end.
-    pub(super) fn was_cut(&self) -> bool {
-        self.was_cut.load(Ordering::Relaxed)
+    pub(super) fn had_waiters_at_end(&self) -> bool {
+        self.had_waiters_at_end.load(Ordering::Relaxed)
     }
 
-    /// Wakes all callers without an answer.
+    /// Wakes all callers without a response.
     pub(super) fn end(&self) {
         let mut callers = self.callers.lock();
-        self.was_cut.store(!callers.is_empty(), Ordering::Relaxed);
+        self.had_waiters_at_end
+            .store(!callers.is_empty(), Ordering::Relaxed);
         callers.clear();
     }
 }

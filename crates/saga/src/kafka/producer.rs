@@ -1,8 +1,8 @@
-//! The settings of the producer.
+//! Creates the Kafka producer of a saga log, with settings that keep its records in order.
 
 use backends::{Kafka, Result, rdkafka_0_39::Producer};
 
-use super::MESSAGE;
+use super::MAX_MESSAGE_BYTES;
 
 pub(super) fn producer(kafka: &Kafka) -> Result<Producer> {
     let mut config = kafka.client_config();
@@ -17,7 +17,7 @@ pub(super) fn producer(kafka: &Kafka) -> Result<Producer> {
         .set("linger.ms", "0")
         .set("max.in.flight.requests.per.connection", "1")
         .set("reconnect.backoff.max.ms", "1000")
-        .set("message.max.bytes", MESSAGE.to_string())
+        .set("message.max.bytes", MAX_MESSAGE_BYTES.to_string())
         // A deleted topic must not be created again without the settings that keep its records.
         .set("allow.auto.create.topics", "false");
 

@@ -1,4 +1,7 @@
 //! The sagas of a log, and how a command changes them: the same in every process.
+//!
+//! This is the replicated state machine of `KafkaLog`. Besides all sagas by id, it keeps a list for each
+//! phase, so that listing and forgetting need no scan. A *copy* is the snapshot that compaction writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,10 +10,10 @@ use std::{
 };
 
 use super::command::Command;
-use crate::{Head, Phase, SagaId, Which, memory::StoredSaga};
+use crate::{Head, ListFilter, Phase, SagaId, memory::StoredSaga};
 
 /// The approximate size of a saga in a copy, without its id and its records.
-const HEAD: u64 = 40;
+const HEAD_BYTES: u64 = 40;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sagas {
@@ -24,11 +27,11 @@ pub(super) struct Sagas {
     bytes: u64,
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Response {
     /// To a begin or a cancel.
-    Whether(bool),
+    Flag(bool),
     /// Whether a cancel was requested; `None` if the append was rejected.
     Appended(Option<bool>),
     Claimed(Option<Arc<StoredSaga>>),
@@ -36,27 +39,27 @@ pub(super) enum Answer {
     /// The offset of the mark, and the sagas at that offset.
     Marked(u64, Vec<Arc<StoredSaga>>),
     /// The record has been read.
-    Noted,
+    Ack,
 }
 
 impl Sagas {
     /// Commands that do not concern sagas change nothing.
-    pub(super) fn apply(&mut self, command: &Command<'_>) -> Answer {
+    pub(super) fn apply(&mut self, command: &Command<'_>) -> Response {
         match command {
             Command::Begin {
                 saga,
                 lease,
                 at,
                 record,
-            } => Answer::Whether(match self.all.get(saga) {
-                Some(kept) => kept.began_with(record),
+            } => Response::Flag(match self.all.get(saga) {
+                Some(stored) => stored.began_with(record),
                 None => {
                     self.insert(Arc::new(StoredSaga::begin(saga, lease, record, *at)));
                     true
                 }
             }),
             Command::Append { saga, append } => {
-                Answer::Appended(self.change(saga, |kept| kept.append(*append)).flatten())
+                Response::Appended(self.change(saga, |stored| stored.append(*append)).flatten())
             }
             Command::Claim {
                 saga,
@@ -64,23 +67,23 @@ impl Sagas {
                 until,
                 lease,
             } => {
-                let claimed = self.change(saga, |kept| kept.claim(*epoch, *until, lease)) == Some(true);
-                Answer::Claimed(self.all.get(saga).filter(|_| claimed).cloned())
+                let claimed = self.change(saga, |stored| stored.claim(*epoch, *until, lease)) == Some(true);
+                Response::Claimed(self.all.get(saga).filter(|_| claimed).cloned())
             }
-            Command::Cancel { saga } => Answer::Whether(self.change(saga, StoredSaga::cancel) == Some(true)),
+            Command::Cancel { saga } => Response::Flag(self.change(saga, StoredSaga::cancel) == Some(true)),
             Command::Forget { before, sagas } => {
-                Answer::Forgotten(sagas.iter().filter(|saga| self.forget(saga, *before)).count())
+                Response::Forgotten(sagas.iter().filter(|saga| self.forget(saga, *before)).count())
             }
-            Command::Mark | Command::Part { .. } | Command::Whole { .. } => Answer::Noted,
+            Command::Mark | Command::Part { .. } | Command::Whole { .. } => Response::Ack,
         }
     }
 
     /// Adds a saga in its present state.
-    pub(super) fn insert(&mut self, kept: Arc<StoredSaga>) {
-        let saga = kept.head().saga.clone();
-        self.enter(saga.clone(), SagaList::of(&kept));
-        self.bytes += size(&kept);
-        self.all.insert(saga, kept);
+    pub(super) fn insert(&mut self, stored: Arc<StoredSaga>) {
+        let saga = stored.head().saga.clone();
+        self.add_to_list(saga.clone(), SagaList::of(&stored));
+        self.bytes += size(&stored);
+        self.all.insert(saga, stored);
     }
 
     pub(super) fn get(&self, saga: &SagaId) -> Option<&Arc<StoredSaga>> {
@@ -96,74 +99,75 @@ impl Sagas {
     }
 
     /// Lists sagas in the order of their ids.
-    pub(super) fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Vec<Head> {
-        let behind = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let head = |saga: &SagaId| self.all.get(saga).map(|kept| kept.head().clone());
+    pub(super) fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Vec<Head> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let head = |saga: &SagaId| self.all.get(saga).map(|stored| stored.head().clone());
 
-        match which {
-            Which::All => self
+        match filter {
+            ListFilter::All => self
                 .all
-                .range(behind)
-                .take(most)
-                .map(|(_, kept)| kept.head().clone())
+                .range(range)
+                .take(limit)
+                .map(|(_, stored)| stored.head().clone())
                 .collect(),
-            Which::Parked => self.parked.range(behind).take(most).filter_map(head).collect(),
-            Which::Due(at) => {
-                let due = self.running.range(behind).filter(|(_, until)| **until <= at);
-                due.take(most).filter_map(|(saga, _)| head(saga)).collect()
+            ListFilter::Parked => self.parked.range(range).take(limit).filter_map(head).collect(),
+            ListFilter::Due(at) => {
+                let due = self.running.range(range).filter(|(_, until)| **until <= at);
+                due.take(limit).filter_map(|(saga, _)| head(saga)).collect()
             }
         }
     }
 
-    /// Returns at most `most` sagas that ended before `before`, the oldest first.
-    pub(super) fn oldest(&self, before: u64, most: usize) -> Vec<SagaId> {
+    /// Returns at most `limit` sagas that ended before `before`, the oldest first.
+    pub(super) fn oldest(&self, before: u64, limit: usize) -> Vec<SagaId> {
         let old = self.ended.iter().take_while(|(changed, _)| *changed < before);
-        old.take(most).map(|(_, saga)| saga.clone()).collect()
+        old.take(limit).map(|(_, saga)| saga.clone()).collect()
     }
 
+    /// Applies `f` to a saga, and updates the lists and the size. Returns `None` if there is no such saga.
     fn change<R>(&mut self, saga: &SagaId, f: impl FnOnce(&mut StoredSaga) -> R) -> Option<R> {
-        let kept = self.all.get_mut(saga)?;
-        let was = SagaList::of(kept);
-        let before = size(kept);
-        let answer = f(Arc::make_mut(kept));
-        let is = SagaList::of(kept);
-        let saga = kept.head().saga.clone();
+        let stored = self.all.get_mut(saga)?;
+        let old_list = SagaList::of(stored);
+        let before = size(stored);
+        let response = f(Arc::make_mut(stored));
+        let new_list = SagaList::of(stored);
+        let saga = stored.head().saga.clone();
 
-        self.bytes += size(kept) - before;
-        if was != is {
-            self.leave(&saga, was);
-            self.enter(saga, is);
+        self.bytes += size(stored) - before;
+        if old_list != new_list {
+            self.remove_from_list(&saga, old_list);
+            self.add_to_list(saga, new_list);
         }
 
-        Some(answer)
+        Some(response)
     }
 
     fn forget(&mut self, saga: &SagaId, before: u64) -> bool {
-        let Some(kept) = self.all.get(saga) else {
+        let Some(stored) = self.all.get(saga) else {
             return false;
         };
 
-        let place = SagaList::of(kept);
-        if !matches!(place, SagaList::Ended(changed) if changed < before) {
+        let list = SagaList::of(stored);
+        if !matches!(list, SagaList::Ended(changed) if changed < before) {
             return false;
         }
 
-        self.bytes -= size(kept);
-        self.leave(saga, place);
+        self.bytes -= size(stored);
+        self.remove_from_list(saga, list);
         self.all.remove(saga);
         true
     }
 
-    fn enter(&mut self, saga: SagaId, place: SagaList) {
-        match place {
+    fn add_to_list(&mut self, saga: SagaId, list: SagaList) {
+        match list {
             SagaList::Running(until) => _ = self.running.insert(saga, until),
             SagaList::Parked => _ = self.parked.insert(saga),
             SagaList::Ended(changed) => _ = self.ended.insert((changed, saga)),
         }
     }
 
-    fn leave(&mut self, saga: &SagaId, place: SagaList) {
-        match place {
+    fn remove_from_list(&mut self, saga: &SagaId, list: SagaList) {
+        match list {
             SagaList::Running(_) => _ = self.running.remove(saga),
             SagaList::Parked => _ = self.parked.remove(saga),
             SagaList::Ended(changed) => _ = self.ended.remove(&(changed, saga.clone())),
@@ -180,8 +184,8 @@ enum SagaList {
 }
 
 impl SagaList {
-    fn of(kept: &StoredSaga) -> Self {
-        let head = kept.head();
+    fn of(stored: &StoredSaga) -> Self {
+        let head = stored.head();
         match head.phase {
             Phase::Running => Self::Running(head.lease.until),
             Phase::Parked => Self::Parked,
@@ -190,6 +194,6 @@ impl SagaList {
     }
 }
 
-fn size(kept: &StoredSaga) -> u64 {
-    HEAD + kept.head().saga.as_str().len() as u64 + kept.bytes()
+fn size(stored: &StoredSaga) -> u64 {
+    HEAD_BYTES + stored.head().saga.as_str().len() as u64 + stored.bytes()
 }

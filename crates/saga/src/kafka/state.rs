@@ -8,24 +8,24 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{
     command::{Command, Ticket},
     copy,
-    sagas::{Answer, Sagas},
+    sagas::{Response, Sagas},
 };
 use crate::{SagaId, memory::StoredSaga, record::Unreadable};
 
 /// The approximate overhead of a record in the topic, in bytes.
-const FRAME: u64 = 10;
+const RECORD_OVERHEAD: u64 = 10;
 /// A topic with fewer obsolete bytes is not compacted.
-const SPARE: u64 = 16 << 20;
+const MIN_OBSOLETE_BYTES: u64 = 16 << 20;
 
 /// The sagas as this process knows them, and its position in the topic.
 #[derive(Debug)]
 pub(super) struct State {
-    /// The id of the writer of this process. Only its commands are answered.
+    /// The id of the writer of this process. Only its commands get responses.
     writer: u64,
     /// The offset of the next record.
     next: u64,
     sagas: Sagas,
-    joining: Option<CatchUp>,
+    catch_up: Option<CatchUp>,
     /// The size of all records since the beginning, or since the last mark with a complete copy.
     bytes: u64,
     /// The last mark without a complete copy, and the size of the records up to it.
@@ -69,13 +69,13 @@ pub(super) struct Progress {
 pub(super) enum Fault {
     Unreadable(Unreadable),
     /// An offset was seen before.
-    Anew,
+    OffsetReused,
 }
 
 const DAMAGED: Fault = Fault::Unreadable(Unreadable::Damaged);
 
-/// The answers to the commands of this writer, by their numbers.
-pub(super) type Answers = Vec<(u64, Answer)>;
+/// The responses to the commands of this writer, by their numbers.
+pub(super) type Responses = Vec<(u64, Response)>;
 
 impl State {
     /// An empty state.
@@ -84,7 +84,7 @@ impl State {
             writer,
             next: 0,
             sagas: Sagas::default(),
-            joining: None,
+            catch_up: None,
             bytes: 0,
             marked: None,
         }
@@ -97,16 +97,16 @@ impl State {
 
     pub(super) fn progress(&self) -> Progress {
         let read = self.next;
-        match &self.joining {
+        match &self.catch_up {
             None => Progress {
                 read,
                 applied: read,
                 gap: None,
             },
-            Some(joining) => Progress {
+            Some(catch_up) => Progress {
                 read,
-                applied: joining.applied,
-                gap: Some(joining.first),
+                applied: catch_up.applied,
+                gap: Some(catch_up.first),
             },
         }
     }
@@ -114,22 +114,28 @@ impl State {
     /// Returns whether a compaction would free more space than its copy takes.
     pub(super) fn is_wasteful(&self) -> bool {
         let since = self.bytes - self.marked.map_or(0, |(_, before)| before);
-        self.joining.is_none() && since > 2 * self.sagas.bytes() + SPARE
+        self.catch_up.is_none() && since > 2 * self.sagas.bytes() + MIN_OBSOLETE_BYTES
     }
 
     /// Applies the record at `offset`. After a gap, buffers it until a copy is complete.
-    pub(super) fn take(&mut self, offset: u64, record: &[u8], answers: &mut Answers) -> Result<(), Fault> {
+    pub(super) fn take(
+        &mut self,
+        offset: u64,
+        record: &[u8],
+        responses: &mut Responses,
+    ) -> Result<(), Fault> {
         let Progress { read, applied, .. } = self.progress();
         if offset < read {
-            return Err(Fault::Anew);
+            return Err(Fault::OffsetReused);
         }
 
         let (ticket, command) = Command::read(record).map_err(Fault::Unreadable)?;
+        // A gap: the state cannot be continued, and has to be replaced by a copy.
         if offset > read {
             let copies = BTreeMap::new();
             let later = Vec::new();
 
-            self.joining = Some(CatchUp {
+            self.catch_up = Some(CatchUp {
                 first: offset,
                 applied,
                 copies,
@@ -138,31 +144,33 @@ impl State {
         }
 
         self.next = offset + 1;
-        let Some(joining) = &mut self.joining else {
-            self.apply(offset, ticket, &command, record.len(), answers);
+        let Some(catch_up) = &mut self.catch_up else {
+            self.apply(offset, ticket, &command, record.len(), responses);
             return Ok(());
         };
 
-        match joining.take(offset, &command, record)? {
-            Some((mark, copied)) => self.join(mark, copied, answers),
+        match catch_up.take(offset, &command, record)? {
+            Some((mark, copied)) => self.join(mark, copied, responses),
             None => Ok(()),
         }
     }
 
     /// Continues from a complete copy.
-    fn join(&mut self, from: u64, copied: PartialCopy, answers: &mut Answers) -> Result<(), Fault> {
-        let later = self.joining.take().map_or_else(Vec::new, |joining| joining.later);
+    fn join(&mut self, from: u64, copied: PartialCopy, responses: &mut Responses) -> Result<(), Fault> {
+        let later = self
+            .catch_up
+            .take()
+            .map_or_else(Vec::new, |catch_up| catch_up.later);
         self.sagas = Sagas::default();
         self.bytes = copied.bytes;
         self.marked = None;
-        copied
-            .sagas
-            .into_values()
-            .for_each(|kept| self.sagas.insert(Arc::new(kept)));
+        for stored in copied.sagas.into_values() {
+            self.sagas.insert(Arc::new(stored));
+        }
 
         for (offset, record) in later.into_iter().filter(|(offset, _)| *offset > from) {
             let (ticket, command) = Command::read(&record).map_err(Fault::Unreadable)?;
-            self.apply(offset, ticket, &command, record.len(), answers);
+            self.apply(offset, ticket, &command, record.len(), responses);
         }
         Ok(())
     }
@@ -173,34 +181,34 @@ impl State {
         ticket: Ticket,
         command: &Command<'_>,
         length: usize,
-        answers: &mut Answers,
+        responses: &mut Responses,
     ) {
-        self.bytes += length as u64 + FRAME;
+        self.bytes += length as u64 + RECORD_OVERHEAD;
         let is_ours = ticket.writer == self.writer;
 
-        let answer = match *command {
+        let response = match *command {
             Command::Mark => {
                 self.marked = Some((offset, self.bytes));
 
-                let kept = if is_ours {
+                let stored = if is_ours {
                     self.sagas.iter().cloned().collect()
                 } else {
                     Vec::new()
                 };
 
-                Answer::Marked(offset, kept)
+                Response::Marked(offset, stored)
             }
             Command::Whole { mark, .. } => {
                 if let Some((_, before)) = self.marked.take_if(|(last, _)| *last == mark) {
                     self.bytes -= before;
                 }
-                Answer::Noted
+                Response::Ack
             }
             _ => self.sagas.apply(command),
         };
 
         if is_ours {
-            answers.push((ticket.number, answer));
+            responses.push((ticket.number, response));
         }
     }
 }
@@ -217,7 +225,7 @@ impl CatchUp {
             Command::Mark => _ = self.copies.insert(offset, PartialCopy::default()),
             Command::Part { mark, sagas } => {
                 if let Some(copied) = self.copies.get_mut(&mark) {
-                    copied.bytes += record.len() as u64 + FRAME;
+                    copied.bytes += record.len() as u64 + RECORD_OVERHEAD;
                     copy::read(sagas, &mut copied.sagas).ok_or(DAMAGED)?;
                     return Ok(None);
                 }

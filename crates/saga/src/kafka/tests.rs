@@ -9,14 +9,14 @@ use testkit::eventually;
 use super::*;
 
 /// A limit that also holds on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn open(brokers: &str) -> KafkaLog {
     let config = Config::parse(&format!("kafka://{brokers}?timeout=4s")).unwrap();
     let kafka = Arc::new(Kafka::connect_later(&config).unwrap());
-    let (shared, reached) = TopicLog::new(kafka, "orders", "saga.orders".to_owned()).unwrap();
+    let (shared, progress) = TopicLog::new(kafka, "orders", "saga.orders".to_owned()).unwrap();
     let log = KafkaLog(Arc::new(Handle(shared)));
-    log.0.0.read_all(reached).await.unwrap();
+    log.0.0.read_all(progress).await.unwrap();
     log
 }
 
@@ -44,12 +44,12 @@ async fn calls_fail_in_time_without_brokers_and_go_on_with_them() {
     let start = Instant::now();
     let first = 1.into();
     let (write, read) = tokio::join!(begin(&log, 2), log.load(&first));
-    assert!(start.elapsed() < PATIENCE / 2, "{:?}", start.elapsed());
+    assert!(start.elapsed() < TIMEOUT / 2, "{:?}", start.elapsed());
     assert_eq!(write.unwrap_err().retry(), Retry::Ambiguous);
     assert_eq!(read.unwrap_err().retry(), Retry::Safe);
     brokers.broker_up(1).unwrap();
 
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !begin(&log, 2).await.is_ok_and(|begun| begun) {
         assert!(Instant::now() < until, "no call gets through");
     }
@@ -58,7 +58,7 @@ async fn calls_fail_in_time_without_brokers_and_go_on_with_them() {
     while log.load(&first).await.is_err() {
         assert!(Instant::now() < until, "no read gets through");
     }
-    assert_eq!(log.list(Which::All, None, 10).await.unwrap().len(), 2);
+    assert_eq!(log.list(ListFilter::All, None, 10).await.unwrap().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,5 +76,5 @@ async fn nothing_is_left_of_a_log_that_is_closed_or_dropped() {
     drop(dropped);
     assert!(begin(&clone, 1).await.unwrap(), "a clone goes on");
     drop(clone);
-    eventually(PATIENCE, "the end of the thread", || left.strong_count() == 0);
+    eventually(TIMEOUT, "the end of the thread", || left.strong_count() == 0);
 }

@@ -1,4 +1,10 @@
-//! The state that callers share with the thread that reads the topic.
+//! The core of `KafkaLog`: the state that callers share with the *follower*, the thread that reads the
+//! topic and applies its commands.
+//!
+//! A write ([`TopicLog::send`]) produces a command, and waits until the follower has applied it. A read
+//! ([`TopicLog::catch_up`]) waits until the follower has reached the current end of the topic. A *gap* is
+//! a range of records that compaction has deleted before they were read; the follower then continues from
+//! a snapshot, called a *copy*.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -30,7 +36,7 @@ use super::{
     follower::Follower,
     pending_commands::PendingCommands,
     producer::producer,
-    sagas::Answer,
+    sagas::Response,
     state::{Progress, State},
 };
 use crate::store::closed;
@@ -42,9 +48,9 @@ pub(super) struct TopicLog {
     /// Identifies this process in the records that it writes.
     writer: u64,
     producer: Producer,
-    /// Asks for the end of the topic. The consumer that reads the topic would first wait for records. `None`
-    /// once the thread has ended.
-    asker: Mutex<Option<Arc<BaseConsumer>>>,
+    /// Fetches the end offset of the topic. The consumer that reads the topic would first wait for records.
+    /// `None` once the thread has ended.
+    offsets_consumer: Mutex<Option<Arc<BaseConsumer>>>,
     ends: Ends,
     pub(super) state: Mutex<State>,
     pub(super) waiting: PendingCommands,
@@ -57,7 +63,7 @@ pub(super) struct TopicLog {
     /// Why the thread could not continue.
     failure: OnceLock<(ErrorKind, String)>,
     /// The last error of the driver, which retries by itself.
-    pub(super) trouble: Mutex<Option<Code>>,
+    pub(super) last_error: Mutex<Option<Code>>,
     is_closed: AtomicBool,
 }
 
@@ -69,7 +75,7 @@ impl TopicLog {
         topic: String,
     ) -> Result<(Arc<Self>, watch::Sender<Progress>)> {
         let (sender, progress) = watch::channel(Progress::default());
-        let asker = kafka
+        let offsets_consumer = kafka
             .client_config()
             .set("reconnect.backoff.max.ms", "1000")
             .create();
@@ -80,7 +86,9 @@ impl TopicLog {
             topic: topic.into(),
             writer,
             producer: producer(&kafka)?,
-            asker: Mutex::new(Some(Arc::new(asker.map_err(|error| kafka_error("open", error))?))),
+            offsets_consumer: Mutex::new(Some(Arc::new(
+                offsets_consumer.map_err(|error| kafka_error("open", error))?,
+            ))),
             ends: Ends::default(),
             state: Mutex::new(State::new(writer)),
             waiting: PendingCommands::default(),
@@ -88,7 +96,7 @@ impl TopicLog {
             thread: Mutex::default(),
             stopping: Mutex::default(),
             failure: OnceLock::new(),
-            trouble: Mutex::default(),
+            last_error: Mutex::default(),
             is_closed: AtomicBool::new(false),
             kafka,
         });
@@ -119,8 +127,8 @@ impl TopicLog {
         let _ = self.failure.set((kind, text));
     }
 
-    /// Sends a command, and waits for its answer.
-    pub(super) async fn send(&self, op: &'static str, command: Command<'_>) -> Result<Answer> {
+    /// Sends a command, and waits for its response.
+    pub(super) async fn send(&self, op: &'static str, command: Command<'_>) -> Result<Response> {
         self.check(op)?;
         let until = Instant::now() + self.kafka.request_deadline();
         let mut caller = self.waiting.enter();
@@ -129,7 +137,7 @@ impl TopicLog {
             number: caller.number,
         });
 
-        let answered = timeout_at(until, async {
+        let reply = timeout_at(until, async {
             let record = FutureRecord::<[u8], [u8]>::to(&self.topic)
                 .partition(PARTITION)
                 .payload(&record);
@@ -141,14 +149,14 @@ impl TopicLog {
                 Err(_) => return Err(closed(BACKEND, op).with_retry(Retry::Ambiguous)),
             };
 
-            // The record is stored, so other processes know the answer.
+            // The record is stored, so other processes know the response.
             let ended = |_| self.ended(op).with_retry(Retry::Ambiguous);
-            (&mut caller.answer).await.map_err(ended)
+            (&mut caller.response).await.map_err(ended)
         });
 
-        answered
+        reply
             .await
-            .unwrap_or_else(|_| Err(self.late(op).with_retry(Retry::Ambiguous)))
+            .unwrap_or_else(|_| Err(self.timeout_error(op).with_retry(Retry::Ambiguous)))
     }
 
     /// Waits until all records are applied that were acknowledged before this call.
@@ -156,7 +164,7 @@ impl TopicLog {
         self.check(op)?;
         let caught_up = timeout(self.kafka.request_deadline(), self.follow(op)).await;
         caught_up
-            .unwrap_or_else(|_| Err(self.late(op)))
+            .unwrap_or_else(|_| Err(self.timeout_error(op)))
             .map_err(Error::of_read)
     }
 
@@ -165,17 +173,21 @@ impl TopicLog {
     pub(super) async fn read_all(self: &Arc<Self>, sender: watch::Sender<Progress>) -> Result<()> {
         let op = "open";
         let until = Instant::now() + self.kafka.request_deadline();
-        let asker = self.asker.lock().clone().ok_or_else(|| self.ended(op))?;
+        let offsets_consumer = self
+            .offsets_consumer
+            .lock()
+            .clone()
+            .ok_or_else(|| self.ended(op))?;
         let failed = |error| kafka_error(op, error).of_read();
-        ends::find_leader(&asker, &self.topic, until)
+        ends::find_leader(&offsets_consumer, &self.topic, until)
             .await
             .map_err(failed)?;
 
-        let begin = ends::offset(&asker, &self.topic, Offset::Beginning, true, until)
+        let begin = ends::offset(&offsets_consumer, &self.topic, Offset::Beginning, true, until)
             .await
             .map_err(failed)?;
 
-        if begin > 0 && begin == self.ask_for_end(op).await? {
+        if begin > 0 && begin == self.fetch_end(op).await? {
             let text = format!("all records of the topic {} have been deleted", self.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
         }
@@ -187,11 +199,11 @@ impl TopicLog {
     /// Waits until all records are applied that are stored now. Times out only if no more arrive.
     async fn follow(&self, op: &'static str) -> Result<()> {
         let mut progress = self.progress.clone();
-        let patience = self.kafka.request_deadline();
+        let request_timeout = self.kafka.request_deadline();
 
         loop {
             let before = *progress.borrow();
-            let end = self.ask_for_end(op).await?;
+            let end = self.fetch_end(op).await?;
             if end < before.read {
                 let text = format!(
                     "records of the topic {} are missing: the topic was created again, or has lost them",
@@ -205,8 +217,9 @@ impl TopicLog {
                 if now.read >= end {
                     break now;
                 }
-                let more = timeout(patience, progress.changed()).await;
-                more.map_err(|_| self.late(op))?.map_err(|_| self.ended(op))?;
+                let more = timeout(request_timeout, progress.changed()).await;
+                more.map_err(|_| self.timeout_error(op))?
+                    .map_err(|_| self.ended(op))?;
             };
 
             if now.applied >= end {
@@ -241,7 +254,7 @@ impl TopicLog {
         let mut progress = self.progress.clone();
         while progress.changed().await.is_ok() {}
 
-        if self.waiting.was_cut() {
+        if self.waiting.had_waiters_at_end() {
             return Err(Error::new(
                 ErrorKind::Timeout,
                 BACKEND,
@@ -256,15 +269,19 @@ impl TopicLog {
     /// Called by the thread when it ends, since some clients take a while to drop.
     pub(super) fn end(&self) {
         drop(self.producer.close());
-        let asker = self.asker.lock().take();
-        drop(asker);
+        let offsets_consumer = self.offsets_consumer.lock().take();
+        drop(offsets_consumer);
         self.waiting.end();
     }
 
-    async fn ask_for_end(&self, op: &'static str) -> Result<u64> {
+    async fn fetch_end(&self, op: &'static str) -> Result<u64> {
         let until = Instant::now() + self.kafka.request_deadline();
-        let asker = self.asker.lock().clone().ok_or_else(|| self.ended(op))?;
-        let end = self.ends.ask(&asker, &self.topic, until).await;
+        let offsets_consumer = self
+            .offsets_consumer
+            .lock()
+            .clone()
+            .ok_or_else(|| self.ended(op))?;
+        let end = self.ends.fetch(&offsets_consumer, &self.topic, until).await;
         end.map_err(|error| kafka_error(op, error).of_read())
     }
 
@@ -278,10 +295,10 @@ impl TopicLog {
         self.failure(op).unwrap_or_else(|| closed(BACKEND, op))
     }
 
-    /// The error for a missing answer: the last error of the driver, if there is one.
-    fn late(&self, op: &'static str) -> Error {
-        let trouble = *self.trouble.lock();
-        let told = trouble.map(|code| kafka_error(op, KafkaError::MessageConsumption(code)));
-        told.unwrap_or_else(|| Error::new(ErrorKind::Timeout, BACKEND, op, "no answer in time"))
+    /// The error for a missing response: the last error of the driver, if there is one.
+    fn timeout_error(&self, op: &'static str) -> Error {
+        let last_error = *self.last_error.lock();
+        let driver_error = last_error.map(|code| kafka_error(op, KafkaError::MessageConsumption(code)));
+        driver_error.unwrap_or_else(|| Error::new(ErrorKind::Timeout, BACKEND, op, "no answer in time"))
     }
 }

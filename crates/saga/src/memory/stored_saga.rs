@@ -24,12 +24,12 @@ impl StoredSaga {
         };
 
         // Reserves space for further records.
-        let mut kept = Self {
+        let mut stored = Self {
             head,
             records: Vec::with_capacity(2 * record.len() + 64),
         };
-        kept.add(record);
-        kept
+        stored.add(record);
+        stored
     }
 
     /// Returns whether this is the first record of the saga.
@@ -41,7 +41,7 @@ impl StoredSaga {
     pub(crate) fn append(&mut self, append: Append<'_>) -> Option<bool> {
         let Append {
             epoch,
-            place,
+            place: index,
             record,
             phase,
             until,
@@ -52,12 +52,12 @@ impl StoredSaga {
             return None;
         }
 
-        if record.is_some() && self.head.length.checked_sub(1) == Some(place) {
-            // A repeated append, whose answer was lost.
+        if record.is_some() && self.head.length.checked_sub(1) == Some(index) {
+            // A repeated append, whose response was lost.
             return Some(self.head.is_cancelled);
         }
 
-        if self.head.length != place || self.head.phase == Phase::Ended {
+        if self.head.length != index || self.head.phase == Phase::Ended {
             return None;
         }
 
@@ -65,8 +65,9 @@ impl StoredSaga {
             self.add(record);
         }
 
-        let is_held = self.head.is_cancelled && record.is_some() && phase == Phase::Ended;
-        self.head.phase = if is_held { Phase::Running } else { phase };
+        // After a cancel request, a record cannot end the saga: its owner may have to undo it.
+        let is_end_deferred = self.head.is_cancelled && record.is_some() && phase == Phase::Ended;
+        self.head.phase = if is_end_deferred { Phase::Running } else { phase };
         self.head.changed = at;
 
         if let Some(until) = until {
@@ -77,13 +78,13 @@ impl StoredSaga {
 
     /// Changes the owner if the epoch and the end of the lease are the given ones. Returns whether it did.
     pub(crate) fn claim(&mut self, epoch: u64, until: u64, lease: &Lease) -> bool {
-        let now = &mut self.head;
-        if now.epoch != epoch || now.lease.until != until || now.phase == Phase::Ended {
+        let head = &mut self.head;
+        if head.epoch != epoch || head.lease.until != until || head.phase == Phase::Ended {
             return false;
         }
 
-        now.epoch += 1;
-        now.lease = lease.clone();
+        head.epoch += 1;
+        head.lease = lease.clone();
         true
     }
 

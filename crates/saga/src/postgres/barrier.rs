@@ -1,3 +1,8 @@
+//! A barrier in PostgreSQL, which makes the steps of a saga idempotent in the service that they call.
+//!
+//! The table has a row for each step that has arrived, with its response. The functions in `barrier1.sql`
+//! read and write it in the transaction of the effect.
+
 use std::sync::Arc;
 
 use backends::{
@@ -10,10 +15,10 @@ use backends::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{BACKEND, one};
-use crate::{Fail, Key, StepResult, barrier::LATE};
+use super::{BACKEND, first_row};
+use crate::{Key, StepError, StepResult, barrier::LATE_STEP};
 
-const STEPS: &[&str] = &[include_str!("barrier1.sql")];
+const MIGRATIONS: &[&str] = &[include_str!("barrier1.sql")];
 
 /// Guards the effects of a participant that stores its rows in PostgreSQL: each is applied once and undone
 /// once, in whatever order and however often the calls arrive. The effect and its mark commit together, in a
@@ -51,8 +56,8 @@ const STEPS: &[&str] = &[include_str!("barrier1.sql")];
 /// }
 /// ```
 ///
-/// If the answer to the `COMMIT` is lost, the step is called again. It then waits for the first transaction,
-/// and returns its answer.
+/// If the response to the `COMMIT` is lost, the step is called again. It then waits for the first
+/// transaction, and returns its response.
 ///
 /// Other drivers call the functions in the database: `saga_act1`, `saga_acted1` and `saga_undo1`.
 /// [`migration`](Self::migration) describes them.
@@ -70,12 +75,12 @@ impl PostgresBarrier {
     ///
     /// # Errors
     ///
-    /// `Invalid` for a name that is not 1 to 200 letters, digits, dots, dashes, colons and underscores; the
-    /// errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots, dashes,
+    /// colons and underscores; the errors of the connection.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a barrier", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
-        postgres.migrate("saga_barrier", STEPS).await?;
+        postgres.migrate("saga_barrier", MIGRATIONS).await?;
         Ok(Self {
             postgres,
             name: name.into(),
@@ -86,11 +91,11 @@ impl PostgresBarrier {
     /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "saga_barrier", STEPS)
+        migration(schema, "saga_barrier", MIGRATIONS)
     }
 
     /// Applies the effect of a step in the transaction `tx`. If it was applied before, returns the same
-    /// answer instead, and does not poll `effect`. Roll the transaction back after an error.
+    /// response instead, and does not poll `effect`. Roll the transaction back after an error.
     ///
     /// # Errors
     ///
@@ -104,31 +109,32 @@ impl PostgresBarrier {
         &self,
         tx: &(impl GenericClient + Sync),
         key: Key<'_>,
-        effect: impl Future<Output = Result<R, Fail>>,
-    ) -> Result<R, Fail> {
+        effect: impl Future<Output = Result<R, StepError>>,
+    ) -> Result<R, StepError> {
         let rows = self
             .call(tx, "act", "SELECT patterns.saga_act1($1, $2, $3)", key, &[])
             .await?;
 
-        match column::<Option<&str>>("act", one("act", &rows)?, 0)? {
-            Some("") => return Err(Fail::refused(LATE)),
-            Some(answer) => return Ok(serde_json::from_str(answer)?),
+        // Null for the first call, an empty string if the step was undone, or else the earlier response.
+        match column::<Option<&str>>("act", first_row("act", &rows)?, 0)? {
+            Some("") => return Err(StepError::refused(LATE_STEP)),
+            Some(response) => return Ok(serde_json::from_str(response)?),
             None => {}
         }
 
-        let answer = effect.await?;
-        let json = serde_json::to_string(&answer)?;
+        let response = effect.await?;
+        let json = serde_json::to_string(&response)?;
 
-        // The answer that the table has by default.
+        // The response that the table has by default.
         if json != "null" {
             let sql = "SELECT patterns.saga_acted1($1, $2, $3, $4)";
             self.call(tx, "act", sql, key, &[(&json, Type::TEXT)]).await?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Undoes the effect of a step in the transaction `tx`, if it was applied and has not been undone.
-    /// `effect` gets the answer of the step. Roll the transaction back after an error.
+    /// `effect` gets the response of the step. Roll the transaction back after an error.
     ///
     /// # Errors
     ///
@@ -147,8 +153,8 @@ impl PostgresBarrier {
             .call(tx, "undo", "SELECT patterns.saga_undo1($1, $2, $3)", key, &[])
             .await?;
 
-        match column::<Option<&str>>("undo", one("undo", &rows)?, 0)? {
-            Some(answer) => effect(serde_json::from_str(answer)?).await,
+        match column::<Option<&str>>("undo", first_row("undo", &rows)?, 0)? {
+            Some(response) => effect(serde_json::from_str(response)?).await,
             None => Ok(()),
         }
     }
@@ -173,7 +179,7 @@ impl PostgresBarrier {
         ];
         let rows = self.postgres.query("forget", sql, &values).await?;
 
-        Ok(usize::try_from(column::<i64>("forget", one("forget", &rows)?, 0)?).unwrap_or(0))
+        Ok(usize::try_from(column::<i64>("forget", first_row("forget", &rows)?, 0)?).unwrap_or(0))
     }
 
     async fn call(

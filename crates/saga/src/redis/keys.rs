@@ -1,4 +1,6 @@
-//! The names of the keys of a partition.
+//! The names of the Redis keys of one partition of a saga log. `redis.rs` says what each key holds.
+//!
+//! All share the hash tag `{log:partition}`, so one script can use them on a cluster.
 
 use crate::SagaId;
 

@@ -1,12 +1,15 @@
-//! Lists the sagas of all partitions.
+//! Lists a page of sagas in the order of their ids.
+//!
+//! The ids are spread over the partitions of the log. Each round asks every partition for its next ids,
+//! merges the replies, and drops the partitions that cannot contribute to the page any more.
 
 use backends::{Result, redis_1::kit::run_each};
 
 use super::{Inner, keys::Keys, reply};
-use crate::{Head, SagaId, Which};
+use crate::{Head, ListFilter, SagaId};
 
-/// The most ids that a script examines: the server handles no other request meanwhile.
-const LOOKED_AT: usize = 1_000;
+/// The maximum number of ids that a script examines: the server handles no other request meanwhile.
+const MAX_SCANNED: usize = 1_000;
 
 /// A partition that may have more sagas.
 struct PartitionCursor<'a> {
@@ -15,18 +18,19 @@ struct PartitionCursor<'a> {
     after: Option<SagaId>,
 }
 
+/// Returns the first `limit` sagas after the id `after` that match `filter`.
 pub(super) async fn list(
     shared: &Inner,
-    which: Which,
+    filter: ListFilter,
     after: Option<&SagaId>,
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<Head>> {
     let mut heads: Vec<Head> = Vec::new();
-    if most == 0 {
+    if limit == 0 {
         return Ok(heads);
     }
 
-    let mut walks: Vec<_> = shared
+    let mut cursors: Vec<_> = shared
         .partitions
         .iter()
         .map(|keys| PartitionCursor {
@@ -37,59 +41,67 @@ pub(super) async fn list(
 
     // The partitions contribute about equally to a page. Three standard deviations more are hardly ever
     // needed.
-    let mean = most / walks.len();
-    let share = (mean + 3 * mean.isqrt() + 8).min(LOOKED_AT);
+    let mean = limit / cursors.len();
+    let quota = (mean + 3 * mean.isqrt() + 8).min(MAX_SCANNED);
 
-    while !walks.is_empty() {
-        let calls: Vec<_> = walks.iter().map(|walk| call(walk, which, share)).collect();
+    while !cursors.is_empty() {
+        let calls: Vec<_> = cursors
+            .iter()
+            .map(|cursor| script_call(cursor, filter, quota))
+            .collect();
         let replies = run_each(&shared.redis, "list", &shared.scripts.list, &calls).await?;
 
-        let mut open = Vec::with_capacity(walks.len());
-        for (walk, reply) in walks.into_iter().zip(replies) {
-            let page = reply::page(reply).ok_or_else(|| shared.unlike("list"))?;
+        let mut unfinished = Vec::with_capacity(cursors.len());
+        for (cursor, reply) in cursors.into_iter().zip(replies) {
+            let page = reply::page(reply).ok_or_else(|| shared.unexpected_reply("list"))?;
             heads.extend(
                 page.heads
                     .into_iter()
-                    .filter(|head| Some(&head.saga) > walk.after.as_ref()),
+                    .filter(|head| Some(&head.saga) > cursor.after.as_ref()),
             );
 
             if let Some(last) = page.last {
-                if Some(&last) <= walk.after.as_ref() {
-                    return Err(shared.unlike("list"));
+                if Some(&last) <= cursor.after.as_ref() {
+                    return Err(shared.unexpected_reply("list"));
                 }
 
-                open.push(PartitionCursor {
+                unfinished.push(PartitionCursor {
                     after: Some(last),
-                    ..walk
+                    ..cursor
                 });
             }
         }
 
         heads.sort_unstable_by(|a, b| a.saga.cmp(&b.saga));
-        heads.truncate(most);
+        heads.truncate(limit);
 
-        if heads.len() == most {
+        if heads.len() == limit {
             // A partition that is already past the end of this page has nothing to add.
             let end = heads.last().map(|head| &head.saga);
-            open.retain(|walk| walk.after.as_ref() < end);
+            unfinished.retain(|cursor| cursor.after.as_ref() < end);
         }
 
-        walks = open;
+        cursors = unfinished;
     }
 
     Ok(heads)
 }
 
 /// The keys and arguments of the script.
-fn call<'a>(walk: &PartitionCursor<'a>, which: Which, share: usize) -> (Vec<&'a str>, Vec<String>) {
-    let keys = walk.keys;
-    let (ids, looked_at, at) = match which {
-        Which::Due(at) => (&keys.running, LOOKED_AT, at.to_string()),
-        Which::Parked => (&keys.parked, share, String::new()),
-        Which::All => (&keys.all, share, String::new()),
+fn script_call<'a>(
+    cursor: &PartitionCursor<'a>,
+    filter: ListFilter,
+    quota: usize,
+) -> (Vec<&'a str>, Vec<String>) {
+    let keys = cursor.keys;
+    let (ids, max_scanned, at) = match filter {
+        ListFilter::Due(at) => (&keys.running, MAX_SCANNED, at.to_string()),
+        ListFilter::Parked => (&keys.parked, quota, String::new()),
+        ListFilter::All => (&keys.all, quota, String::new()),
     };
 
-    let from = walk
+    // In a range of Redis, `-` is the start, and `(` excludes the id that follows it.
+    let from = cursor
         .after
         .as_ref()
         .map_or_else(|| "-".to_owned(), |after| format!("({after}"));
@@ -97,8 +109,8 @@ fn call<'a>(walk: &PartitionCursor<'a>, which: Which, share: usize) -> (Vec<&'a 
     let arguments = vec![
         keys.heads.clone(),
         from,
-        share.to_string(),
-        looked_at.to_string(),
+        quota.to_string(),
+        max_scanned.to_string(),
         at,
     ];
     (vec![ids, &keys.leases], arguments)

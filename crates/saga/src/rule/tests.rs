@@ -1,11 +1,13 @@
+//! Tests of the pure rule that decides what a saga does next.
+
 use super::*;
 use crate::plan::PlannedStep;
 
 /// The kinds of steps: `r` has a compensation, `n` has none, `f` cannot be undone. Each follows the steps in
 /// its set.
 fn plan(steps: &[(char, StepSet)]) -> Plan {
-    let planned = |(place, (kind, after)): (usize, &(char, StepSet))| PlannedStep {
-        name: format!("s{place}").into(),
+    let planned = |(index, (kind, after)): (usize, &(char, StepSet))| PlannedStep {
+        name: format!("s{index}").into(),
         after: *after,
         has_undo: *kind == 'r',
         is_forward: *kind == 'f',
@@ -84,7 +86,7 @@ fn a_step_without_a_compensation_does_not_let_the_order_slip() {
 fn there_is_no_way_back_behind_the_pivot() {
     let plan = plan(&[('r', 0), ('f', 0b1), ('f', 0b10)]);
     let at_pivot = after(&plan, &[Change::Done(0)]);
-    assert!(at_pivot.can_turn(&plan, 0b1) && !at_pivot.can_turn(&plan, 0b11));
+    assert!(at_pivot.can_turn_back(&plan, 0b1) && !at_pivot.can_turn_back(&plan, 0b11));
     assert!(refuses(&plan, at_pivot, Change::Unknown(1)));
     assert_eq!(
         after(&plan, &[Change::Done(0), Change::Refused(1)]).next(&plan, 0),
@@ -126,7 +128,7 @@ fn a_refusal_is_believed_only_of_the_first_call() {
     // After a crash, every step that was started may have been called.
     let plan = plan(&[('r', 0), ('r', 0b1), ('r', 0b1), ('r', 0b110)]);
     let state = after(&plan, &[Change::Done(0), Change::Done(1)]);
-    assert_eq!(state.unanswered(), 0b100);
+    assert_eq!(state.in_doubt(), 0b100);
 }
 
 #[test]

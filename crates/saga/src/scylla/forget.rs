@@ -1,4 +1,8 @@
-//! Removes sagas, each completely.
+//! Deletes sagas from a CQL log, with their entries in the index.
+//!
+//! The index lists the ids of sagas in *parts* of up to 1,000 entries. The lists [`ALL`] and [`OPEN`]
+//! name the parts. A saga is deleted before its entry, so a crash in between leaves nothing that the next
+//! call cannot find.
 
 use std::sync::Arc;
 
@@ -6,44 +10,45 @@ use backends::{Result, scylla_1::was_applied};
 
 use super::{
     Inner,
-    index::{ALL, OPEN, each},
+    index::{ALL, OPEN, map_concurrently},
     rows::{Entry, IndexEntry, START},
 };
 
 /// The number of parts that are read at a time.
 const PARTS: usize = 16;
 
-/// Removes at most `most` sagas that ended before `before`.
-pub(super) async fn forget(shared: &Arc<Inner>, before: u64, most: usize) -> Result<usize> {
-    let link = shared.link("forget").await?;
+/// Removes at most `limit` sagas that ended before `before`.
+pub(super) async fn forget(shared: &Arc<Inner>, before: u64, limit: usize) -> Result<usize> {
+    let context = shared.context("forget").await?;
     let mut forgotten = 0;
-    let mut parts = shared.entries(&link, ALL, START, usize::MAX).await?;
+    let mut parts = shared.entries(&context, ALL, START, usize::MAX).await?;
 
     // The name of a part begins with the time of its first saga.
     let begins = format!("{before:014x}");
     parts.retain(|part| part.name < begins);
 
     for parts in parts.chunks(PARTS) {
-        for (part, entries) in each(parts.to_vec(), |part| read(Arc::clone(shared), part)).await? {
-            let there = entries.len();
+        for (part, entries) in map_concurrently(parts.to_vec(), |part| read(Arc::clone(shared), part)).await?
+        {
+            let total = entries.len();
             let is_due = |listed: &IndexEntry| (1..before).contains(&listed.ended);
 
             let due: Vec<_> = entries
                 .into_iter()
                 .filter(is_due)
-                .take(most - forgotten)
+                .take(limit - forgotten)
                 .collect();
 
-            let is_all = due.len() == there;
-            let taken = take(shared, &part.name, due).await?;
-            forgotten += taken.sagas;
+            let is_all = due.len() == total;
+            let removed = remove_sagas(shared, &part.name, due).await?;
+            forgotten += removed.sagas;
 
             if is_all && part.is_finished() {
-                shared.drop_part(&link, ALL, &part.name).await?;
+                shared.drop_part(&context, ALL, &part.name).await?;
             }
         }
 
-        if forgotten >= most {
+        if forgotten >= limit {
             break;
         }
     }
@@ -53,16 +58,16 @@ pub(super) async fn forget(shared: &Arc<Inner>, before: u64, most: usize) -> Res
 
 /// Removes every saga.
 pub(super) async fn remove(shared: &Arc<Inner>) -> Result<()> {
-    let link = shared.link("remove").await?;
+    let context = shared.context("remove").await?;
     shared.finish_part().await;
 
     for list in [OPEN, ALL] {
-        for part in shared.entries(&link, list, START, usize::MAX).await? {
+        for part in shared.entries(&context, list, START, usize::MAX).await? {
             let (part, entries) = read(Arc::clone(shared), part).await?;
-            let taken = take(shared, &part.name, entries).await?;
+            let removed = remove_sagas(shared, &part.name, entries).await?;
             // Other processes may still add entries to their parts.
-            if taken.is_whole && part.is_finished() {
-                shared.drop_part(&link, list, &part.name).await?;
+            if removed.is_complete && part.is_finished() {
+                shared.drop_part(&context, list, &part.name).await?;
             }
         }
     }
@@ -70,22 +75,23 @@ pub(super) async fn remove(shared: &Arc<Inner>) -> Result<()> {
     Ok(())
 }
 
+/// Reads all entries of a part.
 async fn read(shared: Arc<Inner>, part: IndexEntry) -> Result<(IndexEntry, Vec<IndexEntry>)> {
-    let link = shared.link("forget").await?;
-    let entries = shared.entries(&link, &part.name, START, usize::MAX).await?;
+    let context = shared.context("forget").await?;
+    let entries = shared.entries(&context, &part.name, START, usize::MAX).await?;
     Ok((part, entries))
 }
 
 struct Removed {
     sagas: usize,
     /// Whether all entries were removed.
-    is_whole: bool,
+    is_complete: bool,
 }
 
 /// Removes the sagas of these entries, and the entries.
-async fn take(shared: &Arc<Inner>, part: &str, entries: Vec<IndexEntry>) -> Result<Removed> {
+async fn remove_sagas(shared: &Arc<Inner>, part: &str, entries: Vec<IndexEntry>) -> Result<Removed> {
     let part: Arc<str> = part.into();
-    let taken = each(entries, |listed| {
+    let removed = map_concurrently(entries, |listed| {
         let shared = Arc::clone(shared);
         let entry = Entry {
             part: Arc::clone(&part),
@@ -93,24 +99,30 @@ async fn take(shared: &Arc<Inner>, part: &str, entries: Vec<IndexEntry>) -> Resu
         };
 
         async move {
-            let link = shared.link("forget").await?;
-            let saga = (&*shared.name, &*listed.name);
-            let values = ((saga.0, saga.1, &*entry.part, entry.number), saga);
-            let was_there = was_applied(link.op, link.session.batch(&link.statements.remove, values).await)?;
+            let context = shared.context("forget").await?;
+            let log = &*shared.name;
+            let saga = &*listed.name;
+
+            // The batch deletes the saga only if it still belongs to this entry.
+            let values = ((log, saga, &*entry.part, entry.number), (log, saga));
+            let was_there = was_applied(
+                context.op,
+                context.session.batch(&context.statements.remove, values).await,
+            )?;
 
             // An entry without a saga may belong to a `begin` in progress.
-            let is_through = was_there || listed.ended > 0 || listed.is_old;
-            if is_through {
-                shared.leave(&link, &listed.name, &entry).await?;
+            let is_entry_removed = was_there || listed.ended > 0 || listed.is_old;
+            if is_entry_removed {
+                shared.remove_entry(&context, &listed.name, &entry).await?;
             }
-            Ok((was_there, is_through))
+            Ok((was_there, is_entry_removed))
         }
     });
 
-    let taken = taken.await?;
-    let sagas = taken.iter().filter(|(was_there, _)| *was_there).count();
+    let removed = removed.await?;
+    let sagas = removed.iter().filter(|(was_there, _)| *was_there).count();
     Ok(Removed {
         sagas,
-        is_whole: taken.iter().all(|(_, is_through)| *is_through),
+        is_complete: removed.iter().all(|(_, is_entry_removed)| *is_entry_removed),
     })
 }

@@ -1,4 +1,8 @@
-//! The parts of the index, as described in the [parent module](super).
+//! Writes the index by which the sagas of a CQL log are listed.
+//!
+//! Each saga has an *entry* in a *part*: a partition that one process fills with up to 1,000 entries. Two
+//! lists in the same table, [`ALL`] and [`OPEN`], name the parts. A part is *finished* when it gets no
+//! more entries. `scylla.rs` shows why the index finds every saga.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -14,12 +18,12 @@ use tokio::task::JoinSet;
 use super::{BACKEND, CallContext, Inner, rows::Entry};
 use crate::{Phase, SagaId};
 
-/// The most entries of a part. One read may return them all, and skip those that were deleted.
-pub(super) const MOST: i32 = 1_000;
+/// The maximum number of entries of a part. One read may return them all, and skip those that were deleted.
+pub(super) const MAX_PART_ENTRIES: i32 = 1_000;
 /// How long a part gets new entries: an hour in microseconds.
-const LASTS: u64 = 3_600_000_000;
-/// The most concurrent requests of one call.
-const AT_ONCE: usize = 64;
+const PART_LIFETIME: u64 = 3_600_000_000;
+/// The maximum number of concurrent requests of one call.
+const MAX_CONCURRENCY: usize = 64;
 
 /// The list of all parts.
 pub(super) const ALL: &str = "all";
@@ -50,48 +54,54 @@ pub(super) struct NewEntry {
 
 impl Inner {
     /// Writes the entry of a saga that begins at this time.
-    pub(super) async fn enter(&self, link: &CallContext<'_>, saga: &SagaId, at: u64) -> Result<NewEntry> {
+    pub(super) async fn add_entry(
+        &self,
+        context: &CallContext<'_>,
+        saga: &SagaId,
+        at: u64,
+    ) -> Result<NewEntry> {
         let failures = self.failures.load(Ordering::Relaxed);
-        let mut filling = self.filling.lock().await;
-        let usable = filling
+        let mut open_part = self.open_part.lock().await;
+        let usable = open_part
             .part
             .as_ref()
-            .filter(|part| at.abs_diff(part.since) < LASTS);
+            .filter(|part| at.abs_diff(part.since) < PART_LIFETIME);
 
         let entered = usable.map(|part| (Arc::clone(part), part.entries.fetch_add(1, Ordering::Relaxed)));
-        let (part, number) = match entered.filter(|(_, number)| *number < MOST) {
+        let (part, number) = match entered.filter(|(_, number)| *number < MAX_PART_ENTRIES) {
             Some(entered) => entered,
             // Callers that waited during a failed attempt fail as well, instead of trying one after the
             // other.
             None if self.failures.load(Ordering::Relaxed) != failures => {
                 let message = "the index cannot be written to";
-                return Err(Error::new(ErrorKind::Unavailable, BACKEND, link.op, message));
+                return Err(Error::new(ErrorKind::Unavailable, BACKEND, context.op, message));
             }
             None => {
-                let part = self.open_part(link, at).await;
+                let part = self.open_part(context, at).await;
                 let part = part.inspect_err(|_| _ = self.failures.fetch_add(1, Ordering::Relaxed))?;
-                let last = filling.part.replace(Arc::clone(&part));
-                filling.before.extend(last);
-                self.finish_idle(link, &mut filling).await;
+                let last = open_part.part.replace(Arc::clone(&part));
+                open_part.before.extend(last);
+                self.finish_idle(context, &mut open_part).await;
                 (part, 0)
             }
         };
 
-        drop(filling);
+        drop(open_part);
         let entry = Entry {
             part: Arc::clone(&part.name),
             number,
         };
 
-        self.write(link, &entry.part, saga.as_str(), number, 0).await?;
+        self.write(context, &entry.part, saga.as_str(), number, 0).await?;
         Ok(NewEntry { entry, _part: part })
     }
 
-    async fn open_part(&self, link: &CallContext<'_>, at: u64) -> Result<Arc<Part>> {
+    /// Creates a part for sagas from the time `at` on, and adds it to both lists.
+    async fn open_part(&self, context: &CallContext<'_>, at: u64) -> Result<Arc<Part>> {
         // Names sort by time. Each `RandomState` has different keys.
         let name = format!("{at:014x}-{:016x}", RandomState::new().hash_one(at));
         for list in [ALL, OPEN] {
-            self.write(link, list, &name, 0, 0).await?;
+            self.write(context, list, &name, 0, 0).await?;
         }
 
         Ok(Arc::new(Part {
@@ -103,15 +113,15 @@ impl Inner {
 
     /// Declares earlier parts finished if no `begin` in them is in progress. If that fails, the next call
     /// tries again.
-    async fn finish_idle(&self, link: &CallContext<'_>, filling: &mut OpenPart) {
-        while let Some(idle) = filling
+    async fn finish_idle(&self, context: &CallContext<'_>, open_part: &mut OpenPart) {
+        while let Some(idle) = open_part
             .before
             .iter()
             .position(|part| Arc::strong_count(part) == 1)
         {
             for list in [ALL, OPEN] {
                 if self
-                    .write(link, list, &filling.before[idle].name, 0, 1)
+                    .write(context, list, &open_part.before[idle].name, 0, 1)
                     .await
                     .is_err()
                 {
@@ -119,81 +129,96 @@ impl Inner {
                 }
             }
 
-            filling.before.swap_remove(idle);
+            open_part.before.swap_remove(idle);
         }
     }
 
     /// Declares the current part finished if no `begin` in it is in progress. Otherwise, lists read the part
     /// for a day.
     pub(super) async fn finish_part(&self) {
-        let mut filling = self.filling.lock().await;
-        let last = filling.part.take();
-        filling.before.extend(last);
+        let mut open_part = self.open_part.lock().await;
+        let last = open_part.part.take();
+        open_part.before.extend(last);
 
-        let Some(by) = self.statements.get() else { return };
+        let Some(statements) = self.statements.get() else {
+            return;
+        };
         let Ok(session) = self.cql.session() else { return };
 
-        let link = CallContext {
+        let context = CallContext {
             session,
-            statements: by,
+            statements,
             op: "close",
         };
-        self.finish_idle(&link, &mut filling).await;
+        self.finish_idle(&context, &mut open_part).await;
     }
 
     /// Marks the entry of a saga that has ended. If that fails, the next list does it.
-    pub(super) async fn mark_ended(&self, link: &CallContext<'_>, saga: &SagaId) {
+    pub(super) async fn mark_ended(&self, context: &CallContext<'_>, saga: &SagaId) {
         // By now, the id may belong to a new saga.
-        if let Ok(Some(found)) = self.find(link, &link.statements.head, saga).await
+        if let Ok(Some(found)) = self.find(context, &context.statements.head, saga).await
             && found.head.phase == Phase::Ended
         {
             let _ = self
-                .mark(link, saga.as_str(), &found.entry, found.head.changed)
+                .mark(context, saga.as_str(), &found.entry, found.head.changed)
                 .await;
         }
     }
 
+    /// Stores in its entry when a saga has ended.
     pub(super) async fn mark(
         &self,
-        link: &CallContext<'_>,
+        context: &CallContext<'_>,
         name: &str,
         entry: &Entry,
         ended: u64,
     ) -> Result<()> {
         // Zero stands for a saga that has not ended.
-        self.write(link, &entry.part, name, entry.number, ended.max(1))
+        self.write(context, &entry.part, name, entry.number, ended.max(1))
             .await
     }
 
+    /// Writes a row of the index: an entry of a part, or the name of a part in a list.
     async fn write(
         &self,
-        link: &CallContext<'_>,
+        context: &CallContext<'_>,
         part: &str,
         name: &str,
         number: i32,
         ended: u64,
     ) -> Result<()> {
         let values = (&*self.name, part, name, number, ended.cast_signed());
-        let written = link.session.execute_unpaged(&link.statements.enter, values).await;
+        let written = context
+            .session
+            .execute_unpaged(&context.statements.add_entry, values)
+            .await;
         // The write is idempotent.
         written
             .map(drop)
-            .map_err(|error| cql_error(link.op, error).of_read())
+            .map_err(|error| cql_error(context.op, error).of_read())
     }
 
     /// Removes an entry.
-    pub(super) async fn leave(&self, link: &CallContext<'_>, name: &str, entry: &Entry) -> Result<()> {
+    pub(super) async fn remove_entry(
+        &self,
+        context: &CallContext<'_>,
+        name: &str,
+        entry: &Entry,
+    ) -> Result<()> {
         let values = (&*self.name, &*entry.part, name, entry.number);
-        let removed = link.session.execute_unpaged(&link.statements.leave, values).await;
+        let removed = context
+            .session
+            .execute_unpaged(&context.statements.remove_entry, values)
+            .await;
         removed
             .map(drop)
-            .map_err(|error| cql_error(link.op, error).of_read())
+            .map_err(|error| cql_error(context.op, error).of_read())
     }
 
     /// Removes a part from a list.
-    pub(super) async fn drop_part(&self, link: &CallContext<'_>, list: &str, part: &str) -> Result<()> {
-        self.leave(
-            link,
+    pub(super) async fn drop_part(&self, context: &CallContext<'_>, list: &str, part: &str) -> Result<()> {
+        self.remove_entry(
+            context,
             part,
             &Entry {
                 part: list.into(),
@@ -206,7 +231,10 @@ impl Inner {
 
 /// Runs `work` for each item, with a limit on concurrency, and returns the results in the order of the items.
 /// If the future is dropped, so is the work in progress.
-pub(super) async fn each<T, R, F>(items: impl IntoIterator<Item = T>, work: impl Fn(T) -> F) -> Result<Vec<R>>
+pub(super) async fn map_concurrently<T, R, F>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> F,
+) -> Result<Vec<R>>
 where
     R: Send + 'static,
     F: Future<Output = Result<R>> + Send + 'static,
@@ -215,26 +243,26 @@ where
     let mut results = Vec::new();
     let mut done = |joined: Result<(usize, Result<R>), tokio::task::JoinError>| {
         // Tasks are only aborted when the set is dropped, so the error is a panic.
-        let (place, result) = joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-        results.push((place, result?));
+        let (index, result) = joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        results.push((index, result?));
         Ok(())
     };
 
-    for (place, item) in items.into_iter().enumerate() {
-        if tasks.len() == AT_ONCE
+    for (index, item) in items.into_iter().enumerate() {
+        if tasks.len() == MAX_CONCURRENCY
             && let Some(joined) = tasks.join_next().await
         {
             done(joined)?;
         }
 
         let work = work(item);
-        tasks.spawn(async move { (place, work.await) });
+        tasks.spawn(async move { (index, work.await) });
     }
 
     while let Some(joined) = tasks.join_next().await {
         done(joined)?;
     }
 
-    results.sort_unstable_by_key(|(place, _)| *place);
+    results.sort_unstable_by_key(|(index, _)| *index);
     Ok(results.into_iter().map(|(_, result)| result).collect())
 }

@@ -1,15 +1,19 @@
-//! Lists the sagas of all parts of the index.
+//! Lists a page of sagas of a CQL log in the order of their ids.
+//!
+//! The index has an *entry* for each saga, in *parts* that are each sorted by id. A listing merges the
+//! parts, and reads the head of each candidate, because an entry is only a hint. On the way, it repairs
+//! what killed processes have left.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use backends::Result;
 
 use super::{
-    Inner,
-    index::{ALL, MOST, OPEN, each},
+    CallContext, Inner,
+    index::{ALL, MAX_PART_ENTRIES, OPEN, map_concurrently},
     rows::{Entry, IndexEntry, START},
 };
-use crate::{Head, Phase, SagaId, Which};
+use crate::{Head, ListFilter, Phase, SagaId};
 
 /// A part that is being read.
 struct PartCursor {
@@ -21,146 +25,187 @@ struct PartCursor {
     has_more: bool,
 }
 
+/// An entry by the id of its saga, the index of the cursor that found it, and its number in the part.
+type Candidates = BTreeMap<(String, usize, i32), IndexEntry>;
+
+/// A listing in progress: a merge of the parts of the index.
+struct Merge<'a> {
+    shared: &'a Arc<Inner>,
+    filter: ListFilter,
+    cursors: Vec<PartCursor>,
+    /// Entries whose sagas have not been read yet, in the order of their ids.
+    candidates: Candidates,
+    /// How many entries are read from a part at a time.
+    quota: usize,
+}
+
+/// Returns the first `limit` sagas after the id `after` that match `filter`.
 pub(super) async fn list(
     shared: &Arc<Inner>,
-    which: Which,
+    filter: ListFilter,
     after: Option<&SagaId>,
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<Head>> {
-    let link = shared.link("list").await?;
+    let context = shared.context("list").await?;
     let mut heads = Vec::new();
-    let after = (after.map_or("", SagaId::as_str), i32::MAX);
-
-    if most == 0 {
+    if limit == 0 {
         return Ok(heads);
     }
 
-    let is_all = which == Which::All;
-    let parts = shared
-        .entries(&link, if is_all { ALL } else { OPEN }, START, usize::MAX)
-        .await?;
+    let is_all = filter == ListFilter::All;
+    let list = if is_all { ALL } else { OPEN };
+    let parts = shared.entries(&context, list, START, usize::MAX).await?;
+    let after = after.map_or("", SagaId::as_str);
+    let cursors: Vec<_> = parts
+        .into_iter()
+        .map(|part| PartCursor {
+            is_finished: part.is_finished(),
+            part: part.name.into(),
+            after: (after.to_owned(), i32::MAX),
+            has_more: true,
+        })
+        .collect();
 
-    let walk = |part: IndexEntry| PartCursor {
-        is_finished: part.is_finished(),
-        part: part.name.into(),
-        after: (after.0.to_owned(), after.1),
-        has_more: true,
-    };
-
-    let mut walks: Vec<_> = parts.into_iter().map(walk).collect();
     // All parts contribute about equally to a page of all sagas. Few sagas are unfinished, so those lists
     // read whole parts.
-    let mut share = if is_all {
-        (most / walks.len().max(1)).saturating_add(16)
+    let quota = if is_all {
+        (limit / cursors.len().max(1)).saturating_add(16)
     } else {
         usize::MAX
     };
+    let mut merge = Merge {
+        shared,
+        filter,
+        cursors,
+        candidates: Candidates::new(),
+        quota,
+    };
 
-    // Entries whose sagas have not been read yet, in order.
-    let mut waiting: BTreeMap<(String, usize, i32), IndexEntry> = BTreeMap::new();
-    while heads.len() < most {
-        // The page needs this many entries, and a part may have more that precede the last of them.
-        let end = waiting.keys().nth(most - heads.len() - 1).map(|(name, ..)| name);
-        let is_behind = |walk: &PartCursor| walk.has_more && end.is_none_or(|end| walk.after.0 <= *end);
-        let behind: Vec<_> = (0..walks.len())
-            .filter(|place| is_behind(&walks[*place]))
-            .collect();
+    while heads.len() < limit {
+        let needed = limit - heads.len();
+        let lagging = merge.lagging_cursors(needed);
 
-        if behind.is_empty() {
-            let mut next = Vec::new();
-            while next.len() < most - heads.len()
-                && let Some(((_, place, _), listed)) = waiting.pop_first()
-            {
-                next.push((Arc::clone(&walks[place].part), listed));
-            }
-
-            if next.is_empty() {
-                break;
-            }
-
-            let looked = each(next, |(part, listed)| {
-                look(Arc::clone(shared), which, part, listed)
-            })
-            .await?;
-            heads.extend(looked.into_iter().flatten());
-            continue;
+        if !lagging.is_empty() {
+            merge.advance(&context, lagging).await?;
+        } else if merge.candidates.is_empty() {
+            break;
+        } else {
+            heads.extend(merge.take_heads(needed).await?);
         }
-
-        let ask = |place: &usize| {
-            (
-                *place,
-                Arc::clone(&walks[*place].part),
-                walks[*place].after.clone(),
-            )
-        };
-
-        let pages = each(
-            behind.iter().map(ask).collect::<Vec<_>>(),
-            |(place, part, after)| {
-                let shared = Arc::clone(shared);
-                async move {
-                    let link = shared.link("list").await?;
-                    Ok((
-                        place,
-                        shared.entries(&link, &part, (&after.0, after.1), share).await?,
-                    ))
-                }
-            },
-        );
-
-        for (place, page) in pages.await? {
-            let walk = &mut walks[place];
-            walk.has_more = page.len() >= share;
-            let is_through = !walk.has_more && walk.after.0.is_empty();
-
-            if let Some(last) = page.last() {
-                walk.after = (last.name.clone(), last.number);
-            }
-
-            let wanted = page.into_iter().filter(|listed| is_all || listed.ended == 0);
-            let before = waiting.len();
-            waiting.extend(wanted.map(|listed| ((listed.name.clone(), place, listed.number), listed)));
-
-            if !is_all && is_through && walk.is_finished && waiting.len() == before {
-                shared.drop_part(&link, OPEN, &walk.part).await?;
-            }
-        }
-
-        share = share.max(MOST as usize);
     }
 
     Ok(heads)
 }
 
-/// Reads the head of a listed saga, and returns it if it matches `which`. Repairs the entry if a process was
+impl Merge<'_> {
+    /// The indices of the cursors whose parts may have entries among the next `needed` ones.
+    fn lagging_cursors(&self, needed: usize) -> Vec<usize> {
+        let last_needed = self.candidates.keys().nth(needed - 1).map(|(id, ..)| id);
+
+        let mut lagging = Vec::new();
+        for (index, cursor) in self.cursors.iter().enumerate() {
+            if cursor.has_more && last_needed.is_none_or(|last| cursor.after.0 <= *last) {
+                lagging.push(index);
+            }
+        }
+        lagging
+    }
+
+    /// Reads the next entries of these cursors, and adds them to the candidates.
+    async fn advance(&mut self, context: &CallContext<'_>, cursors: Vec<usize>) -> Result<()> {
+        let is_all = self.filter == ListFilter::All;
+        let quota = self.quota;
+
+        let pages = map_concurrently(cursors, |index| {
+            let shared = Arc::clone(self.shared);
+            let part = Arc::clone(&self.cursors[index].part);
+            let (id, number) = self.cursors[index].after.clone();
+
+            async move {
+                let context = shared.context("list").await?;
+                let page = shared.entries(&context, &part, (&id, number), quota).await?;
+                Ok((index, page))
+            }
+        })
+        .await?;
+
+        for (index, page) in pages {
+            let cursor = &mut self.cursors[index];
+            cursor.has_more = page.len() >= quota;
+            let is_whole_part = !cursor.has_more && cursor.after.0.is_empty();
+            if let Some(last) = page.last() {
+                cursor.after = (last.name.clone(), last.number);
+            }
+
+            let known = self.candidates.len();
+            for entry in page {
+                if is_all || entry.ended == 0 {
+                    self.candidates
+                        .insert((entry.name.clone(), index, entry.number), entry);
+                }
+            }
+
+            // All sagas of this part have ended, so later searches need not read it.
+            if !is_all && is_whole_part && cursor.is_finished && self.candidates.len() == known {
+                self.shared.drop_part(context, OPEN, &cursor.part).await?;
+            }
+        }
+
+        self.quota = quota.max(MAX_PART_ENTRIES as usize);
+        Ok(())
+    }
+
+    /// Takes the first `count` candidates, and returns the heads of those that match the filter.
+    async fn take_heads(&mut self, count: usize) -> Result<Vec<Head>> {
+        let mut entries = Vec::new();
+        while entries.len() < count
+            && let Some(((_, cursor, _), entry)) = self.candidates.pop_first()
+        {
+            entries.push((Arc::clone(&self.cursors[cursor].part), entry));
+        }
+
+        let heads = map_concurrently(entries, |(part, entry)| {
+            check_entry(Arc::clone(self.shared), self.filter, part, entry)
+        })
+        .await?;
+        Ok(heads.into_iter().flatten().collect())
+    }
+}
+
+/// Reads the head of a listed saga, and returns it if it matches `filter`. Repairs the entry if a process was
 /// killed before it could.
-async fn look(shared: Arc<Inner>, which: Which, part: Arc<str>, listed: IndexEntry) -> Result<Option<Head>> {
-    let link = shared.link("list").await?;
+async fn check_entry(
+    shared: Arc<Inner>,
+    filter: ListFilter,
+    part: Arc<str>,
+    listed: IndexEntry,
+) -> Result<Option<Head>> {
+    let context = shared.context("list").await?;
     let saga = SagaId::from(listed.name);
     let entry = Entry {
         part,
         number: listed.number,
     };
 
-    let found = shared.find(&link, &link.statements.head, &saga).await?;
+    let found = shared.find(&context, &context.statements.head, &saga).await?;
     let Some(found) = found.filter(|found| found.entry == entry) else {
         // The saga was forgotten, never began, or is about to begin.
         if listed.is_old {
-            shared.leave(&link, saga.as_str(), &entry).await?;
+            shared.remove_entry(&context, saga.as_str(), &entry).await?;
         }
         return Ok(None);
     };
 
     if found.head.phase == Phase::Ended && listed.ended == 0 {
         shared
-            .mark(&link, saga.as_str(), &entry, found.head.changed)
+            .mark(&context, saga.as_str(), &entry, found.head.changed)
             .await?;
     }
 
-    let is_wanted = match which {
-        Which::Due(at) => found.head.phase == Phase::Running && found.head.lease.until <= at,
-        Which::Parked => found.head.phase == Phase::Parked,
-        Which::All => true,
+    let is_wanted = match filter {
+        ListFilter::Due(at) => found.head.phase == Phase::Running && found.head.lease.until <= at,
+        ListFilter::Parked => found.head.phase == Phase::Parked,
+        ListFilter::All => true,
     };
 
     Ok(is_wanted.then_some(found.head))

@@ -1,4 +1,7 @@
 //! Parses the rows of the tables. Rows of another form are errors of the kind `Corrupt`.
+//!
+//! The table of sagas has a row for each record, and the head of the saga in static columns, which every
+//! row repeats. The index has an *entry* for each saga, in *parts* of up to 1,000.
 
 use std::sync::Arc;
 
@@ -68,46 +71,52 @@ type Row<'a> = columns!('a, Option<i64>, Option<&'a [u8]>);
 /// The position before the first entry.
 pub(super) const START: (&str, i32) = ("", i32::MAX);
 /// A day in microseconds: longer than any call takes, even if its process was suspended.
-const OLD: i64 = 86_400_000_000;
+const MAX_CALL_AGE: i64 = 86_400_000_000;
 
 impl Inner {
     /// The head of a saga.
     pub(super) async fn find(
         &self,
-        link: &CallContext<'_>,
-        by: &PreparedStatement,
+        context: &CallContext<'_>,
+        statement: &PreparedStatement,
         saga: &SagaId,
     ) -> Result<Option<StoredHead>> {
-        let rows = link.read(by, (&*self.name, saga.as_str())).await?;
-        let columns = rows.maybe_first_row::<Columns<'_>>().map_err(|_| link.unlike())?;
+        let rows = context.read(statement, (&*self.name, saga.as_str())).await?;
+        let columns = rows
+            .maybe_first_row::<Columns<'_>>()
+            .map_err(|_| context.unexpected_reply())?;
         columns
-            .map(|columns| found(saga, columns).ok_or_else(|| link.unlike()))
+            .map(|columns| parse_head(saga, columns).ok_or_else(|| context.unexpected_reply()))
             .transpose()
     }
 
     /// A saga with its records.
     pub(super) async fn read(
         &self,
-        link: &CallContext<'_>,
-        by: &PreparedStatement,
+        context: &CallContext<'_>,
+        statement: &PreparedStatement,
         saga: &SagaId,
     ) -> Result<Option<Stored>> {
-        let rows = link.read(by, (&*self.name, saga.as_str())).await?;
+        let rows = context.read(statement, (&*self.name, saga.as_str())).await?;
         let mut head = None;
 
         let mut records = Vec::with_capacity(rows.rows_num());
-        for row in rows.rows::<Row<'_>>().map_err(|_| link.unlike())? {
-            let (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry, place, record) =
-                row.map_err(|_| link.unlike())?;
+        for row in rows.rows::<Row<'_>>().map_err(|_| context.unexpected_reply())? {
+            let (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry, index, record) =
+                row.map_err(|_| context.unexpected_reply())?;
 
             if head.is_none() {
                 let columns = (
                     phase, epoch, length, owner, until, cancelled, changed, claim, part, entry,
                 );
-                head = Some(found(saga, columns).ok_or_else(|| link.unlike())?.head);
+                head = Some(
+                    parse_head(saga, columns)
+                        .ok_or_else(|| context.unexpected_reply())?
+                        .head,
+                );
             }
 
-            if place == i64::try_from(records.len()).ok() {
+            if index == i64::try_from(records.len()).ok() {
                 records.extend(record.map(<[u8]>::to_vec));
             }
         }
@@ -115,7 +124,7 @@ impl Inner {
         let Some(head) = head else { return Ok(None) };
         if records.len() as u64 != head.length {
             let text = format!("saga {saga} has {} of its {} records", records.len(), head.length);
-            return Err(Error::new(ErrorKind::Corrupt, BACKEND, link.op, text));
+            return Err(Error::new(ErrorKind::Corrupt, BACKEND, context.op, text));
         }
 
         Ok(Some(Stored { head, records }))
@@ -124,15 +133,15 @@ impl Inner {
     /// The first record of a saga, and its entry.
     pub(super) async fn first(
         &self,
-        link: &CallContext<'_>,
+        context: &CallContext<'_>,
         saga: &SagaId,
     ) -> Result<Option<(Vec<u8>, Entry)>> {
-        let rows = link
-            .read(&link.statements.first_now, (&*self.name, saga.as_str()))
+        let rows = context
+            .read(&context.statements.first_serial, (&*self.name, saga.as_str()))
             .await?;
 
         let row = rows.maybe_first_row::<(Option<&str>, Option<i32>, Option<Vec<u8>>)>();
-        match row.map_err(|_| link.unlike())? {
+        match row.map_err(|_| context.unexpected_reply())? {
             None => Ok(None),
             Some((Some(part), Some(number), Some(record))) => Ok(Some((
                 record,
@@ -141,25 +150,28 @@ impl Inner {
                     number,
                 },
             ))),
-            Some(_) => Err(link.unlike()),
+            Some(_) => Err(context.unexpected_reply()),
         }
     }
 
-    /// Returns at most `most` entries of a part after the given name and number, in order.
+    /// Returns at most `limit` entries of a part after the given name and number, in order.
     pub(super) async fn entries(
         &self,
-        link: &CallContext<'_>,
+        context: &CallContext<'_>,
         part: &str,
         (name, number): (&str, i32),
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<IndexEntry>> {
         type Row = (String, i32, Option<i64>, Option<i64>, CqlTimestamp);
 
-        let most = i32::try_from(most).unwrap_or(i32::MAX);
-        let rows = link
-            .read(&link.statements.entries, (&*self.name, part, name, number, most))
+        let limit = i32::try_from(limit).unwrap_or(i32::MAX);
+        let rows = context
+            .read(
+                &context.statements.entries,
+                (&*self.name, part, name, number, limit),
+            )
             .await?;
-        let rows = rows.rows::<Row>().map_err(|_| link.unlike())?;
+        let rows = rows.rows::<Row>().map_err(|_| context.unexpected_reply())?;
 
         let listed = |(name, number, ended, written, now): Row| IndexEntry {
             name,
@@ -167,10 +179,11 @@ impl Inner {
             ended: ended
                 .and_then(|ended| u64::try_from(ended).ok())
                 .unwrap_or_default(),
-            is_old: written.is_none_or(|written| now.0.saturating_mul(1_000).saturating_sub(written) > OLD),
+            is_old: written
+                .is_none_or(|written| now.0.saturating_mul(1_000).saturating_sub(written) > MAX_CALL_AGE),
         };
 
-        rows.map(|row| row.map(listed).map_err(|_| link.unlike()))
+        rows.map(|row| row.map(listed).map_err(|_| context.unexpected_reply()))
             .collect()
     }
 }
@@ -178,34 +191,34 @@ impl Inner {
 impl CallContext<'_> {
     async fn read(
         &self,
-        by: &PreparedStatement,
+        statement: &PreparedStatement,
         values: impl ::scylla::serialize::row::SerializeRow,
     ) -> Result<QueryRowsResult> {
-        let rows = self.session.execute_unpaged(by, values).await;
+        let rows = self.session.execute_unpaged(statement, values).await;
         let rows = rows.map_err(|error| cql_error(self.op, error).of_read())?;
-        rows.into_rows_result().map_err(|_| self.unlike())
+        rows.into_rows_result().map_err(|_| self.unexpected_reply())
     }
 
-    fn unlike(&self) -> Error {
+    fn unexpected_reply(&self) -> Error {
         Error::unlike(BACKEND, self.op)
     }
 }
 
-fn found(saga: &SagaId, columns: Columns<'_>) -> Option<StoredHead> {
+fn parse_head(saga: &SagaId, columns: Columns<'_>) -> Option<StoredHead> {
     let (phase, epoch, length, owner, until, cancelled, changed, claim, part, entry) = columns;
-    let whole = |number: Option<i64>| u64::try_from(number?).ok();
+    let unsigned = |number: Option<i64>| u64::try_from(number?).ok();
 
     let head = Head {
         saga: saga.clone(),
         phase: Phase::from_number(phase?)?,
-        epoch: whole(epoch)?,
-        length: whole(length)?,
+        epoch: unsigned(epoch)?,
+        length: unsigned(length)?,
         lease: Lease {
             owner: owner?.into(),
-            until: whole(until)?,
+            until: unsigned(until)?,
         },
         is_cancelled: cancelled?,
-        changed: whole(changed)?,
+        changed: unsigned(changed)?,
     };
 
     Some(StoredHead {

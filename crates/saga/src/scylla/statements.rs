@@ -1,4 +1,7 @@
-//! The tables and the prepared statements.
+//! The CQL tables of a saga log, and its prepared statements. `scylla.rs` describes the columns.
+//!
+//! Each statement that changes a saga is a lightweight transaction, conditional on the head that the
+//! caller has seen.
 
 use ::scylla::statement::{
     Consistency, SerialConsistency,
@@ -29,15 +32,15 @@ pub(super) struct Statements {
     pub(super) remove: Batch,
     /// Reads the head as of the last acknowledged write.
     pub(super) head: PreparedStatement,
-    /// Also waits for transactions in progress, as do the other statements whose names end in `_now`.
-    pub(super) head_now: PreparedStatement,
-    pub(super) first_now: PreparedStatement,
+    /// Also waits for transactions in progress, as do the other statements whose names end in `_serial`.
+    pub(super) head_serial: PreparedStatement,
+    pub(super) first_serial: PreparedStatement,
     pub(super) load: PreparedStatement,
-    pub(super) load_now: PreparedStatement,
+    pub(super) load_serial: PreparedStatement,
     /// Writes an entry of the index.
-    pub(super) enter: PreparedStatement,
+    pub(super) add_entry: PreparedStatement,
     /// Removes an entry of the index.
-    pub(super) leave: PreparedStatement,
+    pub(super) remove_entry: PreparedStatement,
     pub(super) entries: PreparedStatement,
 }
 
@@ -45,22 +48,25 @@ impl Statements {
     /// Creates the tables if they do not exist, and prepares the statements.
     pub(super) async fn new(cql: &Cql, op: &'static str) -> Result<Self> {
         let sagas = cql.table(op, "sagas1", SAGAS).await?;
-        let index = cql.table(op, "saga_index1", INDEX).await?;
+        let index_table = cql.table(op, "saga_index1", INDEX).await?;
         let session = cql.session()?;
-        let it = "log = ? AND saga = ?";
+        let by_saga = "log = ? AND saga = ?";
         let prepare = async |statement: String| prepare(&session, op, statement).await;
-        let head = prepare(format!("SELECT DISTINCT {HEAD} FROM {sagas} WHERE {it}")).await?;
-        let load = prepare(format!("SELECT {HEAD}, place, record FROM {sagas} WHERE {it}")).await?;
+        let head = prepare(format!("SELECT DISTINCT {HEAD} FROM {sagas} WHERE {by_saga}")).await?;
+        let load = prepare(format!(
+            "SELECT {HEAD}, place, record FROM {sagas} WHERE {by_saga}"
+        ))
+        .await?;
         let first = prepare(format!(
-            "SELECT part, entry, record FROM {sagas} WHERE {it} AND place = 0"
+            "SELECT part, entry, record FROM {sagas} WHERE {by_saga} AND place = 0"
         ))
         .await?;
 
         let as_seen = "epoch = ? AND length = ? AND cancelled = ? AND phase < 2";
         // A conditional batch can delete a partition only together with a condition on a static column.
-        let of_entry = format!("DELETE phase FROM {sagas} WHERE {it} IF part = ? AND entry = ?");
+        let of_entry = format!("DELETE phase FROM {sagas} WHERE {by_saga} IF part = ? AND entry = ?");
         let of_entry = prepare(of_entry).await?;
-        let all = prepare(format!("DELETE FROM {sagas} WHERE {it}")).await?;
+        let all = prepare(format!("DELETE FROM {sagas} WHERE {by_saga}")).await?;
         let mut remove = Batch::new_with_statements(BatchType::Unlogged, vec![of_entry.into(), all.into()]);
         remove.set_consistency(Consistency::Quorum);
         remove.set_serial_consistency(Some(SerialConsistency::Serial));
@@ -68,40 +74,40 @@ impl Statements {
         Ok(Self {
             begin: prepare(format!(
                 "UPDATE {sagas} SET record = ?, phase = 0, epoch = 1, length = 1, owner = ?, until = ?, cancelled = false, \
-                 changed = ?, part = ?, entry = ? WHERE {it} AND place = 0 IF epoch = null"
+                 changed = ?, part = ?, entry = ? WHERE {by_saga} AND place = 0 IF epoch = null"
             ))
             .await?,
             append: prepare(format!(
                 "UPDATE {sagas} SET record = ?, length = ?, phase = ?, changed = ?, until = ? \
-                 WHERE {it} AND place = ? IF {as_seen}"
+                 WHERE {by_saga} AND place = ? IF {as_seen}"
             ))
             .await?,
             change: prepare(format!(
-                "UPDATE {sagas} SET phase = ?, changed = ?, until = ? WHERE {it} IF {as_seen}"
+                "UPDATE {sagas} SET phase = ?, changed = ?, until = ? WHERE {by_saga} IF {as_seen}"
             ))
             .await?,
             claim: prepare(format!(
-                "UPDATE {sagas} SET epoch = ?, owner = ?, until = ?, claim = ? WHERE {it} \
+                "UPDATE {sagas} SET epoch = ?, owner = ?, until = ?, claim = ? WHERE {by_saga} \
                  IF epoch = ? AND until = ? AND length = ? AND cancelled = ? AND phase < 2"
             ))
             .await?,
-            cancel: prepare(format!("UPDATE {sagas} SET cancelled = true WHERE {it} IF phase = 0")).await?,
+            cancel: prepare(format!("UPDATE {sagas} SET cancelled = true WHERE {by_saga} IF phase = 0")).await?,
             remove,
-            head_now: serial(&head),
+            head_serial: serial(&head),
             head,
-            first_now: serial(&first),
-            load_now: serial(&load),
+            first_serial: serial(&first),
+            load_serial: serial(&load),
             load,
-            enter: prepare(format!(
-                "INSERT INTO {index} (log, part, name, entry, ended) VALUES (?, ?, ?, ?, ?)"
+            add_entry: prepare(format!(
+                "INSERT INTO {index_table} (log, part, name, entry, ended) VALUES (?, ?, ?, ?, ?)"
             ))
             .await?,
-            leave: prepare(format!(
-                "DELETE FROM {index} WHERE log = ? AND part = ? AND name = ? AND entry = ?"
+            remove_entry: prepare(format!(
+                "DELETE FROM {index_table} WHERE log = ? AND part = ? AND name = ? AND entry = ?"
             ))
             .await?,
             entries: prepare(format!(
-                "SELECT name, entry, ended, WRITETIME(ended), toTimestamp(now()) FROM {index} \
+                "SELECT name, entry, ended, WRITETIME(ended), toTimestamp(now()) FROM {index_table} \
                  WHERE log = ? AND part = ? AND (name, entry) > (?, ?) LIMIT ?"
             ))
             .await?,

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use saga::{Backoff, Call, Cause, Ended, Engine, Fail, Memory, Saga, StepResult, forward, no_undo, step};
+use saga::{
+    Backoff, Call, Cause, Engine, Memory, Saga, SagaOutcome, StepError, StepResult, forward, no_undo, step,
+};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::left::Leaves;
@@ -72,7 +74,7 @@ async fn a_cancel_undoes_at_every_step() {
         let ended = running.await.unwrap().unwrap();
         assert_eq!(
             ended,
-            Ended::Undone {
+            SagaOutcome::Undone {
                 value: 0,
                 cause: Cause::Cancelled
             }
@@ -110,11 +112,11 @@ async fn a_cancel_is_not_forgotten_by_a_crash() {
 async fn a_cancel_ends_the_pause_between_attempts() {
     async fn fails(_: &mut u32, tried: &Call<Arc<Notify>>) -> StepResult {
         tried.notify_one();
-        Err(Fail::Unknown("no answer".into()))
+        Err(StepError::Unknown("no answer".into()))
     }
 
     let hour = Duration::from_secs(3600);
-    let patient = Backoff::forever().first(hour).at_most(hour);
+    let patient = Backoff::forever().first(hour).max_delay(hour);
     let tried = Arc::new(Notify::new());
     let saga = Saga::new([step("a", fails, no_undo).retry(patient)]);
     let engine = Engine::new(saga, Arc::clone(&tried), Memory::new()).unwrap();
@@ -126,7 +128,7 @@ async fn a_cancel_ends_the_pause_between_attempts() {
     };
 
     let (ended, ()) = tokio::join!(engine.execute("x", 0), cancel);
-    assert!(matches!(ended, Ok(Ended::Undone { .. })), "{ended:?}");
+    assert!(matches!(ended, Ok(SagaOutcome::Undone { .. })), "{ended:?}");
     assert!(start.elapsed() < hour);
 }
 
@@ -145,5 +147,5 @@ async fn a_cancel_comes_too_late_behind_the_pivot() {
     };
 
     let (ended, ()) = tokio::join!(engine.execute("x", 0), cancel);
-    assert_eq!(ended.unwrap(), Ended::Completed(0));
+    assert_eq!(ended.unwrap(), SagaOutcome::Completed(0));
 }

@@ -43,7 +43,7 @@ impl Machine {
 async fn run(shape: usize, trip: &Trip, end: Option<u64>, next_end: Option<u64>) -> (u64, u64) {
     let about = format!("shape {shape}, {trip:?}, ended after {end:?} and {next_end:?}");
     let machine = Machine {
-        log: Memory::keeping(64),
+        log: Memory::with_capacity(64),
         participants: Arc::default(),
         shape,
     };

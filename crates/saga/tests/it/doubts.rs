@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Cause, Ended, Engine, ErrorKind, Fail, Memory, Operator, Saga, StepResult, forward,
-    no_undo, step,
+    Backoff, Call, Cause, Engine, ErrorKind, Memory, Operator, Saga, SagaOutcome, StepError, StepResult,
+    forward, no_undo, step,
 };
 
 use crate::left::Leaves;
@@ -21,7 +21,7 @@ async fn book(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
     {
         let mut holder = seat.holder.lock();
         if holder.is_some() {
-            return Err(Fail::refused("the seat is taken"));
+            return Err(StepError::refused("the seat is taken"));
         }
         *holder = Some(seat.saga().to_string());
     }
@@ -55,7 +55,7 @@ async fn a_step_that_is_refused_after_a_lost_answer_is_undone() {
     let engine = Engine::new(trip(), Arc::clone(&seat), Memory::new()).unwrap();
 
     let ended = engine.execute("a", 0).await.unwrap();
-    let Ended::Undone { cause, .. } = ended else {
+    let SagaOutcome::Undone { cause, .. } = ended else {
         panic!("{ended:?}")
     };
 
@@ -98,7 +98,7 @@ async fn a_pivot_that_is_refused_after_a_lost_answer_waits_for_an_operator() {
         let engine = Engine::new(saga, Arc::clone(&seat), log.clone()).unwrap();
         let ended = engine.execute("a", 0).await.unwrap();
         assert!(
-            matches!(&ended, Ended::Parked { step, .. } if step == "book"),
+            matches!(&ended, SagaOutcome::Parked { step, .. } if step == "book"),
             "{ended:?}"
         );
 
@@ -119,7 +119,7 @@ async fn a_pivot_that_is_refused_after_a_lost_answer_waits_for_an_operator() {
                 why: "there is no seat".into(),
             };
             let ended = engine.execute("a", 0).await.unwrap();
-            assert_eq!(ended, Ended::Undone { value: 0, cause });
+            assert_eq!(ended, SagaOutcome::Undone { value: 0, cause });
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::{error, fmt, io, rc::Rc};
 
 use anyhow::anyhow;
-use saga::{Call, Ended, Engine, Error, Fail, Memory, Saga, StepResult, step};
+use saga::{Call, Engine, Error, Memory, Saga, SagaOutcome, StepError, StepResult, step};
 
 /// An error of a service that borrows, and is not `Send`.
 #[derive(Debug)]
@@ -22,15 +22,15 @@ impl error::Error for AfterPayment<'_> {
 }
 
 /// What `error` becomes by itself, and in each wrapper.
-fn wrapped(error: fn() -> Error) -> [Fail; 7] {
+fn wrapped(error: fn() -> Error) -> [StepError; 7] {
     [
         error().into(),
         anyhow!(error()).into(),
         anyhow!(error()).context("inner").context("outer").into(),
         Box::<dyn error::Error>::from(error()).into(),
         Box::<dyn error::Error>::from(anyhow!(error())).into(),
-        Fail::from_boxed(error().into()),
-        Fail::from_boxed(anyhow!(error()).into()),
+        StepError::from_boxed(error().into()),
+        StepError::from_boxed(anyhow!(error()).into()),
     ]
 }
 
@@ -38,14 +38,14 @@ fn wrapped(error: fn() -> Error) -> [Fail; 7] {
 fn never_and_later_keep_their_meaning_in_every_wrapper() {
     for fail in wrapped(|| Error::never("declined")) {
         assert!(
-            matches!(&fail, Fail::Refused(why) if why.ends_with("declined (invalid)")),
+            matches!(&fail, StepError::Refused(why) if why.ends_with("declined (invalid)")),
             "{fail:?}"
         );
     }
 
     for fail in wrapped(|| Error::later("busy").with_source(Error::never("declined"))) {
         assert!(
-            matches!(&fail, Fail::Unknown(why) if why.contains("busy")),
+            matches!(&fail, StepError::Unknown(why) if why.contains("busy")),
             "{fail:?}"
         );
     }
@@ -54,14 +54,17 @@ fn never_and_later_keep_their_meaning_in_every_wrapper() {
 #[test]
 fn other_errors_are_unknown_and_keep_their_causes() {
     let reset = anyhow!(io::Error::other("reset")).context("charging");
-    assert_eq!(Fail::from(reset), Fail::Unknown("charging: reset".to_owned()));
+    assert_eq!(
+        StepError::from(reset),
+        StepError::Unknown("charging: reset".to_owned())
+    );
 
     let quoted = anyhow!("paid, but {}", Error::never("no receipt"));
-    assert!(matches!(Fail::from(quoted), Fail::Unknown(_)));
+    assert!(matches!(StepError::from(quoted), StepError::Unknown(_)));
 
     assert!(matches!(
-        Fail::unknown(anyhow!(Error::never("declined"))),
-        Fail::Unknown(_)
+        StepError::unknown(anyhow!(Error::never("declined"))),
+        StepError::Unknown(_)
     ));
 }
 
@@ -73,7 +76,10 @@ fn an_error_type_of_the_service_is_no_refusal_because_of_its_source() {
 
     let text = String::from("paid");
     let fail = convert(AfterPayment(&text, Rc::new(Error::never("no receipt"))));
-    assert_eq!(fail, Err(Fail::Unknown("paid: no receipt (invalid)".to_owned())));
+    assert_eq!(
+        fail,
+        Err(StepError::Unknown("paid: no receipt (invalid)".to_owned()))
+    );
 }
 
 #[tokio::test]
@@ -100,7 +106,7 @@ async fn a_step_is_compensated_unless_its_anyhow_error_is_a_refusal() {
             .unwrap();
 
         assert!(
-            matches!(ended, Ended::Undone { value, .. } if value == needs_refund),
+            matches!(ended, SagaOutcome::Undone { value, .. } if value == needs_refund),
             "{ended:?}"
         );
     }

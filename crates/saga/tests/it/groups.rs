@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use saga::{
-    Call, Ended, Engine, ErrorKind, Fail, Memory, Saga, StepResult, branch, no_undo, nothing, parallel, step,
-    sub,
+    Call, Engine, ErrorKind, Memory, Saga, SagaOutcome, StepError, StepResult, branch, no_undo, nothing,
+    parallel, step, sub,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::Barrier;
@@ -42,7 +42,7 @@ async fn car(trip: &mut Trip, agency: Call1<'_>) -> StepResult {
     if agency.has_cars {
         Ok(())
     } else {
-        Err(Fail::refused("no cars"))
+        Err(StepError::refused("no cars"))
     }
 }
 
@@ -56,7 +56,7 @@ async fn pay(trip: &mut Trip, _: Call1<'_>) -> StepResult {
     Ok(())
 }
 
-async fn book(has_cars: bool) -> (Ended<Trip>, Vec<String>) {
+async fn book(has_cars: bool) -> (SagaOutcome<Trip>, Vec<String>) {
     let group = parallel([
         branch(|trip: &mut Trip| &mut trip.room, [step("room", room, undo)]),
         branch(|trip: &mut Trip| &mut trip.car, [step("car", car, undo)]),
@@ -94,7 +94,7 @@ async fn branches_run_at_the_same_time_and_each_changes_its_part() {
 
     assert_eq!(
         ended,
-        Ended::Completed(Trip {
+        SagaOutcome::Completed(Trip {
             nights: 3,
             room,
             car,
@@ -108,7 +108,7 @@ async fn branches_run_at_the_same_time_and_each_changes_its_part() {
 #[tokio::test]
 async fn where_one_branch_fails_the_others_are_undone() {
     let (ended, calls) = book(false).await;
-    let Ended::Undone { value, cause } = ended else {
+    let SagaOutcome::Undone { value, cause } = ended else {
         panic!("{ended:?}")
     };
 
@@ -154,7 +154,7 @@ async fn a_saga_is_a_step_of_another() {
     }
 
     async fn no(trip: &mut Trip, _: &Call<Mutex<Vec<String>>>) -> StepResult {
-        Err(Fail::refused(trip.nights.to_string()))
+        Err(StepError::refused(trip.nights.to_string()))
     }
 
     let inner = Saga::new([step("one", one_more, one_less), step("two", one_more, one_less)]);
@@ -164,7 +164,7 @@ async fn a_saga_is_a_step_of_another() {
     ]);
 
     let engine = Engine::new(outer, Mutex::default(), Memory::new()).unwrap();
-    let Ended::Undone { value, cause } = engine.execute("t", Trip::default()).await.unwrap() else {
+    let SagaOutcome::Undone { value, cause } = engine.execute("t", Trip::default()).await.unwrap() else {
         panic!()
     };
 

@@ -14,7 +14,7 @@ use backends::{
 };
 use clock::{Clock, Time, WallClock};
 use saga::{
-    DiskLog, Engine, EngineBuilder, Key, Operator, Phase, Recovered, SagaId, SagaLog, StepResult, Which,
+    DiskLog, Engine, EngineBuilder, Key, ListFilter, Operator, Phase, Recovered, SagaId, SagaLog, StepResult,
     rusqlite_0_39::DiskBarrier,
 };
 use testkit::{Scratch, SplitMix64};
@@ -232,7 +232,10 @@ async fn whenever_a_process_is_killed_the_next_one_finishes_what_it_left() {
         assert_eq!((recovered.taken, recovered.foreign, recovered.failed), (0, 0, 0));
 
         let operator = Operator::new(process.log().0.clone());
-        let parked = operator.list(Which::Parked, None, usize::MAX >> 1).await.unwrap();
+        let parked = operator
+            .list(ListFilter::Parked, None, usize::MAX >> 1)
+            .await
+            .unwrap();
         for head in &parked {
             operator.retry(&head.saga).await.unwrap();
         }
@@ -272,7 +275,7 @@ async fn of_two_processes_that_recover_one_finishes_each_saga() {
 
     let disk = Disk::open(scratch.path()).await.unwrap();
     let log = DiskLog::open(disk.clone(), "shape-5").await.unwrap();
-    let unfinished = log.list(Which::Due(1 << 53), None, 100).await.unwrap().len() as u64;
+    let unfinished = log.list(ListFilter::Due(1 << 53), None, 100).await.unwrap().len() as u64;
     assert!(unfinished > 0);
 
     let two = [child(&scratch, "recover"), child(&scratch, "recover")];
@@ -293,7 +296,7 @@ async fn of_two_processes_that_recover_one_finishes_each_saga() {
     assert_eq!(completed, unfinished, "each by one of them");
     let effects = OnDisk::open(&disk).await.effects().await;
 
-    for head in log.list(Which::All, None, 100).await.unwrap() {
+    for head in log.list(ListFilter::All, None, 100).await.unwrap() {
         assert_eq!((head.phase, head.length), (Phase::Ended, 7), "{head:?}");
         check(head.saga.as_str(), "completed", 5, &effects, "two recover");
     }

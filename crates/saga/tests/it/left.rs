@@ -8,8 +8,8 @@ use std::{
 
 use clock::Clock;
 use saga::{
-    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Fail, Head, Lease, Recovered, Result, Saga,
-    SagaId, SagaLog, StepResult, Stored, Which, no_undo, step,
+    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Head, Lease, ListFilter, Recovered, Result,
+    Saga, SagaId, SagaLog, StepError, StepResult, Stored, no_undo, step,
 };
 
 /// The log of a process that ends after it has written this many records of a saga. Its first list times out.
@@ -58,7 +58,7 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
         self.0.load(saga).await
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
+    async fn list(&self, which: ListFilter, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         if self.2.swap(false, Ordering::Relaxed) {
             return Err(Error::new(
                 ErrorKind::Timeout,
@@ -95,7 +95,7 @@ pub(crate) async fn act(_: &mut u64, _: &Call) -> StepResult {
 /// Refuses one in ten.
 async fn decide(n: &mut u64, _: &Call) -> StepResult {
     if n.is_multiple_of(10) {
-        Err(Fail::refused("no"))
+        Err(StepError::refused("no"))
     } else {
         Ok(())
     }
@@ -104,7 +104,7 @@ async fn decide(n: &mut u64, _: &Call) -> StepResult {
 /// Fails for one in a hundred, however often it is retried.
 pub(crate) async fn undo(n: &mut u64, _: &Call) -> StepResult {
     if n.is_multiple_of(100) {
-        Err(Fail::Unknown("no answer".into()))
+        Err(StepError::Unknown("no answer".into()))
     } else {
         Ok(())
     }
@@ -172,13 +172,16 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
     }
 
     assert_eq!(
-        log.list(Which::Due(1 << 53), None, 1).await.unwrap().len(),
+        log.list(ListFilter::Due(1 << 53), None, 1).await.unwrap().len(),
         0,
         "sagas are unfinished"
     );
 
     assert_eq!(
-        log.list(Which::Parked, None, count as usize).await.unwrap().len() as u64,
+        log.list(ListFilter::Parked, None, count as usize)
+            .await
+            .unwrap()
+            .len() as u64,
         parked
     );
     took

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use saga::{Backoff, Call, Engine, Fail, Memory, Saga, SagaLog as _, StepResult, no_undo, step};
+use saga::{Backoff, Call, Engine, Memory, Saga, SagaLog as _, StepError, StepResult, no_undo, step};
 use tracing::{
     Event, Metadata, Subscriber,
     field::{Field, Visit},
@@ -61,7 +61,7 @@ async fn reserve(_: &mut String, _: &Call) -> StepResult {
 }
 
 async fn fails(_: &mut String, _: &Call) -> StepResult {
-    Err(Fail::Unknown("the bank is closed".into()))
+    Err(StepError::Unknown("the bank is closed".into()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -75,7 +75,7 @@ async fn failures_are_logged_with_the_saga_the_step_and_the_reason() {
     let (lines, _guard, _second) = collect();
     let ended = engine.execute("order-17", "secret".to_owned()).await;
 
-    assert!(matches!(ended, Ok(saga::Ended::Parked { .. })), "{ended:?}");
+    assert!(matches!(ended, Ok(saga::SagaOutcome::Parked { .. })), "{ended:?}");
     let lines = lines.0.lock();
     let levels: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(levels, ["WARN", "ERROR", "WARN", "WARN", "ERROR"], "{lines:#?}");
@@ -142,7 +142,7 @@ async fn a_log_that_cannot_be_searched_is_a_warning_with_the_name_of_the_engine(
 #[test]
 fn sagas_are_counted_by_outcome_and_name() {
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-    use saga::{Ended, metrics::with_local_recorder};
+    use saga::{SagaOutcome, metrics::with_local_recorder};
 
     let few = Backoff::times(1);
     let saga = Saga::new([
@@ -163,7 +163,7 @@ fn sagas_are_counted_by_outcome_and_name() {
     with_local_recorder(&recorder, || {
         for order in ["a", "b"] {
             let ended = runtime.block_on(engine.execute(order, String::new()));
-            assert!(matches!(ended, Ok(Ended::Undone { .. })), "{ended:?}");
+            assert!(matches!(ended, Ok(SagaOutcome::Undone { .. })), "{ended:?}");
         }
     });
 

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use clock::Clock;
 use parking_lot::Mutex;
 use saga::{
-    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Fail, Head, History as SagaHistory, Lease,
-    Memory, Result, Saga, SagaId, SagaLog, StepResult, Stored, Which, no_undo, step,
+    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Head, History as SagaHistory, Lease,
+    ListFilter, Memory, Result, Saga, SagaId, SagaLog, StepError, StepResult, Stored, no_undo, step,
 };
 use testkit::{
     Failed,
@@ -99,7 +99,7 @@ impl Service for Shop {
 
         let backoff = Backoff::times(max_attempts.unwrap())
             .first(first_pause)
-            .at_most(max_pause);
+            .max_delay(max_pause);
         let charge = step("charge", charge, no_undo)
             .retry(backoff)
             .timeout(Duration::from_secs(5));
@@ -212,7 +212,7 @@ async fn release(id: &mut usize, call: &Call<Services>) -> StepResult {
 async fn charge(id: &mut usize, call: &Call<Services>) -> StepResult {
     match call.process.handle(*id, Some(call.attempt())).await {
         Outcome::Done => Ok(()),
-        _ => Err(Fail::Unknown("the bank does not answer".to_owned())),
+        _ => Err(StepError::Unknown("the bank does not answer".to_owned())),
     }
 }
 
@@ -268,7 +268,7 @@ impl SagaLog for Remote {
         self.request(self.log.load(saga)).await
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
+    async fn list(&self, which: ListFilter, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         self.request(self.log.list(which, after, most)).await
     }
 

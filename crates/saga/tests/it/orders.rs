@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Cause, Ended, Engine, ErrorKind, Fail, Memory, Saga, StepResult, forward, no_undo, step,
+    Backoff, Call, Cause, Engine, ErrorKind, Memory, Saga, SagaOutcome, StepError, StepResult, forward,
+    no_undo, step,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,13 +27,13 @@ struct Shop {
 #[derive(Clone, Copy)]
 struct Failing {
     step: &'static str,
-    how: fn() -> Fail,
+    how: fn() -> StepError,
     /// How many attempts fail.
     times: u32,
 }
 
 impl Shop {
-    fn failing(step: &'static str, how: fn() -> Fail, times: u32) -> Self {
+    fn failing(step: &'static str, how: fn() -> StepError, times: u32) -> Self {
         Self {
             fails: Some(Failing { step, how, times }),
             ..Self::default()
@@ -95,7 +96,7 @@ fn saga() -> Saga<Order, Shop> {
     ])
 }
 
-async fn run(shop: Shop, saga: Saga<Order, Shop>) -> (Ended<Order>, Vec<String>) {
+async fn run(shop: Shop, saga: Saga<Order, Shop>) -> (SagaOutcome<Order>, Vec<String>) {
     let orders = Engine::new(saga, shop, Memory::new()).unwrap();
     let ended = orders
         .execute(
@@ -112,7 +113,7 @@ async fn run(shop: Shop, saga: Saga<Order, Shop>) -> (Ended<Order>, Vec<String>)
     (ended, calls)
 }
 
-const LOST: fn() -> Fail = || std::io::Error::other("connection lost").into();
+const LOST: fn() -> StepError = || std::io::Error::other("connection lost").into();
 
 #[tokio::test]
 async fn each_step_goes_on_with_what_the_last_one_found_out() {
@@ -121,7 +122,7 @@ async fn each_step_goes_on_with_what_the_last_one_found_out() {
 
     assert_eq!(
         ended,
-        Ended::Completed(Order {
+        SagaOutcome::Completed(Order {
             cents: 500,
             seat: Some(7),
             payment
@@ -134,7 +135,7 @@ async fn each_step_goes_on_with_what_the_last_one_found_out() {
 #[tokio::test]
 async fn the_third_step_fails_and_the_second_is_compensated_before_the_first() {
     let (ended, calls) = run(
-        Shop::failing("confirm", || Fail::refused("no courier"), 1),
+        Shop::failing("confirm", || StepError::refused("no courier"), 1),
         saga(),
     )
     .await;
@@ -147,7 +148,7 @@ async fn the_third_step_fails_and_the_second_is_compensated_before_the_first() {
 
     assert_eq!(
         ended,
-        Ended::Undone {
+        SagaOutcome::Undone {
             value: Order {
                 cents: 500,
                 ..Order::default()
@@ -164,7 +165,11 @@ async fn the_third_step_fails_and_the_second_is_compensated_before_the_first() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_step_is_not_compensated_and_an_unknown_one_is() {
-    let (_, calls) = run(Shop::failing("charge", || Fail::refused("no money"), 1), saga()).await;
+    let (_, calls) = run(
+        Shop::failing("charge", || StepError::refused("no money"), 1),
+        saga(),
+    )
+    .await;
     assert_eq!(calls, ["reserve", "charge", "undo reserve"]);
 
     let (ended, calls) = run(Shop::failing("charge", LOST, u32::MAX), saga()).await;
@@ -180,7 +185,7 @@ async fn a_refused_step_is_not_compensated_and_an_unknown_one_is() {
         ]
     );
 
-    let Ended::Undone { cause, .. } = ended else {
+    let SagaOutcome::Undone { cause, .. } = ended else {
         panic!("{ended:?}")
     };
     assert_eq!(cause.to_string(), "charge may have failed: connection lost");
@@ -211,21 +216,21 @@ async fn a_panic_and_a_step_that_never_answers_are_undone() {
 
     let (ended, calls) = run(Shop::default(), Saga::new([step("a", panics, undo)])).await;
     assert!(
-        matches!(&ended, Ended::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "panicked: no seat")
+        matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "panicked: no seat")
     );
     assert_eq!(calls, ["undo a"]);
 
     let slow = step("a", hangs, undo).timeout(Duration::from_secs(3));
     let (ended, calls) = run(Shop::default(), Saga::new([slow])).await;
     assert!(
-        matches!(&ended, Ended::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "no answer within 3s")
+        matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "no answer within 3s")
     );
     assert_eq!(calls, ["undo a"]);
 
     let hurried = Saga::new([step("a", hangs, undo)]).deadline(Duration::from_secs(2));
     let start = tokio::time::Instant::now();
     let (ended, _) = run(Shop::default(), hurried).await;
-    assert!(matches!(ended, Ended::Undone { .. }), "{ended:?}");
+    assert!(matches!(ended, SagaOutcome::Undone { .. }), "{ended:?}");
     assert!((1.9..2.1).contains(&start.elapsed().as_secs_f64()));
 }
 
@@ -236,7 +241,11 @@ async fn behind_the_pivot_a_saga_only_goes_forward() {
             .pivot([forward("charge", charge), forward("confirm", confirm)])
     };
 
-    let (ended, calls) = run(Shop::failing("confirm", || Fail::refused("not now"), 4), saga()).await;
+    let (ended, calls) = run(
+        Shop::failing("confirm", || StepError::refused("not now"), 4),
+        saga(),
+    )
+    .await;
     assert!(ended.is_completed(), "{ended:?}");
 
     assert_eq!(
@@ -251,8 +260,12 @@ async fn behind_the_pivot_a_saga_only_goes_forward() {
     assert_eq!(calls, ["reserve", "charge", "charge", "charge", "confirm"]);
 
     // The pivot itself can refuse.
-    let (ended, calls) = run(Shop::failing("charge", || Fail::refused("no money"), 1), saga()).await;
-    assert!(matches!(ended, Ended::Undone { .. }), "{ended:?}");
+    let (ended, calls) = run(
+        Shop::failing("charge", || StepError::refused("no money"), 1),
+        saga(),
+    )
+    .await;
+    assert!(matches!(ended, SagaOutcome::Undone { .. }), "{ended:?}");
     assert_eq!(calls, ["reserve", "charge", "undo reserve"]);
 }
 
@@ -264,8 +277,8 @@ async fn a_saga_runs_without_an_engine() {
     }
 
     let saga = Saga::new([step("once", double, no_undo), step("twice", double, no_undo)]);
-    assert_eq!(saga.execute(5).await.unwrap(), Ended::Completed(20));
-    assert_eq!(saga.execute(6).await.unwrap(), Ended::Completed(24));
+    assert_eq!(saga.execute(5).await.unwrap(), SagaOutcome::Completed(20));
+    assert_eq!(saga.execute(6).await.unwrap(), SagaOutcome::Completed(24));
 }
 
 #[tokio::test]
@@ -316,7 +329,7 @@ async fn an_id_gives_its_first_outcome_and_what_cannot_be_stored_is_refused() {
 async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_does_not() {
     let calls_after = async |how| {
         let (ended, calls) = run(Shop::failing("charge", how, u32::MAX), saga()).await;
-        let Ended::Undone { cause, .. } = ended else {
+        let SagaOutcome::Undone { cause, .. } = ended else {
             panic!("{ended:?}")
         };
         (cause, calls.join(", "))
@@ -336,7 +349,7 @@ async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_do
 
     // The step has had an effect before that.
     assert_eq!(
-        calls_after(|| Fail::unknown(saga::Error::never("no such account")))
+        calls_after(|| StepError::unknown(saga::Error::never("no such account")))
             .await
             .1,
         retried

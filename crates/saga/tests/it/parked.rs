@@ -9,8 +9,8 @@ use std::{
 };
 
 use saga::{
-    Backoff, Call, Ended, Engine, ErrorKind, Fail, Memory, Operator, Phase, Saga, SagaId, StepResult,
-    StepState, What, Which, step,
+    Backoff, Call, Engine, EntryKind, ErrorKind, ListFilter, Memory, Operator, Phase, Saga, SagaId,
+    SagaOutcome, StepError, StepResult, StepState, step,
 };
 
 type Bank = Arc<AtomicBool>;
@@ -21,14 +21,14 @@ async fn charge(_: &mut u32, _: &Call<Bank>) -> StepResult {
 
 async fn refund(cents: &mut u32, open: &Call<Bank>) -> StepResult {
     if !open.load(Ordering::SeqCst) {
-        return Err(Fail::refused("the bank is closed"));
+        return Err(StepError::refused("the bank is closed"));
     }
     *cents = 0;
     Ok(())
 }
 
 async fn refuses(_: &mut u32, _: &Call<Bank>) -> StepResult {
-    Err(Fail::refused("no"))
+    Err(StepError::refused("no"))
 }
 
 async fn undo(_: &mut u32, _: &Call<Bank>) -> StepResult {
@@ -52,7 +52,7 @@ async fn parked(bank: &Bank) -> (Engine<u32, Bank>, Operator<Memory>, SagaId) {
 
     assert_eq!(
         ended,
-        Ended::Parked {
+        SagaOutcome::Parked {
             value: 500,
             step: "charge".into(),
             why
@@ -66,7 +66,10 @@ async fn parked(bank: &Bank) -> (Engine<u32, Bank>, Operator<Memory>, SagaId) {
 async fn a_compensation_that_keeps_failing_parks_the_saga_until_it_is_retried() {
     let bank = Bank::default();
     let (engine, operator, id) = parked(&bank).await;
-    assert_eq!(operator.list(Which::Parked, None, 10).await.unwrap()[0].saga, id);
+    assert_eq!(
+        operator.list(ListFilter::Parked, None, 10).await.unwrap()[0].saga,
+        id
+    );
 
     let history = operator.show(&id).await.unwrap().unwrap();
     assert_eq!((history.outcome(), history.value.as_str()), ("parked", "500"));
@@ -86,12 +89,12 @@ async fn a_compensation_that_keeps_failing_parks_the_saga_until_it_is_retried() 
 
     let what: Vec<_> = history.entries.iter().map(|entry| entry.what).collect();
     let end = [
-        What::Parked,
-        What::Retried,
-        What::Parked,
-        What::Retried,
-        What::Undone,
-        What::Undone,
+        EntryKind::Parked,
+        EntryKind::Retried,
+        EntryKind::Parked,
+        EntryKind::Retried,
+        EntryKind::Undone,
+        EntryKind::Undone,
     ];
 
     assert!(what.ends_with(&end), "{what:?}");

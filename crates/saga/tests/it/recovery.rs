@@ -10,7 +10,7 @@ use std::{
 
 use clock::{Clock, ManualClock, Time};
 use saga::{
-    Barrier, Call, Ended, Engine, ErrorKind, Key, Memory, Phase, Recovered, Saga, SagaLog, StepResult,
+    Barrier, Call, Engine, ErrorKind, Key, Memory, Phase, Recovered, Saga, SagaLog, SagaOutcome, StepResult,
     no_undo, step,
 };
 use tokio::{
@@ -22,7 +22,7 @@ use crate::left::{Leaves, act, leave_and_recover, undo, unfinished};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_that_was_left_is_finished_and_those_that_keep_failing_hold_up_none() {
-    let took = leave_and_recover(Memory::keeping(1_000_000), unfinished()).await;
+    let took = leave_and_recover(Memory::with_capacity(1_000_000), unfinished()).await;
     println!("{} sagas in memory were recovered in {took:?}", unfinished());
 }
 
@@ -122,7 +122,10 @@ async fn recovered_sagas_take_turns_and_a_stuck_one_delays_no_other() {
     };
 
     let saga = Saga::new([step("ask", ask, no_undo)]);
-    let engine = Engine::builder(saga, busy, log).recovering(3).build().unwrap();
+    let engine = Engine::builder(saga, busy, log)
+        .recovery_concurrency(3)
+        .build()
+        .unwrap();
     let recovered = timeout(Duration::from_secs(60), engine.take_over()).await;
     assert_eq!(recovered.expect("it goes on").unwrap().completed, 100);
     assert_eq!(engine.services().most_callers.load(Ordering::Relaxed), 3);
@@ -226,9 +229,9 @@ async fn a_saga_goes_on_when_its_caller_stops_waiting() {
 
     assert_eq!(
         [here.unwrap(), there.unwrap()],
-        [Some(Ended::Completed(1)), Some(Ended::Completed(1))]
+        [Some(SagaOutcome::Completed(1)), Some(SagaOutcome::Completed(1))]
     );
-    assert_eq!(joined.unwrap(), Ended::Completed(1));
+    assert_eq!(joined.unwrap(), SagaOutcome::Completed(1));
 
     assert_eq!(
         other.services().barrier.act(KEY, || Ok(7)),
@@ -351,7 +354,7 @@ async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
     });
     let ended = next.outcome("x", Duration::from_secs(60)).await.unwrap();
 
-    assert_eq!(ended, Some(Ended::Completed(1)));
+    assert_eq!(ended, Some(SagaOutcome::Completed(1)));
     next.close().await.unwrap();
     watching.await.unwrap();
 }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use saga::{
-    Backoff, Call, DynSagaLog, Ended, Engine, Memory, Operator, Recovered, Saga, SagaLog, StepResult,
+    Backoff, Call, DynSagaLog, Engine, Memory, Operator, Recovered, Saga, SagaLog, SagaOutcome, StepResult,
     no_undo, step,
 };
 use testkit::answered;
@@ -28,7 +28,7 @@ async fn order(orders: Orders) -> bool {
     assert!(operator.show(&"order".into()).await.unwrap().is_some());
     assert!(operator.retry(&"order".into()).await.is_err(), "it is not parked");
     orders.close().await.unwrap();
-    matches!(ended, Ended::Completed(2))
+    matches!(ended, SagaOutcome::Completed(2))
 }
 
 #[tokio::test]
@@ -37,7 +37,7 @@ async fn sagas_whose_log_is_chosen_at_run_time_serve_requests() {
     let orders: Orders = Engine::new(Saga::new([step("add", add, no_undo)]), (), log).unwrap();
     let one = orders.clone();
     let first = tokio::spawn(async move { one.execute("first", 1).await });
-    assert!(matches!(first.await.unwrap().unwrap(), Ended::Completed(2)));
+    assert!(matches!(first.await.unwrap().unwrap(), SagaOutcome::Completed(2)));
     assert!(answered(order, orders).await);
 }
 
@@ -45,16 +45,20 @@ async fn sagas_whose_log_is_chosen_at_run_time_serve_requests() {
 async fn as_long_as_it_takes_is_written_as_the_longest_time() {
     for longest in [Duration::from_micros(u64::MAX), Duration::MAX] {
         let log = Memory::new();
-        let backoff = Backoff::forever().first(longest).at_most(longest);
+        let backoff = Backoff::forever().first(longest).max_delay(longest);
         let step = |name| step(name, add, no_undo).timeout(longest).retry(backoff);
         let saga = Saga::new([step("one"), step("two")]).deadline(longest);
 
         let engine = |log: Arc<dyn DynSagaLog>| {
             let builder = Engine::builder(saga.clone(), (), log)
                 .lease(longest)
-                .keep(longest)
+                .retention(longest)
                 .drain(longest);
-            builder.recovering(usize::MAX).most(u64::MAX).build().unwrap()
+            builder
+                .recovery_concurrency(usize::MAX)
+                .max_running(u64::MAX)
+                .build()
+                .unwrap()
         };
 
         let dies = engine(Arc::new(Leaves::new(log.clone(), 1)));
@@ -70,7 +74,7 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
         assert_eq!(heir.take_over().await.unwrap().completed, 1, "{longest:?}");
         assert!(matches!(
             heir.execute("new", 0).await.unwrap(),
-            Ended::Completed(2)
+            SagaOutcome::Completed(2)
         ));
         heir.close().await.unwrap();
         SagaLog::close(&log).await.unwrap();

@@ -12,8 +12,9 @@ use std::{
 
 use parking_lot::Mutex;
 use saga::{
-    Append, Backoff, Barrier, Call, Capability, DynSagaLog, Error, ErrorKind, Fail, Forward, Head, Key,
-    Lease, Result, Saga, SagaId, SagaLog, Step, StepResult, Stored, Which, branch, forward, parallel, step,
+    Append, Backoff, Barrier, Call, Capability, DynSagaLog, Error, ErrorKind, Forward, Head, Key, Lease,
+    ListFilter, Result, Saga, SagaId, SagaLog, Step, StepError, StepResult, Stored, branch, forward,
+    parallel, step,
 };
 use serde::{Deserialize, Serialize};
 
@@ -101,7 +102,7 @@ impl<L: SagaLog> SagaLog for Mortal<L> {
         self.0.load(saga).await
     }
 
-    async fn list(&self, which: Which, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
+    async fn list(&self, which: ListFilter, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         self.0.list(which, after, most).await
     }
 
@@ -301,8 +302,8 @@ async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepRe
         .map(|(_, way)| way);
 
     match way {
-        Some(Way::Refuses) => return Err(Fail::refused("no")),
-        Some(Way::LostBefore) => return Err(Fail::Unknown(LOST.to_owned())),
+        Some(Way::Refuses) => return Err(StepError::refused("no")),
+        Some(Way::LostBefore) => return Err(StepError::Unknown(LOST.to_owned())),
         Some(Way::LostAfter) | None => {}
     }
 
@@ -310,7 +311,7 @@ async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepRe
     world.fate.goes_on()?;
 
     if way.is_some() {
-        return Err(Fail::Unknown(LOST.to_owned()));
+        return Err(StepError::Unknown(LOST.to_owned()));
     }
 
     assert!(
@@ -328,7 +329,7 @@ async fn undo<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepR
     world.fate.goes_on()?;
 
     if world.attempt() <= trip.plot.stubborn || trip.plot.broken == Some(step) && !world.is_mended {
-        return Err(Fail::Unknown(LOST.to_owned()));
+        return Err(StepError::Unknown(LOST.to_owned()));
     }
 
     world.participants.undo(world.key()).await?;

@@ -13,7 +13,7 @@ mod topics;
 
 struct Trial {
     name: &'static str,
-    /// Gets the URL of a server, or the folder of the server program.
+    /// Gets the URL of a server, or the directory of the server program.
     run: Box<dyn Fn(String) -> BoxFuture<'static, Result<(), Failed>> + Send + Sync>,
 }
 

@@ -1,7 +1,7 @@
 //! One saga on every storage, which is chosen by a string alone.
 
 use backends::{Backend, Storage, conformance::names_separate};
-use saga::{Ended, Engine, Saga, SagaLog, StepResult, no_undo, step};
+use saga::{Engine, Saga, SagaLog, SagaOutcome, StepResult, no_undo, step};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -44,7 +44,7 @@ async fn names(text: &str) -> Result<(), Failed> {
         let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
         assert!(matches!(
             engine.execute("visit", "ann".to_owned()).await?,
-            Ended::Completed(_)
+            SagaOutcome::Completed(_)
         ));
         Ok(traces)
     };
@@ -59,7 +59,7 @@ async fn names(text: &str) -> Result<(), Failed> {
             let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
             assert!(matches!(
                 engine.execute("first", "ann".to_owned()).await?,
-                Ended::Completed(_)
+                SagaOutcome::Completed(_)
             ));
 
             has(
@@ -99,7 +99,7 @@ async fn runs(text: &str) -> Result<(), Failed> {
         }
     });
 
-    assert_eq!(ended.await??, Ended::Completed("hello ann".to_owned()));
+    assert_eq!(ended.await??, SagaOutcome::Completed("hello ann".to_owned()));
 
     has("the same name", &saga::open(&backend, &name).await?, true).await?;
     let other = format!("{name}.other");

@@ -17,8 +17,8 @@ use backends::{
     },
 };
 use saga::{
-    Backoff, Call, Ended, Engine, Fail, Key, Lease, PostgresLog, Saga, SagaId, SagaLog as _, StepResult,
-    no_undo, step, tokio_postgres_0_7::PostgresBarrier,
+    Backoff, Call, Engine, Key, Lease, PostgresLog, Saga, SagaId, SagaLog as _, SagaOutcome, StepError,
+    StepResult, no_undo, step, tokio_postgres_0_7::PostgresBarrier,
 };
 use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Setup, Suite, Trials, unique};
 use tokio::task::JoinSet;
@@ -84,7 +84,7 @@ impl Bank {
         })
     }
 
-    async fn charge(&self, key: Key<'_>) -> Result<i64, Fail> {
+    async fn charge(&self, key: Key<'_>) -> Result<i64, StepError> {
         let mut connection = self.postgres.connection().await?;
         let tx = connection.transaction().await?;
 
@@ -164,17 +164,17 @@ async fn an_effect_commits_once(url: &str) -> Result<(), Failed> {
     bank.refund(key("two", true)).await.unwrap();
     assert!(matches!(
         bank.charge(key("two", false)).await,
-        Err(Fail::Refused(_))
+        Err(StepError::Refused(_))
     ));
 
     // An effect that fails leaves no mark.
     let mut connection = bank.postgres.connection().await?;
     let tx = connection.transaction().await?;
-    let failed = bank
-        .barrier
-        .act_in::<i64>(&tx, key("three", false), async { Err(Fail::refused("no money")) });
+    let failed = bank.barrier.act_in::<i64>(&tx, key("three", false), async {
+        Err(StepError::refused("no money"))
+    });
 
-    assert_eq!(failed.await, Err(Fail::refused("no money")));
+    assert_eq!(failed.await, Err(StepError::refused("no money")));
     drop(tx);
     bank.charge(key("three", false)).await.unwrap();
     assert_eq!(bank.payments().await?, (2, 2));
@@ -217,7 +217,7 @@ async fn an_old_snapshot_repeats_no_effect(url: &str) -> Result<(), Failed> {
         assert!(
             acted
                 .as_ref()
-                .is_err_and(|fail| !matches!(fail, Fail::Refused(_))),
+                .is_err_and(|fail| !matches!(fail, StepError::Refused(_))),
             "{acted:?}"
         );
 
@@ -236,7 +236,7 @@ async fn an_old_snapshot_repeats_no_effect(url: &str) -> Result<(), Failed> {
         assert!(
             undone
                 .as_ref()
-                .is_err_and(|fail| !matches!(fail, Fail::Refused(_))),
+                .is_err_and(|fail| !matches!(fail, StepError::Refused(_))),
             "{undone:?}"
         );
 
@@ -365,7 +365,10 @@ async fn a_lost_commit_is_found_out(url: &str) -> Result<(), Failed> {
         proxy.cut();
     });
 
-    assert!(matches!(committed.map_err(Fail::from), Err(Fail::Unknown(_))));
+    assert!(matches!(
+        committed.map_err(StepError::from),
+        Err(StepError::Unknown(_))
+    ));
     proxy.heal();
 
     // The step is called again.
@@ -386,7 +389,7 @@ async fn refund(_: &mut i64, bank: &Call<Bank>) -> StepResult {
 /// Refuses every third order.
 async fn ship(payment: &mut i64, _: &Call<Bank>) -> StepResult {
     if *payment % 3 == 0 {
-        Err(Fail::refused("sold out"))
+        Err(StepError::refused("sold out"))
     } else {
         Ok(())
     }
@@ -423,7 +426,7 @@ async fn run_all(url: &str, ended: fn()) -> Result<i64, Failed> {
                 match engine.execute_or_join(format!("order-{number}"), 0).await {
                     Ok(end) => {
                         ended();
-                        return matches!(end, Ended::Completed(_));
+                        return matches!(end, SagaOutcome::Completed(_));
                     }
                     Err(error) => assert!(error.retry() != backends::Retry::Never, "{error:?}"),
                 }

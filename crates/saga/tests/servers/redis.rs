@@ -7,7 +7,9 @@ use crate::{
     world::{Fate, InMemory, Mortal, SHAPES, Trip, World, check, saga, steps, trips},
 };
 use backends::{Config, Redis, Retry};
-use saga::{Append, BoxFuture, Engine, ErrorKind, Lease, Operator, Phase, RedisLog, SagaId, SagaLog, Which};
+use saga::{
+    Append, BoxFuture, Engine, ErrorKind, Lease, ListFilter, Operator, Phase, RedisLog, SagaId, SagaLog,
+};
 use testkit::{Backend, Failed, RedisServer, Setup, SplitMix64, Suite, Trials};
 use tokio::{
     sync::mpsc,
@@ -91,7 +93,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
         .await
         .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
-    assert_eq!(log.list(Which::All, None, 10).await?, [], "it has not begun");
+    assert_eq!(log.list(ListFilter::All, None, 10).await?, [], "it has not begun");
     server.ask(&["ACL", "SETUSER", "app", "+hset"])?;
 
     for id in ["ended", "parked", "left"] {
@@ -127,13 +129,13 @@ async fn narrow(program: String) -> Result<(), Failed> {
     .await?;
 
     assert!(log.cancel(&"left".into()).await?);
-    let due = log.list(Which::Due(10), None, 10).await?;
+    let due = log.list(ListFilter::Due(10), None, 10).await?;
     assert_eq!(
         log.claim(&due[0], &lease(99)).await?.unwrap().records,
         [&b"first"[..], b"second"]
     );
-    assert_eq!(log.list(Which::Parked, None, 10).await?.len(), 1);
-    assert_eq!(log.list(Which::All, None, 10).await?.len(), 3);
+    assert_eq!(log.list(ListFilter::Parked, None, 10).await?.len(), 1);
+    assert_eq!(log.list(ListFilter::All, None, 10).await?.len(), 3);
     assert_eq!(log.forget(100, 10).await?, 1);
     log.remove().await?;
     assert_eq!(server.ask(&["DBSIZE"])?.integer(), Some(0), "nothing is left");
@@ -151,7 +153,7 @@ async fn unanswered(program: String) -> Result<(), Failed> {
     server.freeze()?;
     let id = SagaId::from("order");
 
-    let (loaded, listed) = tokio::join!(loading.load(&id), listing.list(Which::All, None, 10));
+    let (loaded, listed) = tokio::join!(loading.load(&id), listing.list(ListFilter::All, None, 10));
     for error in [loaded.unwrap_err(), listed.unwrap_err()] {
         assert_eq!(error.retry(), Retry::Safe, "{error}");
     }
@@ -288,12 +290,12 @@ async fn recovered(url: String) -> Result<(), Failed> {
     let took = left::leave_and_recover(log.clone(), left::unfinished()).await;
     println!("{} sagas on {url} were recovered in {took:?}", left::unfinished());
 
-    let parked = log.list(Which::Parked, None, usize::MAX).await?.len();
+    let parked = log.list(ListFilter::Parked, None, usize::MAX).await?.len();
     assert_eq!(
         log.forget(1 << 53, usize::MAX).await? + parked,
         left::unfinished() as usize
     );
-    assert_eq!(log.list(Which::All, None, usize::MAX).await?.len(), parked);
+    assert_eq!(log.list(ListFilter::All, None, usize::MAX).await?.len(), parked);
     log.remove().await?;
     Ok(())
 }

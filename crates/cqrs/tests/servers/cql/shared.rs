@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cqrs::{
-    Aggregates, Capability, CqlStore, ErrorKind, EventStore as _, Feed as _, NewEvents, Registers as _,
-    StreamId, Token, View,
+    Aggregates, Capability, Checkpoint, CheckpointStore as _, CqlStore, ErrorKind, EventStore as _,
+    Feed as _, NewEvents, StreamId, View,
 };
 use testkit::{Failed, SplitMix64, unique};
 use tokio::task::JoinSet;
@@ -19,7 +19,7 @@ async fn two(url: &str, shards: u32) -> Result<[CqlStore; 2], Failed> {
     let name = unique("cqrs");
     let cql = connect(url).await?;
     Ok([
-        CqlStore::sized(cql.clone(), &name, shards).await?,
+        CqlStore::open_with_shards(cql.clone(), &name, shards).await?,
         CqlStore::open(cql, &name).await?,
     ])
 }
@@ -39,18 +39,18 @@ pub(crate) async fn together(url: &str) -> Result<(), Failed> {
         let counters = Aggregates::<Counter, _>::builder(store).retries(10_000).build();
 
         clients.spawn(async move {
-            let mut token = Token::default();
+            let mut token = Checkpoint::default();
             let mut random = SplitMix64(client);
             for _ in 0..EACH {
                 let done = counters.execute(&(random.below(5)).to_string(), Up).await;
-                token.see(done.unwrap_or_else(|error| panic!("{error:?}")).position);
+                token.advance(done.unwrap_or_else(|error| panic!("{error:?}")).position);
             }
 
             token
         });
     }
 
-    let mut token = Token::default();
+    let mut token = Checkpoint::default();
     clients.join_all().await.iter().for_each(|seen| token.merge(seen));
     assert_eq!(token.total(), CLIENTS * EACH as u64);
 
@@ -65,7 +65,7 @@ pub(crate) async fn together(url: &str) -> Result<(), Failed> {
 
 /// More events than fit into a partition, and larger ones than fit into a row.
 pub(crate) async fn long(url: &str) -> Result<(), Failed> {
-    const MOST: usize = NewEvents::MOST_BYTES;
+    const MOST: usize = NewEvents::MAX_BYTES;
 
     let name = unique("cqrs");
     let cql = connect(url).await?;
@@ -85,7 +85,7 @@ pub(crate) async fn long(url: &str) -> Result<(), Failed> {
         events.add(&sizes.iter().map(|size| Zeros(*size)).collect::<Vec<_>>(), None)?;
 
         // A new handle has to find the end of the stream.
-        let fresh = CqlStore::sized(cql.clone(), &name, 1).await?;
+        let fresh = CqlStore::open_with_shards(cql.clone(), &name, 1).await?;
         let appended = fresh.append(&stream, all.len() as u64, &events).await?;
         all.extend(sizes);
         assert_eq!(
@@ -166,7 +166,7 @@ pub(crate) async fn refused(url: &str) -> Result<(), Failed> {
         ("bank", 0),
         ("bank", 1_025),
     ] {
-        let refused = CqlStore::sized(cql.clone(), name, shards).await;
+        let refused = CqlStore::open_with_shards(cql.clone(), name, shards).await;
         assert_eq!(
             refused.err().map(|error| error.kind()),
             Some(ErrorKind::Invalid),

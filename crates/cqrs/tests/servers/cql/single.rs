@@ -42,7 +42,7 @@ pub(crate) async fn dies(url: &str) -> Result<(), Failed> {
     let name = unique("dies");
     let stream = StreamId::new("counter", "a")?;
     let cql = connect(url).await?;
-    let heir = CqlStore::sized(cql.clone(), &name, 1).await?;
+    let heir = CqlStore::open_with_shards(cql.clone(), &name, 1).await?;
     let mut version = 0;
 
     let mut was_done = 0;
@@ -150,7 +150,7 @@ async fn die(
 /// the outcome.
 pub(crate) async fn loses(url: &str) -> Result<(), Failed> {
     let name = unique("loses");
-    let store = CqlStore::sized(connect(url).await?, &name, 1).await?;
+    let store = CqlStore::open_with_shards(connect(url).await?, &name, 1).await?;
 
     for (version, fate) in [(0, Fate::Mute), (2, Fate::Lose)] {
         let is_lost = AtomicBool::new(false);

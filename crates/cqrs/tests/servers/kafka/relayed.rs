@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cqrs::{
-    AppendError, Appended, Batch, Capability, CommandId, EventStore, Feed, KafkaFeed, Memory, NewEvents,
-    Position, Result, StreamId, Token,
+    AppendError, Appended, Batch, Capability, Checkpoint, CommandId, EventStore, Feed, KafkaFeed, Memory,
+    NewEvents, Position, Result, StreamId,
     conformance::{self, Case, Fixture},
 };
 use testkit::Failed;
@@ -81,8 +81,8 @@ pub(crate) async fn run(case: &Case, url: &str) -> std::result::Result<(), Faile
 
 impl Relayed {
     /// Returns everything that is stored, except for the last event of this shard.
-    async fn nearly_all(&self, of: u32) -> Result<Option<Token>> {
-        let mut seen = Token::default();
+    async fn nearly_all(&self, of: u32) -> Result<Option<Checkpoint>> {
+        let mut seen = Checkpoint::default();
         for shard in 0..self.store.capability().shards {
             let mut number = 0;
             while let Some(last) = self.store.read_shard(shard, number, usize::MAX).await?.last() {
@@ -93,7 +93,7 @@ impl Relayed {
                 return Ok(None);
             }
 
-            seen.see(Position {
+            seen.advance(Position {
                 shard,
                 number: number - u64::from(shard == of),
             });
@@ -116,7 +116,7 @@ impl Feed for Relayed {
         self.feed.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         self.feed.news(seen).await
     }
 

@@ -10,8 +10,8 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, Batch, Capability, ErrorKind, EventStore as _, Feed, KafkaFeed, Memory, NewEvents, StreamId,
-    Token, View,
+    Aggregates, Batch, Capability, Checkpoint, ErrorKind, EventStore as _, Feed, KafkaFeed, Memory,
+    NewEvents, StreamId, View,
 };
 use testkit::{Failed, KafkaServer, SplitMix64};
 use tokio::{
@@ -76,7 +76,7 @@ impl Feed for Source {
         self.store.read_shard(shard, after, limit.min(5)).await
     }
 
-    async fn news(&self, seen: &Token) -> cqrs::Result<()> {
+    async fn news(&self, seen: &Checkpoint) -> cqrs::Result<()> {
         self.store.news(seen).await
     }
 
@@ -101,11 +101,11 @@ pub(crate) async fn end(url: &str) -> Result<(), Failed> {
     let mut random = SplitMix64(7);
     let mut pace = interval(Duration::from_millis(1));
 
-    let mut token = Token::default();
+    let mut token = Checkpoint::default();
     while !relays.is_empty() {
         for _ in 0..5 {
             let done = counters.execute(&random.below(9).to_string(), Up).await;
-            token.see(done.map_err(|error| format!("{error:?}"))?.position);
+            token.advance(done.map_err(|error| format!("{error:?}"))?.position);
         }
 
         pace.tick().await;
@@ -142,10 +142,10 @@ pub(crate) async fn away(jars: &str) -> Result<(), Failed> {
     let counters = Aggregates::<Counter, _>::new(&store);
 
     let more = async || {
-        let mut token = Token::default();
+        let mut token = Checkpoint::default();
         for count in 0..2_000 {
             let done = counters.execute(&(count % 9).to_string(), Up).await;
-            token.see(done.map_err(|error| format!("{error:?}"))?.position);
+            token.advance(done.map_err(|error| format!("{error:?}"))?.position);
         }
         Ok::<_, Failed>(token)
     };
@@ -218,16 +218,16 @@ async fn end_of(store: &Memory, shard: u32) -> Result<u64, Failed> {
 
 /// Copies several megabytes of events to each shard, which is more than a feed keeps in memory.
 async fn fill(topic: &Topic, store: &Memory) -> Result<KafkaFeed, Failed> {
-    let mut token = Token::default();
+    let mut token = Checkpoint::default();
     for key in 0..40 {
-        let size = if key == 7 { NewEvents::MOST_BYTES } else { 20_000 };
+        let size = if key == 7 { NewEvents::MAX_BYTES } else { 20_000 };
         let mut events = NewEvents::new();
         events.add(
             &[size, 10, 20_000, 20_000, 20_000, 20_000, 100_000].map(Zeros),
             None,
         )?;
 
-        token.see(
+        token.advance(
             store
                 .append(&StreamId::new("zeros", &key.to_string())?, 0, &events)
                 .await?

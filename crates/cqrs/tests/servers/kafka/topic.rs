@@ -12,7 +12,7 @@ use rdkafka::{
 use testkit::{Failed, unique};
 
 /// The brokers have other tests to serve at the same time.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Topic {
     pub(crate) kafka: Kafka,
@@ -21,7 +21,7 @@ pub(crate) struct Topic {
 
 impl Topic {
     pub(crate) async fn new(url: &str) -> Result<Self, Failed> {
-        let kafka = Kafka::connect(&Config::parse(url)?.request_timeout(PATIENCE)).await?;
+        let kafka = Kafka::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?;
         Ok(Self {
             kafka,
             name: unique("cqrs"),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use backends::{ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
 use cqrs::{
-    AppendError, Appended, Batch, Capability, CommandId, DynRegisters, EventStore, Feed, NewEvents,
-    PostgresStore, Result, Retry, StreamId, Token,
+    AppendError, Appended, Batch, Capability, Checkpoint, CommandId, DynCheckpointStore, EventStore, Feed,
+    NewEvents, PostgresStore, Result, Retry, StreamId,
 };
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Feed for InTransaction {
         self.store.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Token) -> Result<()> {
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
         self.store.news(seen).await
     }
 
@@ -82,7 +82,7 @@ impl EventStore for InTransaction {
         self.store.find(stream, command).await
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynRegisters>> {
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
         self.store.registers()
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Re
     let server = PostgresServer::start(program, &[], TRUST)?;
     server.sql("CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0")?;
     let postgres = Postgres::connect(&Config::parse(&format!("{}/latin", server.url()))?).await?;
-    let store = PostgresStore::sized(postgres, "bank", 1).await?;
+    let store = PostgresStore::open_with_shards(postgres, "bank", 1).await?;
 
     // The appends to one stream succeed only in their order.
     let zoe = StreamId::new("account", "Zoë")?;
@@ -79,8 +79,8 @@ pub(super) async fn readers_notice_lost_events_in_a_longer_log(program: &str) ->
     let standby = primary.standby()?;
     let postgres = Postgres::connect(&Config::parse(&standby.failover_url())?).await?;
     let [damaged, intact] = [
-        PostgresStore::sized(postgres.clone(), "damaged", 1).await?,
-        PostgresStore::sized(postgres, "intact", 1).await?,
+        PostgresStore::open_with_shards(postgres.clone(), "damaged", 1).await?,
+        PostgresStore::open_with_shards(postgres, "intact", 1).await?,
     ];
     let counters = Aggregates::<Counter, _>::new(&damaged);
 

@@ -10,8 +10,8 @@ use std::{
 
 use backends::{Config, Redis};
 use cqrs::{
-    Aggregates, AppendError, CommandError, CommandId, ErrorKind, EventStore as _, NewEvents, RedisStore,
-    Registers as _, Retry, StreamId, View,
+    Aggregates, AppendError, CheckpointStore as _, CommandError, CommandId, ErrorKind, EventStore as _,
+    NewEvents, RedisStore, Retry, StreamId, View,
 };
 use testkit::{Direction, Failed, FaultProxy, RedisServer, eventually};
 use tokio::{

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use backends::{Config, Redis};
 use cqrs::{
-    Aggregates, EventStore as _, Feed as _, NewEvents, RedisStore, Registers as _, StreamId, Token, View,
+    Aggregates, Checkpoint, CheckpointStore as _, EventStore as _, Feed as _, NewEvents, RedisStore,
+    StreamId, View,
 };
 use testkit::Failed;
 use tokio::task::JoinSet;
@@ -21,9 +22,9 @@ pub(crate) async fn connect(url: &str) -> Result<Arc<Redis>, Failed> {
 pub(crate) async fn apart(url: &str) -> Result<(), Failed> {
     let redis = connect(url).await?;
     let name = testkit::unique("cqrs");
-    let one = RedisStore::sized(Arc::clone(&redis), &name, 3).await?;
+    let one = RedisStore::open_with_shards(Arc::clone(&redis), &name, 3).await?;
 
-    let two = RedisStore::sized(Arc::clone(&redis), &format!("{name}:1"), 1).await?;
+    let two = RedisStore::open_with_shards(Arc::clone(&redis), &format!("{name}:1"), 1).await?;
     for (store, ups) in [(&one, 2), (&two, 5)] {
         let counters = Aggregates::<Counter, _>::new(store);
         for _ in 0..ups {
@@ -55,10 +56,10 @@ pub(crate) async fn apart(url: &str) -> Result<(), Failed> {
 }
 
 pub(crate) async fn events(store: &RedisStore) -> Result<u64, Failed> {
-    let mut seen = Token::default();
+    let mut seen = Checkpoint::default();
     for shard in 0..store.capability().shards {
         while let Some(last) = store.read_shard(shard, seen.at(shard), 1_000).await?.last() {
-            seen.see(last.position());
+            seen.advance(last.position());
         }
     }
 
@@ -78,10 +79,10 @@ pub(crate) async fn followed(url: &str) -> Result<(), Failed> {
     for client in 0..20 {
         let counters = counters.clone();
         clients.spawn(async move {
-            let mut token = Token::default();
+            let mut token = Checkpoint::default();
             for _ in 0..EACH {
                 let done = counters.execute(&client.to_string(), Up).await;
-                token.see(done.unwrap_or_else(|error| panic!("{error:?}")).position);
+                token.advance(done.unwrap_or_else(|error| panic!("{error:?}")).position);
             }
             token
         });
@@ -102,10 +103,10 @@ pub(crate) async fn followed(url: &str) -> Result<(), Failed> {
 
 /// A batch of large events contains few of them, so that no reply is too long.
 pub(crate) async fn large(url: &str) -> Result<(), Failed> {
-    const MOST: usize = NewEvents::MOST_BYTES;
+    const MOST: usize = NewEvents::MAX_BYTES;
 
     let name = testkit::unique("cqrs");
-    let store = RedisStore::sized(connect(url).await?, &name, 1).await?;
+    let store = RedisStore::open_with_shards(connect(url).await?, &name, 1).await?;
     let sizes = [vec![10; 100], vec![MOST; 20], vec![10; 5_000]].concat();
 
     // The last append has thousands of events.

@@ -44,25 +44,25 @@ impl History {
         }
     }
 
-    fn write(&mut self, writer: u64, command: &Command<'_>) -> Answer {
+    fn write(&mut self, writer: u64, command: &Command<'_>) -> Response {
         let offset = self.records.len() as u64;
         let record = command.write(Ticket {
             writer,
             number: offset,
         });
 
-        let mut all = Answers::new();
+        let mut all = Responses::new();
         for (reader, number) in self.readers.iter_mut().zip(0..) {
-            let mut answers = Answers::new();
-            reader.take(offset, &record, &mut answers).unwrap();
+            let mut responses = Responses::new();
+            reader.take(offset, &record, &mut responses).unwrap();
 
             assert_eq!(
-                answers.len(),
+                responses.len(),
                 usize::from(number == writer),
                 "one writer gets one answer"
             );
 
-            all.extend(answers);
+            all.extend(responses);
         }
 
         self.records.push(record);
@@ -78,11 +78,14 @@ impl History {
         let writer = self.random.below(WRITERS);
         let saga = SagaId::from(self.random.below(6));
         let near = |random: &mut SplitMix64, number: u64| (number + random.below(3)).saturating_sub(1);
-        let head = self.readers[0].sagas().get(&saga).map(|kept| kept.head().clone());
+        let head = self.readers[0]
+            .sagas()
+            .get(&saga)
+            .map(|stored| stored.head().clone());
         let (epoch, length, until) =
             head.map_or((1, 1, 1), |head| (head.epoch, head.length, head.lease.until));
         let epoch = near(&mut self.random, epoch);
-        let place = near(&mut self.random, length);
+        let index = near(&mut self.random, length);
 
         let at = self.records.len() as u64;
         let lease = Lease {
@@ -117,7 +120,7 @@ impl History {
 
                 let append = Append {
                     epoch,
-                    place,
+                    place: index,
                     record,
                     phase,
                     until,
@@ -175,14 +178,14 @@ impl History {
                 }
             },
             None => {
-                let Answer::Marked(mark, kept) = self.write(writer, &Command::Mark) else {
+                let Response::Marked(mark, stored) = self.write(writer, &Command::Mark) else {
                     panic!("no mark")
                 };
 
-                let parts: Vec<_> = CopyParts::of(&kept, 100).collect();
+                let parts: Vec<_> = CopyParts::of(&stored, 100).collect();
                 let copying = Copying {
                     mark,
-                    count: kept.len() as u64,
+                    count: stored.len() as u64,
                     parts: parts.into_iter(),
                 };
                 self.copying[writer as usize] = Some(copying).filter(|_| self.random.below(5) > 0);
@@ -204,7 +207,7 @@ impl History {
 
             while next < until {
                 reader
-                    .take(next, &self.records[next as usize], &mut Answers::new())
+                    .take(next, &self.records[next as usize], &mut Responses::new())
                     .unwrap();
                 next += 1;
 
@@ -226,7 +229,9 @@ fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
     let mut begins = 0;
     for seed in 0..60 {
         let mut history = History::new(seed);
-        (0..200).for_each(|_| history.step());
+        for _ in 0..200 {
+            history.step();
+        }
         let read = history.records.len() as u64;
 
         let all = Progress {
@@ -268,7 +273,9 @@ fn the_rule_is_the_one_of_the_first_release() {
     let mut digest = 0xcbf2_9ce4_8422_2325_u64;
     for seed in 0..20 {
         let mut history = History::new(seed);
-        (0..200).for_each(|_| history.step());
+        for _ in 0..200 {
+            history.step();
+        }
 
         for sagas in history.known {
             let all: Vec<_> = sagas.iter().cloned().collect();
@@ -288,12 +295,12 @@ fn what_comes_again_or_lacks_a_part_is_refused() {
         reader.take(
             offset,
             &command.write(Ticket { writer: 1, number: 1 }),
-            &mut Answers::new(),
+            &mut Responses::new(),
         )
     };
 
     take(5, &Command::Mark).unwrap();
-    assert_eq!(take(5, &Command::Mark), Err(Fault::Anew));
+    assert_eq!(take(5, &Command::Mark), Err(Fault::OffsetReused));
     assert_eq!(take(6, &Command::Whole { mark: 5, sagas: 1 }), Err(DAMAGED));
 }
 
@@ -307,7 +314,7 @@ fn room_is_made_when_it_is_worth_it() {
             writer: 1,
             number: offset,
         });
-        state.take(offset, &record, &mut Answers::new()).unwrap();
+        state.take(offset, &record, &mut Responses::new()).unwrap();
         offset += 1;
         offset - 1
     };

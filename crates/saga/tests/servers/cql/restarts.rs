@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use saga::{Append, CqlLog, Engine, Lease, Operator, Phase, Result, SagaId, SagaLog, Which};
+use saga::{Append, CqlLog, Engine, Lease, ListFilter, Operator, Phase, Result, SagaId, SagaLog};
 use testkit::{Failed, SplitMix64, unique};
 use tokio::task::JoinSet;
 
@@ -16,7 +16,7 @@ use crate::{
 /// Later than any lease ends.
 const FAR: u64 = 1 << 53;
 
-async fn ids(log: &CqlLog, which: Which) -> Result<Vec<SagaId>> {
+async fn ids(log: &CqlLog, which: ListFilter) -> Result<Vec<SagaId>> {
     Ok(log
         .list(which, None, 100)
         .await?
@@ -107,11 +107,11 @@ pub(crate) async fn recovered(url: String) -> std::result::Result<(), Failed> {
     let log = CqlLog::open(connect(&url).await?, &unique("saga"))?;
     left::leave_and_recover(log.clone(), COUNT).await;
 
-    let parked = log.list(Which::Parked, None, usize::MAX).await?.len();
+    let parked = log.list(ListFilter::Parked, None, usize::MAX).await?.len();
     assert_eq!(log.forget(FAR, usize::MAX).await? + parked, COUNT as usize);
-    assert_eq!(log.list(Which::All, None, usize::MAX).await?.len(), parked);
+    assert_eq!(log.list(ListFilter::All, None, usize::MAX).await?.len(), parked);
     log.remove().await?;
-    assert_eq!(log.list(Which::All, None, usize::MAX).await?, []);
+    assert_eq!(log.list(ListFilter::All, None, usize::MAX).await?, []);
     Ok(())
 }
 
@@ -137,9 +137,9 @@ pub(crate) async fn died(url: String) -> std::result::Result<(), Failed> {
 
         let head = log.load(&id).await?.map(|stored| stored.head);
         let listed = if head.is_some() { vec![id.clone()] } else { vec![] };
-        assert_eq!(ids(&log, Which::All).await?, listed, "{about}");
+        assert_eq!(ids(&log, ListFilter::All).await?, listed, "{about}");
 
-        let due = log.list(Which::Due(FAR), None, 10).await?;
+        let due = log.list(ListFilter::Due(FAR), None, 10).await?;
         let runs = head.into_iter().filter(|head| head.phase == Phase::Running);
         assert_eq!(due, runs.collect::<Vec<_>>(), "{about}");
 
@@ -174,7 +174,7 @@ pub(crate) async fn died(url: String) -> std::result::Result<(), Failed> {
         assert_eq!(log.forget(FAR, 10).await?, listed.len(), "{about}");
 
         assert_eq!(
-            (log.load(&id).await?, ids(&log, Which::All).await?),
+            (log.load(&id).await?, ids(&log, ListFilter::All).await?),
             (None, vec![]),
             "{about}"
         );
@@ -217,7 +217,7 @@ async fn live(log: CqlLog, id: &SagaId) -> Result<()> {
     )
     .await?;
 
-    log.list(Which::Due(FAR), None, 10).await?;
+    log.list(ListFilter::Due(FAR), None, 10).await?;
     log.forget(FAR, 10).await?;
     log.close().await
 }
@@ -262,11 +262,11 @@ pub(crate) async fn reused(url: String) -> std::result::Result<(), Failed> {
 
     workers.join_all().await;
 
-    for which in [Which::All, Which::Due(FAR)] {
+    for which in [ListFilter::All, ListFilter::Due(FAR)] {
         let mut there = Vec::new();
         for id in (0..3_u64).map(SagaId::from) {
             let stored = log.load(&id).await?;
-            let runs = |phase| which == Which::All || phase == Phase::Running;
+            let runs = |phase| which == ListFilter::All || phase == Phase::Running;
             there.extend(stored.filter(|stored| runs(stored.head.phase)).map(|_| id));
         }
 

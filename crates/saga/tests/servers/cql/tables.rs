@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Config, Cql};
-use saga::{CqlLog, ErrorKind, Lease, Phase, SagaLog, Which};
+use saga::{CqlLog, ErrorKind, Lease, ListFilter, Phase, SagaLog};
 use testkit::{Failed, FaultProxy, eventually, unique};
 
 use super::proxy::Proxy;
@@ -50,7 +50,7 @@ async fn as_user(url: &str) -> Outcome {
     }
 
     log.health().await?;
-    let parked = log.list(Which::Parked, None, 10).await?;
+    let parked = log.list(ListFilter::Parked, None, 10).await?;
     let head = &parked[0];
     let lease = Lease {
         owner: "me".into(),
@@ -90,7 +90,7 @@ pub(crate) async fn stray(url: String) -> Outcome {
             .await?;
     }
 
-    assert_eq!(log.list(Which::Due(9), None, 10).await?, []);
+    assert_eq!(log.list(ListFilter::Due(9), None, 10).await?, []);
     let left = format!("SELECT name FROM saga_index1 WHERE log = '{name}' AND part = 'p'");
     let left = session.query_unpaged(left, ()).await?.into_rows_result()?;
     assert_eq!(left.single_row::<(String,)>()?.0, "new");

@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use saga::{Call, Engine, Fail, KafkaLog, Operator, Recovered, Saga, SagaLog, StepResult, Which, step};
+use saga::{
+    Call, Engine, KafkaLog, ListFilter, Operator, Recovered, Saga, SagaLog, StepError, StepResult, step,
+};
 use testkit::{Failed, Scratch, eventually};
 use tokio::{
     runtime::Runtime,
@@ -16,7 +18,7 @@ use tokio::{
 
 use super::open;
 
-/// The task of the child process: the URL, the name of the log and the folder, each on a line.
+/// The task of the child process: the URL, the name of the log and the directory, each on a line.
 const TASK: &str = "SAGA_TEST_TASK";
 const STEPS: [&str; 3] = ["reserve", "charge", "ship"];
 const AT_ONCE: usize = 16;
@@ -36,7 +38,7 @@ fn file(call: &Call<PathBuf>) -> PathBuf {
 /// Refuses one in three in the end.
 async fn act(n: &mut u64, call: &Call<PathBuf>) -> StepResult {
     if call.key().step == STEPS[2] && n.is_multiple_of(3) {
-        return Err(Fail::refused("no van"));
+        return Err(StepError::refused("no van"));
     }
     Ok(fs::write(file(call), "")?)
 }
@@ -96,7 +98,7 @@ pub(crate) async fn finished(url: String) -> Result<(), Failed> {
 
     let operator = Operator::new(log.clone());
     let mut expected = 0;
-    for head in log.list(Which::All, None, usize::MAX).await? {
+    for head in log.list(ListFilter::All, None, usize::MAX).await? {
         let is_refused = head.saga.as_str().parse::<u64>()?.is_multiple_of(3);
         let outcome = operator.show(&head.saga).await?.ok_or("it was listed")?.outcome();
 

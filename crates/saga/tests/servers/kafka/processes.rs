@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use saga::{Engine, Operator, Phase, SagaLog, Which};
+use saga::{Engine, ListFilter, Operator, Phase, SagaLog};
 use testkit::{Failed, SplitMix64};
 
 use crate::{
@@ -87,11 +87,11 @@ fn process<L: SagaLog + Clone>(
 pub(crate) async fn recovered(log: impl SagaLog + Clone) -> Result<(), Failed> {
     let took = left::leave_and_recover(log.clone(), left::unfinished()).await;
     println!("{} sagas were recovered in {took:?}", left::unfinished());
-    let parked = log.list(Which::Parked, None, usize::MAX).await?.len();
+    let parked = log.list(ListFilter::Parked, None, usize::MAX).await?.len();
     assert_eq!(
         log.forget(1 << 53, usize::MAX).await? + parked,
         left::unfinished() as usize
     );
-    assert_eq!(log.list(Which::All, None, usize::MAX).await?.len(), parked);
+    assert_eq!(log.list(ListFilter::All, None, usize::MAX).await?.len(), parked);
     Ok(())
 }

@@ -9,13 +9,13 @@ use rdkafka::{
     client::DefaultClientContext,
     producer::{FutureRecord, Producer as _},
 };
-use saga::{Append, Head, KafkaLog, Lease, Phase, SagaId, SagaLog, Stored, Which};
+use saga::{Append, Head, KafkaLog, Lease, ListFilter, Phase, SagaId, SagaLog, Stored};
 use testkit::Failed;
 use tokio::time::Instant;
 
 use super::{connect, open};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Compares a process that has read everything with others that start from a copy, also from a later one.
 pub(crate) async fn compacted(url: String) -> Result<(), Failed> {
@@ -98,7 +98,7 @@ pub(crate) async fn compacted(url: String) -> Result<(), Failed> {
 
 pub(crate) async fn all(log: &KafkaLog) -> Result<Vec<Stored>, Failed> {
     let mut all = Vec::new();
-    for Head { saga, .. } in log.list(Which::All, None, usize::MAX).await? {
+    for Head { saga, .. } in log.list(ListFilter::All, None, usize::MAX).await? {
         all.push(log.load(&saga).await?.ok_or("it was listed")?);
     }
     Ok(all)
@@ -112,7 +112,7 @@ pub(crate) async fn create(
     settings: &[(&str, &str)],
 ) -> Result<(), Failed> {
     let admin: AdminClient<DefaultClientContext> = connect(url).await?.client_config().create()?;
-    let options = AdminOptions::new().operation_timeout(Some(PATIENCE));
+    let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
     let topic = format!("saga.{name}");
     let keeps = NewTopic::new(&topic, partitions, TopicReplication::Fixed(-1)).set("retention.ms", "-1");
     let new = settings
@@ -128,7 +128,7 @@ pub(crate) async fn create(
 pub(crate) async fn first_offset(url: &str, name: &str) -> Result<i64, Failed> {
     let producer = connect(url).await?.producer()?;
     let topic = format!("saga.{name}");
-    let ask = move || producer.client().fetch_watermarks(&topic, 0, PATIENCE);
+    let ask = move || producer.client().fetch_watermarks(&topic, 0, TIMEOUT);
     Ok(tokio::task::spawn_blocking(ask).await??.0)
 }
 
@@ -152,7 +152,7 @@ pub(crate) async fn damaged(url: String) -> Result<(), Failed> {
             .partition(0)
             .payload(record);
 
-        producer.send(sent, PATIENCE).await.map_err(|(error, _)| error)?;
+        producer.send(sent, TIMEOUT).await.map_err(|(error, _)| error)?;
         let again = KafkaLog::open(connect(&url).await?, &name).await;
 
         let errors = [
@@ -218,7 +218,7 @@ pub(crate) async fn foreign(url: String) -> Result<(), Failed> {
 pub(crate) async fn gone(url: String) -> Result<(), Failed> {
     let kafka = connect(&url).await?;
     let admin: AdminClient<DefaultClientContext> = kafka.client_config().create()?;
-    let options = AdminOptions::new().operation_timeout(Some(PATIENCE));
+    let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
     let name = testkit::unique("saga");
     let log = open(&url, &name).await?;
     let topic = format!("saga.{name}");
@@ -255,14 +255,14 @@ pub(crate) async fn gone(url: String) -> Result<(), Failed> {
         );
 
         assert_eq!(
-            log.list(Which::All, None, 100).await?.len(),
+            log.list(ListFilter::All, None, 100).await?.len(),
             40,
             "a process that has read them keeps them"
         );
     }
 
     admin.delete_topics(&[&topic], &options).await?;
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
 
     while kafka
         .topics("test", vec![topic.clone()])
@@ -282,6 +282,6 @@ pub(crate) async fn gone(url: String) -> Result<(), Failed> {
     let another = open(&url, &name).await?;
     let refused = log.health().await.unwrap_err();
     assert!(refused.to_string().contains("created again"), "{refused}");
-    assert_eq!(another.list(Which::All, None, 100).await?, []);
+    assert_eq!(another.list(ListFilter::All, None, 100).await?, []);
     Ok(another.remove().await?)
 }

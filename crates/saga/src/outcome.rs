@@ -1,3 +1,5 @@
+//! How a saga has ended ([`SagaOutcome`]), and why it was undone ([`Cause`]).
+
 use std::fmt;
 
 use crate::{plan::Plan, record::Event};
@@ -5,7 +7,7 @@ use crate::{plan::Plan, record::Event};
 /// The outcome of a saga, with the final value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "it may have been undone"]
-pub enum Ended<T> {
+pub enum SagaOutcome<T> {
     /// All steps are done.
     Completed(T),
     /// The steps that had an effect were compensated, in reverse order.
@@ -51,7 +53,7 @@ pub enum Cause {
     Overdue,
 }
 
-impl<T> Ended<T> {
+impl<T> SagaOutcome<T> {
     /// The value, whatever the outcome.
     #[must_use]
     pub fn value(&self) -> &T {

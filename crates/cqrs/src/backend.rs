@@ -1,0 +1,10 @@
+//! The types for implementing an [`EventStore`](crate::EventStore), a [`Feed`](crate::Feed) or a
+//! [`CheckpointStore`](crate::CheckpointStore) on another storage.
+//!
+//! Test an implementation with the cases of `cqrs::conformance` (feature `conformance`).
+
+#[doc(inline)]
+pub use crate::{
+    batch::BatchBuilder,
+    store::{BoxFuture, Capability, DynCheckpointStore, DynFeed, Register},
+};

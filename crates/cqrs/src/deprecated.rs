@@ -1,0 +1,114 @@
+//! The names of release 0.1.0, which keep working. Each forwards to its replacement.
+
+use crate::{Checkpoint, CommandResult, NewEvents, Parked, Position, StreamId};
+#[doc(hidden)]
+pub use crate::{CheckpointStore as Registers, DynCheckpointStore as DynRegisters};
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `CommandResult`")]
+pub type Done<E> = CommandResult<E>;
+
+#[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "use `Checkpoint`")]
+pub type Token = Checkpoint;
+
+impl Checkpoint {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `MAX_SHARDS`")]
+    pub const MOST_SHARDS: u32 = Self::MAX_SHARDS;
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `advance`")]
+    pub fn see(&mut self, position: Position) {
+        self.advance(position);
+    }
+}
+
+impl NewEvents {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `MAX_BYTES`")]
+    pub const MOST_BYTES: usize = Self::MAX_BYTES;
+}
+
+impl StreamId {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `MAX_BYTES`")]
+    pub const MOST_BYTES: usize = Self::MAX_BYTES;
+}
+
+impl Parked {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `reason`")]
+    #[must_use]
+    pub fn why(&self) -> &str {
+        self.reason()
+    }
+}
+
+#[cfg(feature = "redis")]
+impl crate::RedisStore {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `open_with_shards`")]
+    pub async fn sized(
+        redis: impl Into<std::sync::Arc<crate::Redis>>,
+        name: &str,
+        shards: u32,
+    ) -> crate::Result<Self> {
+        Self::open_with_shards(redis, name, shards).await
+    }
+}
+
+#[cfg(feature = "scylla")]
+impl crate::CqlStore {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `open_with_shards`")]
+    pub async fn sized(scylla: crate::Cql, name: &str, shards: u32) -> crate::Result<Self> {
+        Self::open_with_shards(scylla, name, shards).await
+    }
+}
+
+#[cfg(feature = "postgres")]
+impl crate::PostgresStore {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.1", note = "use `open_with_shards`")]
+    pub async fn sized(postgres: crate::Postgres, name: &str, shards: u32) -> crate::Result<Self> {
+        Self::open_with_shards(postgres, name, shards).await
+    }
+}
+
+#[cfg(test)]
+#[expect(deprecated, reason = "the test is about the old names")]
+mod tests {
+    use crate::{
+        Appended, Done, DynRegisters, Memory, NewEvents, Parked, Position, Registers, StreamId, Token,
+    };
+
+    #[tokio::test]
+    async fn the_old_names_work() {
+        let mut token = Token::default();
+        token.see(Position { shard: 1, number: 2 });
+        assert_eq!(token.to_string(), "1:2");
+        assert_eq!(
+            [
+                Token::MOST_SHARDS as usize,
+                NewEvents::MOST_BYTES,
+                StreamId::MOST_BYTES
+            ],
+            [1_024, 1 << 20, 512]
+        );
+        assert!(Done::<()>::repeated(Appended::default()).repeated);
+
+        let store = Memory::new();
+        Registers::save(&store, "a", 0, vec![1]).await.unwrap();
+        assert!(DynRegisters::load(&store, "a").await.unwrap().is_some());
+
+        // These only have to compile: they need a parked stream or a server.
+        let _ = Parked::why;
+        #[cfg(feature = "redis")]
+        let _ = |redis: crate::Redis| crate::RedisStore::sized(redis, "a", 1);
+        #[cfg(feature = "scylla")]
+        let _ = crate::CqlStore::sized;
+        #[cfg(feature = "postgres")]
+        let _ = crate::PostgresStore::sized;
+    }
+}
