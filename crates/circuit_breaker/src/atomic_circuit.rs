@@ -4,6 +4,9 @@
 //! While the circuit is closed, a successful call reads the word twice and counts itself in the stripe of its
 //! thread. While it is open, a call reads the word and the end of the interval. All other cases take the
 //! lock, apply the rule, and write a new word.
+//!
+//! The epoch is a number that grows with each change of the circuit. A call carries the epoch in which it was
+//! admitted, and its outcome is ignored in any other. A probe is a trial call through a half-open circuit.
 
 use std::{hash::BuildHasher, time::Duration};
 
@@ -29,7 +32,7 @@ mod follow;
 pub(crate) struct AtomicCircuit<C> {
     /// The epoch of the circuit, and in the lowest bits how calls are handled.
     word: AtomicU64,
-    /// The value of [`Circuit::due`]. It is written after the word.
+    /// When the current state may end by itself: the value of [`Circuit::due`]. It is written after the word.
     due: AtomicU64,
     pub(crate) settings: Settings,
     clock: C,
@@ -65,13 +68,14 @@ struct LockedState {
 
 /// How calls are handled, as the lowest bits of the word.
 const CODE_BITS: u32 = 3;
-const CODES: u64 = (1 << CODE_BITS) - 1;
+const CODE_MASK: u64 = (1 << CODE_BITS) - 1;
 const CLOSED: u64 = 0;
+/// Closed, but only a growing part of the calls goes through.
 const RAMPING: u64 = 1;
 const OPEN: u64 = 2;
-/// Half-open, with room for a probe.
+/// Half-open, and another probe may start.
 const PROBING: u64 = 3;
-/// Half-open, without room for a probe.
+/// Half-open, with all probes in progress.
 const FULL: u64 = 4;
 const FORCED_OPEN: u64 = 5;
 const DISABLED: u64 = 6;
@@ -91,7 +95,7 @@ enum Kind {
     Counted,
     Probe,
     /// A call through a disabled circuit.
-    Free,
+    Uncounted,
 }
 
 impl LockedState {
@@ -116,7 +120,7 @@ impl LockedState {
             (Mode::Automatic, State::Closed) if self.circuit.due == 0 => CLOSED,
             (Mode::Automatic, State::Closed) => RAMPING,
             (Mode::Automatic, State::Open) => OPEN,
-            (Mode::Automatic, State::HalfOpen) if self.circuit.has_place(&settings.timing) => PROBING,
+            (Mode::Automatic, State::HalfOpen) if self.circuit.can_probe(&settings.timing) => PROBING,
             (Mode::Automatic, State::HalfOpen) => FULL,
         };
 
@@ -132,7 +136,7 @@ impl LockedState {
         }
     }
 
-    fn forget_calls(&mut self, settings: &Settings) {
+    fn clear_calls(&mut self, settings: &Settings) {
         self.window = settings.over.window();
         self.streak = Streak::default();
         self.slow_successes = 0;
@@ -170,12 +174,12 @@ impl<C: Clock> AtomicCircuit<C> {
 
     /// Whether a call may be made now.
     #[inline]
-    pub(crate) fn ask(&self) -> Result<Ticket, Rejection> {
+    pub(crate) fn admit(&self) -> Result<Ticket, Rejection> {
         let word = self.word.load(Ordering::Acquire);
-        if word & CODES == CLOSED {
+        if word & CODE_MASK == CLOSED {
             Ok(self.ticket(word, Kind::Counted))
         } else {
-            self.ask_rare(word)
+            self.admit_slow(word)
         }
     }
 
@@ -194,38 +198,37 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
+    /// Decides on a call through a circuit that is not simply closed.
     #[inline(never)]
-    fn ask_rare(&self, word: u64) -> Result<Ticket, Rejection> {
-        match word & CODES {
-            DISABLED => return Ok(self.ticket(word, Kind::Free)),
+    fn admit_slow(&self, word: u64) -> Result<Ticket, Rejection> {
+        match word & CODE_MASK {
+            DISABLED => return Ok(self.ticket(word, Kind::Uncounted)),
             METRICS_ONLY => return Ok(self.ticket(word, Kind::Counted)),
             FORCED_OPEN => return Err(self.reject(State::Open, self.settings.timing.open)),
-            code @ (OPEN | FULL) => {
+            OPEN | FULL => {
                 // No change is needed, so no lock either.
-                if let Some(rest) = self.rest() {
+                if let Some(remaining) = self.remaining() {
                     // The interval may belong to a newer state.
-                    let now = self.word.load(Ordering::Acquire);
-                    if now != word {
-                        return if now & CODES == CLOSED {
-                            Ok(self.ticket(now, Kind::Counted))
+                    let current = self.word.load(Ordering::Acquire);
+                    if current != word {
+                        return if current & CODE_MASK == CLOSED {
+                            Ok(self.ticket(current, Kind::Counted))
                         } else {
-                            self.ask_rare(now)
+                            self.admit_slow(current)
                         };
                     }
 
-                    return Err(self.reject(
-                        if code == OPEN {
-                            State::Open
-                        } else {
-                            State::HalfOpen
-                        },
-                        rest,
-                    ));
+                    return Err(self.reject(state_of(word), remaining));
                 }
             }
             _ => {}
         }
 
+        self.admit_locked()
+    }
+
+    /// Decides on a call that may change the circuit.
+    fn admit_locked(&self) -> Result<Ticket, Rejection> {
         let mut event = None;
         let (word, admission, state) = {
             let mut locked = self.locked.0.lock();
@@ -233,15 +236,15 @@ impl<C: Clock> AtomicCircuit<C> {
                 // The mode was changed after the word was read.
                 let word = locked.word(&self.settings);
                 drop(locked);
-                return self.ask_rare(word);
+                return self.admit_slow(word);
             }
 
             let now = self.clock.now();
             let from = locked.state();
 
-            let (admission, cause) = locked.circuit.ask(now.as_micros(), &self.settings.timing);
+            let (admission, cause) = locked.circuit.admit(now.as_micros(), &self.settings.timing);
             if let Some(cause) = cause {
-                event = Some(self.note(&mut locked, from, cause, now));
+                event = Some(self.record_change(&mut locked, from, cause, now));
             }
             (self.publish(&locked), admission, locked.circuit.state)
         };
@@ -251,43 +254,43 @@ impl<C: Clock> AtomicCircuit<C> {
         match admission {
             Admission::Pass => Ok(self.ticket(word, Kind::Counted)),
             Admission::Probe => Ok(self.ticket(word, Kind::Probe)),
-            Admission::Refuse(rest) => Err(self.reject(state, rest)),
+            Admission::Reject(remaining) => Err(self.reject(state, remaining)),
         }
     }
 
     /// Microseconds until the state may end by itself. `None` if it may end now, or if the clock was set
     /// back.
-    fn rest(&self) -> Option<u64> {
-        let rest = self
+    fn remaining(&self) -> Option<u64> {
+        let remaining = self
             .due
             .load(Ordering::Acquire)
             .saturating_sub(self.clock.now().as_micros());
         (1..=self.settings.timing.longest())
-            .contains(&rest)
-            .then_some(rest)
+            .contains(&remaining)
+            .then_some(remaining)
     }
 
-    fn reject(&self, state: State, rest: u64) -> Rejection {
+    fn reject(&self, state: State, remaining: u64) -> Rejection {
         self.stripes.reject();
         self.telemetry.count(Ended::Rejected);
         Rejection {
             state,
-            retry_after: Duration::from_micros(rest),
+            retry_after: Duration::from_micros(remaining),
         }
     }
 
     /// The rejection of a call that came just before an interval ended.
     #[cfg(feature = "tower")]
-    pub(crate) fn just_open(&self) -> Rejection {
+    pub(crate) fn reject_now(&self) -> Rejection {
         self.reject(self.state(), 0)
     }
 
     /// Whether a call would be rejected. Does not count as a call.
     #[cfg(feature = "tower")]
     pub(crate) fn is_open(&self) -> bool {
-        match self.word.load(Ordering::Acquire) & CODES {
+        match self.word.load(Ordering::Acquire) & CODE_MASK {
             FORCED_OPEN => true,
-            OPEN | FULL => self.rest().is_some(),
+            OPEN | FULL => self.remaining().is_some(),
             _ => false,
         }
     }
@@ -313,12 +316,13 @@ impl<C: Clock> AtomicCircuit<C> {
             }
         }
 
-        self.finish_rare(ticket, outcome);
+        self.finish_slow(ticket, outcome);
     }
 
+    /// Records the end of any call except a timely success through a closed circuit.
     #[inline(never)]
-    fn finish_rare(&self, ticket: Ticket, outcome: Outcome) {
-        if ticket.kind == Kind::Free {
+    fn finish_slow(&self, ticket: Ticket, outcome: Outcome) {
+        if ticket.kind == Kind::Uncounted {
             return;
         }
 
@@ -351,10 +355,10 @@ impl<C: Clock> AtomicCircuit<C> {
                     outcome
                 };
 
-                let luck = self.luck(locked.circuit.epoch);
+                let random = self.random(locked.circuit.epoch);
                 locked
                     .circuit
-                    .end_probe(outcome, now.as_micros(), luck, &self.settings.timing)
+                    .end_probe(outcome, now.as_micros(), random, &self.settings.timing)
             } else if outcome == Outcome::Ignored {
                 None
             } else {
@@ -362,11 +366,11 @@ impl<C: Clock> AtomicCircuit<C> {
                     failed: outcome == Outcome::Failure,
                     slow: is_slow,
                 };
-                self.judge(locked, bad_call, now)
+                self.record_bad_call(locked, bad_call, now)
             };
 
             if let Some(cause) = cause {
-                event = Some(self.note(locked, from, cause, now));
+                event = Some(self.record_change(locked, from, cause, now));
             }
             self.publish(locked);
         }
@@ -381,7 +385,7 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 
     /// Counts a call that failed or was slow, and opens the circuit if a rule applies.
-    fn judge(&self, locked: &mut LockedState, bad_call: BadCall, now: Time) -> Option<Cause> {
+    fn record_bad_call(&self, locked: &mut LockedState, bad_call: BadCall, now: Time) -> Option<Cause> {
         let epoch = locked.circuit.epoch;
         let successes = self.stripes.total(epoch);
 
@@ -397,7 +401,7 @@ impl<C: Clock> AtomicCircuit<C> {
             Window::Time(times) => times.record(self.settings.bucket(now).unwrap_or(0), bad_call),
         }
 
-        let cause = self.settings.trips.judge(self.counts_of(locked, now), streak);
+        let cause = self.settings.trips.check(self.window_counts(locked, now), streak);
         if locked.mode == Mode::MetricsOnly {
             locked.stats.would_have_opened += u64::from(cause.is_some() && !locked.would_be_open);
             locked.would_be_open = cause.is_some();
@@ -407,13 +411,13 @@ impl<C: Clock> AtomicCircuit<C> {
         if cause.is_some() {
             locked
                 .circuit
-                .open(now.as_micros(), self.luck(epoch), &self.settings.timing);
+                .open(now.as_micros(), self.random(epoch), &self.settings.timing);
         }
 
         cause
     }
 
-    fn counts_of(&self, locked: &mut LockedState, now: Time) -> Counts {
+    fn window_counts(&self, locked: &mut LockedState, now: Time) -> Counts {
         let epoch = locked.circuit.epoch;
         match &mut locked.window {
             Window::Calls(calls) => calls.counts(self.stripes.total(epoch)),
@@ -424,14 +428,14 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
-    /// Records a permit that was dropped. `unless_said` applies if the circuit has no setting for it.
+    /// Records a permit that was dropped. `default` applies if the circuit has no setting for it.
     #[cold]
-    pub(crate) fn abandon(&self, ticket: Ticket, unless_said: Dropped) {
+    pub(crate) fn abandon(&self, ticket: Ticket, default: Dropped) {
         let outcome = if std::thread::panicking() {
             self.settings.on_panic
         } else {
             let is_slow = || self.settings.is_slow(ticket.began, self.clock.now());
-            match self.settings.on_drop.unwrap_or(unless_said) {
+            match self.settings.on_drop.unwrap_or(default) {
                 Dropped::Failure => Outcome::Failure,
                 Dropped::FailureIfSlow if is_slow() => Outcome::Failure,
                 Dropped::FailureIfSlow | Dropped::Ignored => Outcome::Ignored,
@@ -477,7 +481,7 @@ impl<C: Clock> AtomicCircuit<C> {
 
             let now = self.clock.now();
             locked.circuit.reset(now.as_micros());
-            let event = self.note(&mut locked, from, Cause::ByHand, now);
+            let event = self.record_change(&mut locked, from, Cause::ByHand, now);
             self.publish(&locked);
             event
         };
@@ -488,7 +492,7 @@ impl<C: Clock> AtomicCircuit<C> {
     pub(crate) fn counts(&self) -> Counts {
         let mut locked = self.locked.0.lock();
         let now = self.clock.now();
-        self.counts_of(&mut locked, now)
+        self.window_counts(&mut locked, now)
     }
 
     pub(crate) fn events(&self, after: u64) -> Vec<Event> {
@@ -506,23 +510,23 @@ impl<C: Clock> AtomicCircuit<C> {
 
     /// Whether a new circuit would behave the same from now on. Failures outside of a window of time do not
     /// count.
-    pub(crate) fn is_as_new(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let mut locked = self.locked.0.lock();
         let now = self.clock.now();
-        let counts = self.counts_of(&mut locked, now);
+        let counts = self.window_counts(&mut locked, now);
         let successes = self.stripes.total(locked.circuit.epoch) + locked.slow_successes;
         let has_streak = matches!(locked.window, Window::Calls(_)) && locked.streak.after(successes) > 0;
 
         locked.mode == Mode::Automatic
-            && locked.circuit.is_as_new(now.as_micros(), &self.settings.timing)
+            && locked.circuit.is_idle(now.as_micros(), &self.settings.timing)
             && (counts.failures, counts.slow, has_streak) == (0, 0, false)
     }
 
     /// Records a change of the circuit.
-    fn note(&self, locked: &mut LockedState, from: State, cause: Cause, now: Time) -> Event {
+    fn record_change(&self, locked: &mut LockedState, from: State, cause: Cause, now: Time) -> Event {
         let to = locked.state();
         if cause != Cause::RampedUp {
-            locked.forget_calls(&self.settings);
+            locked.clear_calls(&self.settings);
         }
 
         locked.stats.opened += u64::from(from != State::Open && to == State::Open);
@@ -571,7 +575,7 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 
     /// A random number that differs for each epoch.
-    fn luck(&self, epoch: u64) -> u64 {
+    fn random(&self, epoch: u64) -> u64 {
         let mut bits = (self.settings.seed ^ epoch).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         bits = (bits ^ (bits >> 32)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits ^ (bits >> 29)
@@ -579,7 +583,7 @@ impl<C: Clock> AtomicCircuit<C> {
 }
 
 const fn state_of(word: u64) -> State {
-    match word & CODES {
+    match word & CODE_MASK {
         OPEN | FORCED_OPEN => State::Open,
         PROBING | FULL => State::HalfOpen,
         _ => State::Closed,

@@ -1,3 +1,5 @@
+//! The circuit breaker that users call.
+
 use std::{sync::Arc, time::Duration};
 
 use clock::{Clock, PreciseClock};
@@ -74,24 +76,24 @@ impl<C: Clock> CircuitBreaker<C> {
         self.call_with(Outcome::of, call)
     }
 
-    /// The same, with a function `judge` that classifies the result.
+    /// Makes a call, unless the circuit is open. `classify` determines how its result counts.
     ///
     /// # Errors
     ///
-    /// The errors of [`call`](CircuitBreaker::call).
+    /// [`CallError::Open`] if the call was not made, otherwise [`CallError::Failed`] with its own error.
     ///
     /// # Panics
     ///
-    /// If `call` or `judge` panics.
+    /// If `call` or `classify` panics.
     #[inline]
     pub fn call_with<T, E>(
         &self,
-        judge: impl FnOnce(&Result<T, E>) -> Outcome,
+        classify: impl FnOnce(&Result<T, E>) -> Outcome,
         call: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, CallError<E>> {
         let permit = self.try_acquire()?;
         let result = call();
-        permit.record(judge(&result));
+        permit.record(classify(&result));
         result.map_err(CallError::Failed)
     }
 
@@ -99,7 +101,7 @@ impl<C: Clock> CircuitBreaker<C> {
     ///
     /// # Errors
     ///
-    /// The errors of [`call`](CircuitBreaker::call).
+    /// [`CallError::Open`] if the call was not made, otherwise [`CallError::Failed`] with its own error.
     ///
     /// # Cancel safety
     ///
@@ -112,8 +114,8 @@ impl<C: Clock> CircuitBreaker<C> {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() {
     /// let breaker = CircuitBreaker::new(5, Duration::from_secs(30));
-    /// let answer = breaker.call_async(async || Ok::<_, std::io::Error>("hello")).await;
-    /// assert_eq!(answer.unwrap(), "hello");
+    /// let greeting = breaker.call_async(async || Ok::<_, std::io::Error>("hello")).await;
+    /// assert_eq!(greeting.unwrap(), "hello");
     /// # }
     /// ```
     pub async fn call_async<T, E, F: Future<Output = Result<T, E>>>(
@@ -123,23 +125,23 @@ impl<C: Clock> CircuitBreaker<C> {
         self.call_async_with(Outcome::of, call).await
     }
 
-    /// The same, with a function `judge` that classifies the result.
+    /// Makes an asynchronous call, unless the circuit is open. `classify` determines how its result counts.
     ///
     /// # Errors
     ///
-    /// The errors of [`call`](CircuitBreaker::call).
+    /// [`CallError::Open`] if the call was not made, otherwise [`CallError::Failed`] with its own error.
     ///
     /// # Cancel safety
     ///
     /// That of [`call_async`](CircuitBreaker::call_async).
     pub async fn call_async_with<T, E, F: Future<Output = Result<T, E>>>(
         &self,
-        judge: impl FnOnce(&Result<T, E>) -> Outcome,
+        classify: impl FnOnce(&Result<T, E>) -> Outcome,
         call: impl FnOnce() -> F,
     ) -> Result<T, CallError<E>> {
         let permit = self.try_acquire()?;
         let result = call().await;
-        permit.record(judge(&result));
+        permit.record(classify(&result));
         result.map_err(CallError::Failed)
     }
 
@@ -150,17 +152,17 @@ impl<C: Clock> CircuitBreaker<C> {
     /// If the circuit lets no call through now.
     #[inline]
     pub fn try_acquire(&self) -> Result<Permit<'_, C>, Rejection> {
-        Ok(Permit::new(&self.circuit, self.circuit.ask()?))
+        Ok(Permit::new(&self.circuit, self.circuit.admit()?))
     }
 
-    /// The same for a call that continues elsewhere, for example in another task.
+    /// Requests permission for a call that continues elsewhere, for example in another task.
     ///
     /// # Errors
     ///
     /// If the circuit lets no call through now.
     #[inline]
     pub fn try_acquire_owned(&self) -> Result<OwnedPermit<C>, Rejection> {
-        Ok(OwnedPermit::new(self.clone(), self.circuit.ask()?))
+        Ok(OwnedPermit::new(self.clone(), self.circuit.admit()?))
     }
 
     /// The current state. An open circuit stays open until the first call after its interval.

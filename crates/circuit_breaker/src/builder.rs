@@ -1,3 +1,5 @@
+//! The settings of a circuit, and their validation.
+
 use std::{sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
@@ -55,12 +57,12 @@ pub struct Builder {
 }
 
 /// Number of failures in a row that open a circuit if no rule is set.
-const CONSECUTIVE: u32 = 5;
+const DEFAULT_CONSECUTIVE: u32 = 5;
 /// By default, rates do not apply to fewer calls.
-const MIN_CALLS: u64 = 10;
+const DEFAULT_MIN_CALLS: u64 = 10;
 /// The largest window of calls, which takes 16 bytes per call.
-const MOST_CALLS: u64 = 1_000_000;
-const MOST_PROBES: u32 = 1_000_000;
+const MAX_WINDOW_CALLS: u64 = 1_000_000;
+const MAX_PROBES: u32 = 1_000_000;
 
 impl Default for Builder {
     fn default() -> Self {
@@ -221,10 +223,10 @@ impl Builder {
     /// # use std::{io, time::Duration};
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # async fn ask() -> io::Result<u32> { Ok(42) }
+    /// # async fn quote() -> io::Result<u32> { Ok(42) }
     /// let breaker = CircuitBreaker::builder().on_drop(Dropped::Ignored).build()?;
     /// // A time-out is an `Err` of the call, which counts as a failure.
-    /// let price = breaker.call_async(async || tokio::time::timeout(Duration::from_secs(1), ask()).await?).await?;
+    /// let price = breaker.call_async(async || tokio::time::timeout(Duration::from_secs(1), quote()).await?).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -239,92 +241,97 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// `Config` if a setting, or a combination of settings, is invalid.
+    /// [`Config`](crate::ErrorKind::Config) if a setting, or a combination of settings, is invalid.
     pub fn build(self) -> Result<CircuitBreaker> {
         self.build_with(PreciseClock::new())
     }
 
-    /// The same with another clock: a [`CoarseClock`](clock::CoarseClock) is faster to read, a
+    /// Builds a closed circuit on another clock: a [`CoarseClock`](clock::CoarseClock) is faster to read, a
     /// [`ManualClock`](clock::ManualClock) is for tests.
     ///
     /// # Errors
     ///
-    /// The errors of [`build`](Builder::build).
+    /// [`Config`](crate::ErrorKind::Config) if a setting, or a combination of settings, is invalid.
     pub fn build_with<C: Clock>(self, clock: C) -> Result<CircuitBreaker<C>> {
         Ok(CircuitBreaker::with_settings(self.checked()?, clock))
     }
 
+    /// The settings, if they are valid.
     pub(crate) fn checked(&self) -> Result<Settings> {
-        let wrong = |text: &str| Err(Error::new(ErrorKind::Config, "memory", "build", text));
+        let invalid = |text: &str| Err(Error::new(ErrorKind::Config, "memory", "build", text));
         let is_percent = |percent: u32| (1..=100).contains(&percent);
 
-        let window = if let WindowSize::Calls(calls) = self.over {
-            calls
-        } else {
-            u64::MAX
-        };
+        let window = self.window_calls();
 
         if self.consecutive == Some(0) || self.min_calls == Some(0) || self.probes == 0 {
-            return wrong("zero failures, calls or probes; use at least 1");
+            return invalid("zero failures, calls or probes; use at least 1");
         }
 
-        if !self.failure_percent.is_none_or(is_percent) || !self.slow.is_none_or(|slow| is_percent(slow.1)) {
-            return wrong("a rate that opens a circuit must be from 1 to 100 percent");
+        if !self.failure_percent.is_none_or(is_percent)
+            || !self.slow.is_none_or(|(_, percent)| is_percent(percent))
+        {
+            return invalid("a rate that opens a circuit must be from 1 to 100 percent");
         }
 
         if self.jitter > 100 {
-            return wrong("an interval can be shortened by at most 100 percent");
+            return invalid("an interval can be shortened by at most 100 percent");
         }
 
         if self.over == WindowSize::time(Duration::ZERO) {
-            return wrong("the duration of a window must be above zero");
+            return invalid("the duration of a window must be above zero");
         }
 
-        if window == 0 || window != u64::MAX && window > MOST_CALLS {
-            return wrong("a window has from 1 to 1,000,000 calls; for more use a window of time");
+        if window == 0 || window != u64::MAX && window > MAX_WINDOW_CALLS {
+            return invalid("a window has from 1 to 1,000,000 calls; for more use a window of time");
         }
 
         if self.min_calls.is_some_and(|calls| calls > window) {
-            return wrong("the window has fewer calls than a rate needs");
+            return invalid("the window has fewer calls than a rate needs");
         }
 
-        if self.probes > MOST_PROBES {
-            return wrong("at most 1,000,000 probes");
+        if self.probes > MAX_PROBES {
+            return invalid("at most 1,000,000 probes");
         }
 
         if self.open_for.is_zero() || self.lease.is_some_and(|lease| lease.is_zero()) {
-            return wrong("the open interval and the lease must be above zero");
+            return invalid("the open interval and the lease must be above zero");
         }
 
-        if self.open_at_most.is_some_and(|most| most < self.open_for) {
-            return wrong("the longest open interval is shorter than the first");
+        if self.open_at_most.is_some_and(|max| max < self.open_for) {
+            return invalid("the longest open interval is shorter than the first");
         }
 
         if self.on_drop == Some(Dropped::FailureIfSlow) && self.slow.is_none() {
-            return wrong("a dropped call cannot be slow without `slow_calls`");
+            return invalid("a dropped call cannot be slow without `slow_calls`");
         }
         Ok(self.settings())
+    }
+
+    /// The number of calls in the window; `u64::MAX` for a window of time.
+    const fn window_calls(&self) -> u64 {
+        match self.over {
+            WindowSize::Calls(calls) => calls,
+            WindowSize::Time(_) => u64::MAX,
+        }
     }
 
     /// The settings, without validation.
     pub(crate) fn settings(&self) -> Settings {
         let has_rule = self.failure_percent.is_some() || self.slow.is_some();
-        let window = if let WindowSize::Calls(calls) = self.over {
-            calls
-        } else {
-            u64::MAX
-        };
+        let window = self.window_calls();
 
         let open = micros(self.open_for).max(1);
         Settings {
             name: self.name.clone().unwrap_or_default(),
             trips: TripThresholds {
-                consecutive: self.consecutive.unwrap_or(if has_rule { 0 } else { CONSECUTIVE }),
+                consecutive: self
+                    .consecutive
+                    .unwrap_or(if has_rule { 0 } else { DEFAULT_CONSECUTIVE }),
                 failure_percent: self.failure_percent.unwrap_or(0).into(),
-                slow_percent: self.slow.map_or(0, |slow| slow.1).into(),
-                min_calls: self.min_calls.unwrap_or_else(|| MIN_CALLS.min(window)),
+                slow_percent: self.slow.map_or(0, |(_, percent)| percent).into(),
+                min_calls: self.min_calls.unwrap_or_else(|| DEFAULT_MIN_CALLS.min(window)),
             },
-            slow_after: self.slow.map(|slow| slow.0),
+            slow_after: self.slow.map(|(threshold, _)| threshold),
             over: self.over,
             timing: Timing {
                 open,

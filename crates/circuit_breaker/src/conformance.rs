@@ -2,12 +2,17 @@
 //!
 //! A case gets a [`Fixture`]: a store with unused circuits, and a way to let time pass. It panics if the
 //! backend breaks the contract.
+//!
+//! A fleet is the group of processes that share circuits. Each votes for opening with the epoch that it
+//! knows, which changes with each change of the circuit. A probe is a trial call through a half-open circuit.
 
 use std::{sync::Arc, time::Duration};
 
 use backends::conformance::done;
 
-use crate::{Answer, Ask, BoxFuture, Capability, DynStore, ErrorKind, FleetRules, Outcome, State};
+use crate::{
+    BoxFuture, Capability, DynStore, ErrorKind, FleetRules, Outcome, SharedState, State, SyncRequest,
+};
 
 /// The environment of a case.
 pub struct Fixture {
@@ -29,29 +34,35 @@ impl Fixture {
         }
     }
 
-    async fn ask(&self, rules: &FleetRules, process: u64, ask: Ask) -> Answer {
-        self.ask_of("payments", rules, process, ask).await
+    async fn sync(&self, rules: &FleetRules, process: u64, request: SyncRequest) -> SharedState {
+        self.sync_circuit("payments", rules, process, request).await
     }
 
-    async fn ask_of(&self, circuit: &str, rules: &FleetRules, process: u64, ask: Ask) -> Answer {
-        let answer = self.store.ask(circuit, rules, process, ask).await;
-        answer.unwrap_or_else(|error| panic!("{ask:?}: {error}"))
+    async fn sync_circuit(
+        &self,
+        circuit: &str,
+        rules: &FleetRules,
+        process: u64,
+        request: SyncRequest,
+    ) -> SharedState {
+        let response = self.store.ask(circuit, rules, process, request).await;
+        response.unwrap_or_else(|error| panic!("{request:?}: {error}"))
     }
 
-    async fn look(&self, rules: &FleetRules) -> Answer {
-        self.ask(rules, 0, Ask::Look).await
+    async fn read(&self, rules: &FleetRules) -> SharedState {
+        self.sync(rules, 0, SyncRequest::Look).await
     }
 
     /// Lets enough processes vote to open the circuit.
-    async fn open(&self, rules: &FleetRules) -> Answer {
-        let epoch = self.look(rules).await.epoch;
+    async fn open(&self, rules: &FleetRules) -> SharedState {
+        let epoch = self.read(rules).await.epoch;
         for process in 0..u64::from(rules.processes) {
-            self.ask(rules, process, Ask::Open { epoch }).await;
+            self.sync(rules, process, SyncRequest::Open { epoch }).await;
         }
 
-        let answer = self.look(rules).await;
-        assert_eq!(answer.state, State::Open);
-        answer
+        let response = self.read(rules).await;
+        assert_eq!(response.state, State::Open);
+        response
     }
 
     async fn pass(&self, micros: u64) {
@@ -84,41 +95,48 @@ pub fn cases() -> Vec<Case> {
 const INTERVAL: Duration = Duration::from_millis(400);
 
 fn rules(processes: u32) -> FleetRules {
-    FleetRules::new(processes, INTERVAL).remember(INTERVAL * 10)
+    FleetRules::new(processes, INTERVAL).vote_ttl(INTERVAL * 10)
 }
 
 async fn an_unknown_circuit_is_closed(f: Fixture) {
     let rules = rules(2);
-    let answer = f.look(&rules).await;
+    let response = f.read(&rules).await;
     assert_eq!(
-        (answer.state, answer.epoch, answer.is_probe, answer.rest),
+        (response.state, response.epoch, response.is_probe, response.rest),
         (State::Closed, 0, false, 0)
     );
-    assert_eq!(f.ask(&rules, 1, Ask::Probe).await, answer, "no probe is needed");
+    assert_eq!(
+        f.sync(&rules, 1, SyncRequest::Probe).await,
+        response,
+        "no probe is needed"
+    );
 }
 
 async fn one_process_does_not_open_the_circuit_of_others(f: Fixture) {
     let rules = rules(3);
     for _ in 0..5 {
         assert_eq!(
-            f.ask(&rules, 1, Ask::Open { epoch: 0 }).await.state,
+            f.sync(&rules, 1, SyncRequest::Open { epoch: 0 }).await.state,
             State::Closed
         );
     }
 
     assert_eq!(
-        f.ask(&rules, 2, Ask::Open { epoch: 0 }).await.state,
+        f.sync(&rules, 2, SyncRequest::Open { epoch: 0 }).await.state,
         State::Closed
     );
-    assert_eq!(f.ask(&rules, 3, Ask::Open { epoch: 0 }).await.state, State::Open);
+    assert_eq!(
+        f.sync(&rules, 3, SyncRequest::Open { epoch: 0 }).await.state,
+        State::Open
+    );
 }
 
 async fn what_a_process_has_said_grows_old(f: Fixture) {
-    let rules = rules(2).remember(INTERVAL);
-    f.ask(&rules, 1, Ask::Open { epoch: 0 }).await;
+    let rules = rules(2).vote_ttl(INTERVAL);
+    f.sync(&rules, 1, SyncRequest::Open { epoch: 0 }).await;
     f.pass(rules.memory).await;
     assert_eq!(
-        f.ask(&rules, 2, Ask::Open { epoch: 0 }).await.state,
+        f.sync(&rules, 2, SyncRequest::Open { epoch: 0 }).await.state,
         State::Closed
     );
 }
@@ -127,11 +145,11 @@ async fn an_open_circuit_waits_for_its_interval(f: Fixture) {
     let rules = rules(1);
     let open = f.open(&rules).await;
     assert!((1..=rules.open).contains(&open.rest), "{open:?}");
-    assert!(!f.ask(&rules, 1, Ask::Probe).await.is_probe);
+    assert!(!f.sync(&rules, 1, SyncRequest::Probe).await.is_probe);
     f.pass(rules.open).await;
-    assert_eq!(f.look(&rules).await.state, State::Open, "to look changes nothing");
+    assert_eq!(f.read(&rules).await.state, State::Open, "a read changes nothing");
 
-    let probe = f.ask(&rules, 1, Ask::Probe).await;
+    let probe = f.sync(&rules, 1, SyncRequest::Probe).await;
     assert!(
         probe.is_probe && probe.state == State::HalfOpen && probe.epoch > open.epoch,
         "{probe:?}"
@@ -145,7 +163,7 @@ async fn a_fleet_has_as_many_probes_as_it_may(f: Fixture) {
 
     let mut probes = 0;
     for process in 0..16 {
-        probes += u32::from(f.ask(&rules, process, Ask::Probe).await.is_probe);
+        probes += u32::from(f.sync(&rules, process, SyncRequest::Probe).await.is_probe);
     }
     assert_eq!(probes, 3);
 }
@@ -155,38 +173,38 @@ async fn probes_that_succeed_close_it(f: Fixture) {
     f.open(&rules).await;
     f.pass(rules.open).await;
 
-    let ended = Ask::Ended {
-        epoch: f.ask(&rules, 1, Ask::Probe).await.epoch,
+    let ended = SyncRequest::Ended {
+        epoch: f.sync(&rules, 1, SyncRequest::Probe).await.epoch,
         outcome: Outcome::Success,
     };
-    f.ask(&rules, 2, Ask::Probe).await;
-    assert_eq!(f.ask(&rules, 1, ended).await.state, State::HalfOpen);
-    assert_eq!(f.ask(&rules, 2, ended).await.state, State::Closed);
+    f.sync(&rules, 2, SyncRequest::Probe).await;
+    assert_eq!(f.sync(&rules, 1, ended).await.state, State::HalfOpen);
+    assert_eq!(f.sync(&rules, 2, ended).await.state, State::Closed);
 }
 
 async fn a_probe_that_fails_opens_it_for_longer(f: Fixture) {
     let rules = rules(1).open_at_most(INTERVAL * 3);
     f.open(&rules).await;
 
-    for most in [2, 3, 3] {
-        f.pass(f.look(&rules).await.rest).await;
-        let epoch = f.ask(&rules, 1, Ask::Probe).await.epoch;
+    for intervals in [2, 3, 3] {
+        f.pass(f.read(&rules).await.rest).await;
+        let epoch = f.sync(&rules, 1, SyncRequest::Probe).await.epoch;
 
-        let answer = f
-            .ask(
+        let response = f
+            .sync(
                 &rules,
                 1,
-                Ask::Ended {
+                SyncRequest::Ended {
                     epoch,
                     outcome: Outcome::Failure,
                 },
             )
             .await;
 
-        assert_eq!(answer.state, State::Open);
+        assert_eq!(response.state, State::Open);
         assert!(
-            answer.rest > (most - 1) * rules.open && answer.rest <= most * rules.open,
-            "{answer:?}"
+            response.rest > (intervals - 1) * rules.open && response.rest <= intervals * rules.open,
+            "{response:?}"
         );
     }
 }
@@ -196,20 +214,20 @@ async fn a_probe_that_was_called_off_gives_its_place_back(f: Fixture) {
     f.open(&rules).await;
     f.pass(rules.open).await;
 
-    let epoch = f.ask(&rules, 1, Ask::Probe).await.epoch;
-    assert!(!f.ask(&rules, 2, Ask::Probe).await.is_probe);
+    let epoch = f.sync(&rules, 1, SyncRequest::Probe).await.epoch;
+    assert!(!f.sync(&rules, 2, SyncRequest::Probe).await.is_probe);
 
-    f.ask(
+    f.sync(
         &rules,
         1,
-        Ask::Ended {
+        SyncRequest::Ended {
             epoch,
             outcome: Outcome::Ignored,
         },
     )
     .await;
 
-    assert!(f.ask(&rules, 2, Ask::Probe).await.is_probe);
+    assert!(f.sync(&rules, 2, SyncRequest::Probe).await.is_probe);
 }
 
 async fn a_probe_that_hangs_loses_its_place(f: Fixture) {
@@ -217,16 +235,16 @@ async fn a_probe_that_hangs_loses_its_place(f: Fixture) {
     f.open(&rules).await;
     f.pass(rules.open).await;
 
-    let hung = f.ask(&rules, 1, Ask::Probe).await;
+    let hung = f.sync(&rules, 1, SyncRequest::Probe).await;
     f.pass(rules.lease).await;
-    let next = f.ask(&rules, 2, Ask::Probe).await;
+    let next = f.sync(&rules, 2, SyncRequest::Probe).await;
     assert!(next.is_probe && next.epoch > hung.epoch, "{next:?}");
 
-    let late = Ask::Ended {
+    let late = SyncRequest::Ended {
         epoch: hung.epoch,
         outcome: Outcome::Success,
     };
-    assert_eq!(f.ask(&rules, 1, late).await.state, State::HalfOpen);
+    assert_eq!(f.sync(&rules, 1, late).await.state, State::HalfOpen);
 }
 
 async fn late_news_changes_nothing(f: Fixture) {
@@ -234,12 +252,12 @@ async fn late_news_changes_nothing(f: Fixture) {
     f.open(&rules).await;
     f.pass(rules.open).await;
 
-    let epoch = f.ask(&rules, 1, Ask::Probe).await.epoch;
+    let epoch = f.sync(&rules, 1, SyncRequest::Probe).await.epoch;
     let closed = f
-        .ask(
+        .sync(
             &rules,
             1,
-            Ask::Ended {
+            SyncRequest::Ended {
                 epoch,
                 outcome: Outcome::Success,
             },
@@ -249,18 +267,20 @@ async fn late_news_changes_nothing(f: Fixture) {
     assert_eq!(closed.state, State::Closed);
 
     for late in [
-        Ask::Open { epoch: 0 },
-        Ask::Open { epoch },
-        Ask::Ended {
+        SyncRequest::Open { epoch: 0 },
+        SyncRequest::Open { epoch },
+        SyncRequest::Ended {
             epoch,
             outcome: Outcome::Failure,
         },
     ] {
-        assert_eq!(f.ask(&rules, 2, late).await.state, State::Closed, "{late:?}");
+        assert_eq!(f.sync(&rules, 2, late).await.state, State::Closed, "{late:?}");
     }
 
     assert_eq!(
-        f.ask(&rules, 2, Ask::Open { epoch: closed.epoch }).await.state,
+        f.sync(&rules, 2, SyncRequest::Open { epoch: closed.epoch })
+            .await
+            .state,
         State::Open
     );
 }
@@ -271,7 +291,7 @@ async fn circuits_do_not_mix(f: Fixture) {
 
     for other in ["payment", "payments:", "", "{payments}", "Zahlungen/\u{e4}"] {
         assert_eq!(
-            f.ask_of(other, &rules, 1, Ask::Look).await.state,
+            f.sync_circuit(other, &rules, 1, SyncRequest::Look).await.state,
             State::Closed,
             "{other}"
         );
@@ -285,13 +305,13 @@ async fn a_closed_store_says_so(f: Fixture) {
     }
 
     let rules = rules(1);
-    let answers = [
-        f.store.ask("payments", &rules, 1, Ask::Look).await.err(),
+    let responses = [
+        f.store.ask("payments", &rules, 1, SyncRequest::Look).await.err(),
         f.store.health().await.err(),
     ];
 
     assert!(
-        answers
+        responses
             .iter()
             .all(|error| error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Closed))
     );

@@ -1,3 +1,5 @@
+//! What can be observed of a circuit: its mode, its changes, and its counters.
+
 use std::{collections::VecDeque, fmt};
 
 use clock::Time;
@@ -15,8 +17,8 @@ pub enum Mode {
     ForcedOpen,
     /// Every call goes through, and none is counted.
     Disabled,
-    /// Every call goes through and is counted. [`Stats::would_have_opened`] tells how often the circuit would
-    /// have opened. Use it to test settings on real traffic.
+    /// Every call goes through and is counted. [`Stats::would_have_opened`] counts how often the circuit
+    /// would have opened. Use it to test settings on real traffic.
     MetricsOnly,
 }
 
@@ -43,7 +45,7 @@ pub enum Cause {
     SlowCalls(Counts),
     /// The open interval is over, and a call goes through as a probe.
     IntervalOver,
-    /// The probes did not answer within their lease, and are replaced.
+    /// The probes did not finish within their lease, and are replaced.
     LeaseOver,
     /// A probe failed.
     ProbeFailed,
@@ -104,7 +106,7 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    const MOST: usize = 64;
+    const CAPACITY: usize = 64;
 
     pub(crate) fn push(&mut self, event: Event) -> Event {
         self.count += 1;
@@ -113,7 +115,7 @@ impl EventLog {
             ..event
         };
 
-        if self.events.len() == Self::MOST {
+        if self.events.len() == Self::CAPACITY {
             self.events.pop_front();
         }
 

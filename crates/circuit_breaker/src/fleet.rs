@@ -21,10 +21,12 @@ pub struct FleetRules {
     /// open the circuit for the others.
     pub processes: u32,
     /// How long a vote is valid.
+    #[doc(alias = "vote_ttl")]
     pub memory: u64,
     /// The first open interval.
     pub open: u64,
     /// The longest open interval. It doubles each time up to this.
+    #[doc(alias = "max_open")]
     pub open_most: u64,
     /// Number of concurrent probes in the whole fleet, all of which have to succeed.
     pub probes: u32,
@@ -50,7 +52,7 @@ impl FleetRules {
 
     /// Sets how long a vote is valid.
     #[must_use]
-    pub fn remember(self, length: Duration) -> Self {
+    pub fn vote_ttl(self, length: Duration) -> Self {
         Self {
             memory: micros(length).max(1),
             ..self
@@ -99,19 +101,20 @@ impl FleetRules {
 /// A request of a process to the fleet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Ask {
+pub enum SyncRequest {
     /// Reads the state.
+    #[doc(alias = "Read")]
     Look,
     /// Votes for opening the circuit, because of its own calls.
     Open {
-        /// The latest [`Answer::epoch`] that the process knows. A vote for an earlier epoch is ignored.
+        /// The latest [`SharedState::epoch`] that the process knows. A vote for an earlier epoch is ignored.
         epoch: u64,
     },
-    /// Asks whether it may make a call as a probe.
+    /// Requests permission to make a call as a probe.
     Probe,
     /// Reports the end of its probe.
     Ended {
-        /// The [`Answer::epoch`] in which the probe began.
+        /// The [`SharedState::epoch`] in which the probe began.
         epoch: u64,
         /// The outcome of the probe.
         outcome: Outcome,
@@ -121,7 +124,7 @@ pub enum Ask {
 /// The state of the fleet's circuit after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Answer {
+pub struct SharedState {
     /// The state that applies to all processes.
     pub state: State,
     /// Changes with each change of the circuit.
@@ -129,6 +132,7 @@ pub struct Answer {
     /// Whether the process may make the probe that it asked for.
     pub is_probe: bool,
     /// Microseconds until the state may end by itself; 0 while it is closed.
+    #[doc(alias = "remaining")]
     pub rest: u64,
 }
 
@@ -142,14 +146,21 @@ pub(crate) struct FleetCircuit {
 }
 
 impl FleetCircuit {
-    /// Answers the request of `process` at `now`.
-    pub(crate) fn ask(&mut self, now: u64, rules: &FleetRules, process: u64, ask: Ask) -> Answer {
+    /// Applies the request of `process` at `now`.
+    pub(crate) fn apply(
+        &mut self,
+        now: u64,
+        rules: &FleetRules,
+        process: u64,
+        request: SyncRequest,
+    ) -> SharedState {
         let timing = rules.timing();
-        let before = self.circuit.epoch;
+        let old_epoch = self.circuit.epoch;
 
         let mut is_probe = false;
-        match ask {
-            Ask::Open { epoch } if epoch == before && self.circuit.state == State::Closed => {
+        match request {
+            SyncRequest::Open { epoch } if epoch == old_epoch && self.circuit.state == State::Closed => {
+                // Remove expired votes, and an earlier one of this process.
                 self.votes
                     .retain(|(other, at)| *other != process && now.abs_diff(*at) < rules.memory);
                 self.votes.push((process, now));
@@ -157,21 +168,26 @@ impl FleetCircuit {
                     self.circuit.open(now, 0, &timing);
                 }
             }
-            Ask::Probe => is_probe = self.circuit.ask(now, &timing).0 == Admission::Probe,
-            Ask::Ended { epoch, outcome } if epoch == before && self.circuit.state == State::HalfOpen => {
+            SyncRequest::Probe => {
+                let (admission, _) = self.circuit.admit(now, &timing);
+                is_probe = admission == Admission::Probe;
+            }
+            SyncRequest::Ended { epoch, outcome }
+                if epoch == old_epoch && self.circuit.state == State::HalfOpen =>
+            {
                 self.circuit.end_probe(outcome, now, 0, &timing);
             }
-            Ask::Look | Ask::Open { .. } | Ask::Ended { .. } => {}
+            SyncRequest::Look | SyncRequest::Open { .. } | SyncRequest::Ended { .. } => {}
         }
 
-        if self.circuit.epoch != before {
+        if self.circuit.epoch != old_epoch {
             // If a circuit was deleted meanwhile, its epochs do not start from the same number again.
-            self.circuit.epoch = now.max(before + 1);
+            self.circuit.epoch = now.max(old_epoch + 1);
             self.votes.clear();
         }
 
         let rest = self.circuit.due.saturating_sub(now);
-        Answer {
+        SharedState {
             state: self.circuit.state,
             epoch: self.circuit.epoch,
             is_probe,
@@ -179,9 +195,9 @@ impl FleetCircuit {
         }
     }
 
-    /// Whether it may be deleted, because a new circuit would give the same answers.
-    pub(crate) fn is_as_new(&self, now: u64, rules: &FleetRules) -> bool {
+    /// Whether it may be deleted, because a new circuit would give the same responses.
+    pub(crate) fn is_idle(&self, now: u64, rules: &FleetRules) -> bool {
         self.votes.iter().all(|(_, at)| now.abs_diff(*at) >= rules.memory)
-            && self.circuit.is_as_new(now, &rules.timing())
+            && self.circuit.is_idle(now, &rules.timing())
     }
 }

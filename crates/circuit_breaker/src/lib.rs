@@ -1,16 +1,21 @@
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "tower", feature = "redis")), doc = include_str!("../README.md"))]
-
-// How a call travels: `CircuitBreaker::call` reads one atomic word, which contains the state and its epoch
-// (`atomic_circuit.rs`). A successful call counts itself in a stripe for its thread (`stripes.rs`), unless
-// the epoch has changed. Failures, slow calls and all calls through a circuit that is not closed take a lock:
-// `rule/window.rs` computes the rates, and `rule.rs`, a pure function, determines the next state.
+//!
+//! ## How a call travels
+//!
+//! [`CircuitBreaker::call`] reads one atomic word, which contains the state and its epoch. A successful call
+//! increments a counter of its own thread, unless the epoch has changed. Failures, slow calls and calls that
+//! may change the circuit take a lock. Under it, the rates of the window are computed, and a pure function
+//! determines the next state.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod atomic_circuit;
+pub mod backend;
 mod breaker;
 mod builder;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+mod deprecated;
 mod event;
 mod fleet;
 #[cfg(feature = "fleet")]
@@ -36,10 +41,15 @@ pub mod tower;
 
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisStore;
+#[doc(hidden)]
+pub use backend::{BoxFuture, Capability, SharedState, SyncRequest};
 pub use breaker::CircuitBreaker;
 pub use builder::Builder;
+#[doc(hidden)]
+#[expect(deprecated, reason = "the former names stay at their paths")]
+pub use deprecated::{Answer, Ask};
 pub use event::{Cause, Event, Mode, Stats};
-pub use fleet::{Answer, Ask, FleetRules};
+pub use fleet::FleetRules;
 #[cfg(feature = "fleet")]
 pub use member::FleetMember;
 pub use memory::Memory;
@@ -49,4 +59,4 @@ pub use permit::{OwnedPermit, Permit};
 pub use reexports::*;
 pub use registry::Registry;
 pub use rule::{State, window::Counts};
-pub use store::{BoxFuture, Capability, DynStore, Store};
+pub use store::{DynStore, Store};

@@ -50,13 +50,13 @@ use state::{Instruction, MemberState};
 #[must_use = "a member that is dropped has left the fleet"]
 pub struct FleetMember {
     circuit: Arc<str>,
-    /// Whether the store answered the last request.
-    is_in_touch: Arc<AtomicBool>,
+    /// Whether the store responded to the last request.
+    is_connected: Arc<AtomicBool>,
     task: AbortHandle,
 }
 
 /// How often the state of the fleet is read.
-const LOOK: Duration = Duration::from_millis(200);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl FleetMember {
     /// Connects `breaker` to the fleet's circuit of this name. All processes must pass the same rules. Needs
@@ -71,70 +71,72 @@ impl FleetMember {
         rules: FleetRules,
     ) -> Self {
         let circuit = Arc::<str>::from(circuit);
-        let is_in_touch = Arc::new(AtomicBool::new(true));
+        let is_connected = Arc::new(AtomicBool::new(true));
 
-        let follow = follow(
+        let task = synchronize(
             breaker.clone(),
             store,
             Arc::clone(&circuit),
             rules,
-            Arc::clone(&is_in_touch),
+            Arc::clone(&is_connected),
         );
 
         Self {
             circuit,
-            is_in_touch,
-            task: tokio::spawn(follow).abort_handle(),
+            is_connected,
+            task: tokio::spawn(task).abort_handle(),
         }
     }
 
-    /// Whether the store answered the last request. If not, the circuit works on its own.
+    /// Whether the store responded to the last request. If not, the circuit works on its own.
     #[must_use]
-    pub fn is_in_touch(&self) -> bool {
-        self.is_in_touch.load(Ordering::Relaxed)
+    pub fn is_connected(&self) -> bool {
+        self.is_connected.load(Ordering::Relaxed)
     }
 }
 
-async fn follow<C: Clock>(
+/// The task of a member: reports changes of the local circuit to the store, and applies those of the fleet.
+async fn synchronize<C: Clock>(
     breaker: CircuitBreaker<C>,
     store: impl Store,
     circuit: Arc<str>,
     rules: FleetRules,
-    is_in_touch: Arc<AtomicBool>,
+    is_connected: Arc<AtomicBool>,
 ) {
     let local = &breaker.circuit;
-    // Scripts count exactly up to 2^53.
+    // A random id of this process. Scripts count exactly up to 2^53.
     let process = seed() >> 11;
     let origin = Instant::now();
 
     // Synchronize often enough that a circuit with a short open interval does not start to probe in between.
-    let look = (local.settings.timing.open_most / 4).clamp(1_000, LOOK.as_micros() as u64);
+    let poll_interval =
+        (local.settings.timing.open_most / 4).clamp(1_000, MAX_POLL_INTERVAL.as_micros() as u64);
     let mut member = MemberState::new();
 
-    let mut calls = 0;
+    let mut previous_calls = 0;
     loop {
         let now = || origin.elapsed().as_micros() as u64;
-        member.note(&breaker.events(member.seen));
+        member.apply_events(&breaker.events(member.last_event));
         let stats = breaker.stats();
-        let all = stats.successes + stats.failures + stats.ignored + stats.late + stats.rejected;
+        let total_calls = stats.successes + stats.failures + stats.ignored + stats.late + stats.rejected;
 
-        let has_calls = std::mem::replace(&mut calls, all) != all;
-        if let Some(ask) = member.next(now(), has_calls) {
-            let answer = store.ask(&circuit, &rules, process, ask).await;
-            is_in_touch.store(answer.is_ok(), Ordering::Relaxed);
+        let has_calls = std::mem::replace(&mut previous_calls, total_calls) != total_calls;
+        if let Some(request) = member.next(now(), has_calls) {
+            let response = store.ask(&circuit, &rules, process, request).await;
+            is_connected.store(response.is_ok(), Ordering::Relaxed);
 
-            match answer {
-                Ok(answer) => match member.apply_answer(now(), ask, answer) {
+            match response {
+                Ok(response) => match member.apply_answer(now(), request, response) {
                     Instruction::Nothing => {}
                     Instruction::Hold(rest) => local.hold(rest),
-                    Instruction::Probe => local.let_one_through(),
+                    Instruction::Probe => local.admit_probe(),
                     Instruction::Release => local.release(),
                 },
-                Err(error) => telemetry::alone(&circuit, &error),
+                Err(error) => telemetry::fleet_unreachable(&circuit, &error),
             }
         }
 
-        let pause = Duration::from_micros(member.pause(now(), look));
+        let pause = Duration::from_micros(member.pause(now(), poll_interval));
         select! {
             () = local.changed.notified() => {}
             () = sleep(pause) => {}
@@ -150,5 +152,5 @@ impl Drop for FleetMember {
 
 backends::impl_debug!(FleetMember {
     circuit,
-    is_in_touch: is_in_touch()
+    is_connected: is_connected()
 });

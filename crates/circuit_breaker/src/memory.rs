@@ -1,14 +1,26 @@
+//! The shared circuits of a fleet, in the memory of one process.
+
 use std::{collections::HashMap, fmt, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
 
-use crate::{Answer, Ask, Capability, FleetRules, Store, fleet::FleetCircuit, sync::Mutex};
+use crate::{Capability, FleetRules, SharedState, Store, SyncRequest, fleet::FleetCircuit, sync::Mutex};
 
 /// Keeps the circuits of a fleet within one process. Clones share them. It is the reference for all other
 /// backends.
 ///
 /// Only circuits with failures are stored.
+///
+/// ```
+/// use circuit_breaker::{FleetRules, Memory, State, backend::SyncRequest};
+/// use std::time::Duration;
+///
+/// let rules = FleetRules::new(1, Duration::from_secs(30));
+/// let shared = Memory::new().sync_now("payments", &rules, 7, SyncRequest::Open { epoch: 0 })?;
+/// assert_eq!(shared.state, State::Open);
+/// # Ok::<(), circuit_breaker::Error>(())
+/// ```
 pub struct Memory<C = PreciseClock> {
     shared: Arc<Inner<C>>,
 }
@@ -20,7 +32,7 @@ struct Inner<C> {
 }
 
 /// Maximum number of stored circuits.
-const MOST: usize = 100_000;
+const MAX_CIRCUITS: usize = 100_000;
 
 impl Memory {
     /// An empty store.
@@ -37,7 +49,7 @@ impl Default for Memory {
 }
 
 impl<C: Clock> Memory<C> {
-    /// The same with another clock.
+    /// An empty store on another clock.
     pub fn with_clock(clock: C) -> Self {
         Self {
             shared: Arc::new(Inner {
@@ -47,12 +59,18 @@ impl<C: Clock> Memory<C> {
         }
     }
 
-    /// The answer of [`Store::ask`], without `await`.
+    /// Sends a request as [`Store::ask`] does, without `await`.
     ///
     /// # Errors
     ///
     /// The errors of [`Store::ask`].
-    pub fn ask_now(&self, circuit: &str, rules: &FleetRules, process: u64, ask: Ask) -> Result<Answer> {
+    pub fn sync_now(
+        &self,
+        circuit: &str,
+        rules: &FleetRules,
+        process: u64,
+        request: SyncRequest,
+    ) -> Result<SharedState> {
         let mut circuits = self.shared.circuits.lock();
         let Some(circuits) = &mut *circuits else {
             return Err(closed("ask"));
@@ -61,27 +79,27 @@ impl<C: Clock> Memory<C> {
         let now = self.shared.clock.now().as_micros();
         let Some(fleet) = circuits.get_mut(circuit) else {
             let mut fleet = FleetCircuit::default();
-            let answer = fleet.ask(now, rules, process, ask);
+            let response = fleet.apply(now, rules, process, request);
 
-            if !fleet.is_as_new(now, rules) {
-                if circuits.len() >= MOST {
+            if !fleet.is_idle(now, rules) {
+                if circuits.len() >= MAX_CIRCUITS {
                     let text = "too many circuits are not closed";
                     return Err(Error::new(ErrorKind::Overloaded, "memory", "ask", text));
                 }
                 circuits.insert(circuit.into(), fleet);
             }
 
-            return Ok(answer);
+            return Ok(response);
         };
 
-        let answer = fleet.ask(now, rules, process, ask);
-        if fleet.is_as_new(now, rules) {
+        let response = fleet.apply(now, rules, process, request);
+        if fleet.is_idle(now, rules) {
             circuits.remove(circuit);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.shared.circuits.lock().is_some() {
             Ok(())
         } else {
@@ -99,12 +117,18 @@ impl<C: Clock> Store for Memory<C> {
         Capability::new("memory")
     }
 
-    async fn ask(&self, circuit: &str, rules: &FleetRules, process: u64, ask: Ask) -> Result<Answer> {
-        self.ask_now(circuit, rules, process, ask)
+    async fn ask(
+        &self,
+        circuit: &str,
+        rules: &FleetRules,
+        process: u64,
+        request: SyncRequest,
+    ) -> Result<SharedState> {
+        self.sync_now(circuit, rules, process, request)
     }
 
     async fn health(&self) -> Result<()> {
-        self.check("health")
+        self.check_open("health")
     }
 
     async fn close(&self) -> Result<()> {

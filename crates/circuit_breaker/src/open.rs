@@ -1,3 +1,5 @@
+//! Opens the shared circuits on the backend that a URL names.
+
 use std::sync::Arc;
 
 use backends::{Backend, Name, Result, Storage};
@@ -10,7 +12,7 @@ use crate::{DynStore, Memory};
 /// a circuit to them.
 ///
 /// In memory, there are no other processes, so each one decides by its own calls. The same applies to a
-/// folder, if `backend` names nothing else.
+/// directory, if `backend` names nothing else.
 #[cfg_attr(
     feature = "fleet",
     doc = r#"
@@ -34,8 +36,8 @@ let member = FleetMember::join(&breaker, shared, "payments", FleetRules::new(2, 
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold circuits, or its feature of this crate is not enabled; `Invalid` for
-/// a name that is no valid [`Name`].
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold circuits, or its feature of this
+/// crate is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`].
 ///
 /// # Cancel safety
 ///

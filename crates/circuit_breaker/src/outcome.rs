@@ -1,3 +1,5 @@
+//! How calls end: their outcomes, and the errors that callers get.
+
 use std::{error::Error, fmt, time::Duration};
 
 use crate::State;
@@ -9,7 +11,7 @@ pub enum Outcome {
     Success,
     /// The service fails.
     Failure,
-    /// Nothing: the caller made a mistake, or no longer wanted an answer.
+    /// Nothing: the caller made a mistake, or no longer wanted the result.
     Ignored,
 }
 

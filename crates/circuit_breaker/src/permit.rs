@@ -1,3 +1,5 @@
+//! Permits for calls whose outcome the caller reports.
+
 use std::fmt;
 
 use clock::{Clock, PreciseClock};
@@ -12,6 +14,13 @@ use crate::{
 ///
 /// If a permit is dropped instead, [`on_drop`](crate::Builder::on_drop) determines how the call is counted,
 /// or [`on_panic`](crate::Builder::on_panic) during a panic.
+///
+/// ```
+/// let breaker = circuit_breaker::CircuitBreaker::new(1, std::time::Duration::from_secs(30));
+/// breaker.try_acquire()?.failure();
+/// assert!(breaker.try_acquire().is_err());
+/// # Ok::<(), circuit_breaker::Rejection>(())
+/// ```
 #[must_use = "a dropped permit counts as a dropped call"]
 pub struct Permit<'a, C: Clock = PreciseClock> {
     circuit: &'a AtomicCircuit<C>,

@@ -12,7 +12,7 @@ use ::redis::Value;
 use backends::{Error, ErrorKind, Redis, Result, redis_1::Script};
 use clock::Clock;
 
-use crate::{Answer, Ask, Capability, FleetRules, Outcome, State, Store};
+use crate::{Capability, FleetRules, Outcome, SharedState, State, Store, SyncRequest};
 
 /// Keeps shared circuits on a Redis server. Clones share them.
 ///
@@ -34,12 +34,13 @@ impl RedisStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes and underscores.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
+    /// dashes and underscores.
     pub fn new(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         Self::build(redis.into(), name, None)
     }
 
-    /// The same with a clock that replaces the server's, for tests.
+    /// A store whose `clock` replaces that of the server, for tests.
     ///
     /// # Errors
     ///
@@ -69,7 +70,7 @@ impl RedisStore {
         })))
     }
 
-    fn check(&self, op: &'static str) -> Result<()> {
+    fn check_open(&self, op: &'static str) -> Result<()> {
         if self.0.is_closed.load(Ordering::Relaxed) {
             return Err(Error::new(
                 ErrorKind::Closed,
@@ -93,8 +94,14 @@ impl Store for RedisStore {
         }
     }
 
-    async fn ask(&self, circuit: &str, rules: &FleetRules, process: u64, ask: Ask) -> Result<Answer> {
-        self.check("ask")?;
+    async fn ask(
+        &self,
+        circuit: &str,
+        rules: &FleetRules,
+        process: u64,
+        request: SyncRequest,
+    ) -> Result<SharedState> {
+        self.check_open("ask")?;
 
         let Inner {
             redis,
@@ -104,24 +111,14 @@ impl Store for RedisStore {
             ..
         } = &*self.0;
 
-        let (ask, epoch, outcome) = match ask {
-            Ask::Look => ("look", 0, ""),
-            Ask::Open { epoch } => ("open", epoch, ""),
-            Ask::Probe => ("probe", 0, ""),
-            Ask::Ended {
-                epoch,
-                outcome: Outcome::Success,
-            } => ("ended", epoch, "success"),
-            Ask::Ended {
-                epoch,
-                outcome: Outcome::Failure,
-            } => ("ended", epoch, "failure"),
-            Ask::Ended {
-                epoch,
-                outcome: Outcome::Ignored,
-            } => ("ended", epoch, "ignored"),
+        let (request, epoch, outcome) = match request {
+            SyncRequest::Look => ("look", 0, ""),
+            SyncRequest::Open { epoch } => ("open", epoch, ""),
+            SyncRequest::Probe => ("probe", 0, ""),
+            SyncRequest::Ended { epoch, outcome } => ("ended", epoch, outcome_name(outcome)),
         };
 
+        // Empty for the time of the server.
         let now = clock
             .as_ref()
             .map_or_else(String::new, |clock| clock.now().as_micros().to_string());
@@ -136,16 +133,16 @@ impl Store for RedisStore {
         } = *rules;
 
         let rules = [processes.into(), memory, open, open_most, probes.into(), lease];
-        let arguments = (now, process, ask, epoch, outcome, &rules[..]);
+        let arguments = (now, process, request, epoch, outcome, &rules[..]);
         let reply = script
             .run(redis, &[format!("{name}:breaker1:{circuit}")], &arguments)
             .await?;
 
-        answer(&reply).ok_or_else(|| Error::unlike(redis.backend(), "ask"))
+        parse_reply(&reply).ok_or_else(|| Error::unlike(redis.backend(), "ask"))
     }
 
     async fn health(&self) -> Result<()> {
-        self.check("health")?;
+        self.check_open("health")?;
         self.0.redis.health().await
     }
 
@@ -156,7 +153,16 @@ impl Store for RedisStore {
     }
 }
 
-fn answer(reply: &Value) -> Option<Answer> {
+const fn outcome_name(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Success => "success",
+        Outcome::Failure => "failure",
+        Outcome::Ignored => "ignored",
+    }
+}
+
+/// Parses `{state, epoch, is_probe, remaining time}`.
+fn parse_reply(reply: &Value) -> Option<SharedState> {
     let Value::Array(parts) = reply else { return None };
     let [
         Value::Int(state),
@@ -175,7 +181,7 @@ fn answer(reply: &Value) -> Option<Answer> {
         _ => return None,
     };
 
-    Some(Answer {
+    Some(SharedState {
         state,
         epoch: epoch.try_into().ok()?,
         is_probe: is_probe == 1,

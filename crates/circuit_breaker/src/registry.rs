@@ -1,3 +1,5 @@
+//! A bounded collection of circuits, one for each endpoint.
+
 use std::{
     borrow::Borrow,
     collections::{HashMap, VecDeque},
@@ -35,7 +37,7 @@ use crate::{Builder, CircuitBreaker, settings::Settings, sync::Mutex};
 /// ```
 pub struct Registry<K = String, C = PreciseClock> {
     table: Mutex<Table<K, C>>,
-    most: usize,
+    capacity: usize,
     settings: Settings,
     clock: C,
     not_kept: AtomicU64,
@@ -48,18 +50,18 @@ struct Table<K, C> {
 }
 
 impl<K> Registry<K> {
-    /// A registry for up to `most` circuits, all built by `builder`.
+    /// A registry for up to `capacity` circuits, all built by `builder`.
     ///
     /// # Errors
     ///
-    /// The errors of [`Builder::build`], and `Config` if `most` is zero.
-    pub fn new(most: usize, builder: Builder) -> Result<Self> {
-        Self::with_clock(most, builder, PreciseClock::new())
+    /// The errors of [`Builder::build`], and [`Config`](crate::ErrorKind::Config) if `capacity` is zero.
+    pub fn new(capacity: usize, builder: Builder) -> Result<Self> {
+        Self::with_clock(capacity, builder, PreciseClock::new())
     }
 }
 
 impl<K, C> Registry<K, C> {
-    /// The same with another clock.
+    /// A registry whose circuits use another clock.
     ///
     /// # Errors
     ///
@@ -68,13 +70,13 @@ impl<K, C> Registry<K, C> {
         clippy::needless_pass_by_value,
         reason = "it consumes the builder, as `build` does"
     )]
-    pub fn with_clock(most: usize, builder: Builder, clock: C) -> Result<Self> {
-        if most == 0 {
+    pub fn with_clock(capacity: usize, builder: Builder, clock: C) -> Result<Self> {
+        if capacity == 0 {
             return Err(Error::new(
                 ErrorKind::Config,
                 "memory",
                 "build",
-                "a registry needs room for at least one circuit",
+                "a registry needs a capacity of at least one circuit",
             ));
         }
 
@@ -85,7 +87,7 @@ impl<K, C> Registry<K, C> {
 
         Ok(Self {
             table,
-            most,
+            capacity,
             settings: builder.checked()?,
             clock,
             not_kept: AtomicU64::new(0),
@@ -124,7 +126,7 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
         }
 
         let breaker = CircuitBreaker::with_settings(self.settings.clone(), self.clock.clone());
-        if table.circuits.len() < self.most || table.make_room() {
+        if table.circuits.len() < self.capacity || table.evict_one() {
             table.order.push_back(endpoint.to_owned());
             table.circuits.insert(endpoint.to_owned(), breaker.clone());
         } else {
@@ -149,19 +151,20 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
 impl<K: Hash + Eq, C: Clock> Table<K, C> {
     /// Removes a circuit without relevant state. Each call checks a few, and the next one continues from
     /// there.
-    fn make_room(&mut self) -> bool {
-        const ASKED: usize = 32;
+    fn evict_one(&mut self) -> bool {
+        const MAX_CHECKED: usize = 32;
 
-        for _ in 0..ASKED.min(self.order.len()) {
+        for _ in 0..MAX_CHECKED.min(self.order.len()) {
             let Some(endpoint) = self.order.pop_front() else {
                 return false;
             };
 
-            let may_go = self.circuits.get(&endpoint).is_none_or(|breaker| {
-                Arc::strong_count(&breaker.circuit) == 1 && breaker.circuit.is_as_new()
-            });
+            let is_evictable = self
+                .circuits
+                .get(&endpoint)
+                .is_none_or(|breaker| Arc::strong_count(&breaker.circuit) == 1 && breaker.circuit.is_idle());
 
-            if may_go {
+            if is_evictable {
                 self.circuits.remove(&endpoint);
                 return true;
             }
@@ -172,4 +175,4 @@ impl<K: Hash + Eq, C: Clock> Table<K, C> {
     }
 }
 
-backends::impl_debug!(<K, C> Registry { len: len(), most, not_kept: not_kept() });
+backends::impl_debug!(<K, C> Registry { len: len(), capacity, not_kept: not_kept() });

@@ -53,17 +53,19 @@ pub(crate) struct Circuit {
     pub(crate) state: State,
     /// Grows with each change. Results from earlier epochs are ignored.
     pub(crate) epoch: u64,
-    /// Open: when a probe may start. Half-open: when probes without an answer are replaced. Closed: when the
+    /// Open: when a probe may start. Half-open: when probes without a result are replaced. Closed: when the
     /// ramp-up ends; 0 without one.
     pub(crate) due: u64,
     /// When it closed.
     closed_at: u64,
+    /// Probes in progress.
     in_flight: u32,
+    /// Probes that have succeeded.
     passed: u32,
     /// How often it has opened without a lasting recovery.
-    breaks: u32,
+    openings: u32,
     /// During the ramp-up: the accumulated fraction of a call, in thousandths.
-    owed: u64,
+    credit: u64,
 }
 
 /// The decision on a call.
@@ -74,17 +76,17 @@ pub(crate) enum Admission {
     /// It goes through as a probe, whose outcome determines the next state.
     Probe,
     /// It is rejected; the number is the remaining time in microseconds.
-    Refuse(u64),
+    Reject(u64),
 }
 
 /// The part of the calls that goes through right after closing, in thousandths.
-const FIRST_SHARE: u64 = 100;
-const WHOLE: u64 = 1_000;
+const INITIAL_SHARE: u64 = 100;
+const ONE_CALL: u64 = 1_000;
 
 impl Timing {
-    /// The open interval after this many breaks in a row.
-    fn length(&self, breaks: u32) -> u64 {
-        let doublings = breaks.saturating_sub(1).min(63);
+    /// The open interval after this many openings in a row.
+    fn interval(&self, openings: u32) -> u64 {
+        let doublings = openings.saturating_sub(1).min(63);
         self.open.saturating_mul(1 << doublings).min(self.open_most)
     }
 
@@ -97,60 +99,62 @@ impl Timing {
         }
     }
 
-    fn shortened(&self, length: u64, luck: u64) -> u64 {
-        let most = u128::from(length) * u128::from(self.jitter) / 100;
-        let less = most * u128::from(luck % 1_024) / 1_023;
-        length - u64::try_from(less).unwrap_or(0)
+    /// Applies the jitter to `interval`. `random` chooses how much of it.
+    fn shortened(&self, interval: u64, random: u64) -> u64 {
+        let max = u128::from(interval) * u128::from(self.jitter) / 100;
+        let reduction = max * u128::from(random % 1_024) / 1_023;
+        interval - u64::try_from(reduction).unwrap_or(0)
     }
 }
 
 impl Circuit {
     /// Decides whether a call may be made.
-    pub(crate) fn ask(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
+    pub(crate) fn admit(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
         match self.state {
             State::Closed if self.due == 0 => (Admission::Pass, None),
-            State::Closed => self.ask_ramping(now, timing),
-            State::Open => match self.rest(now, timing.open_most) {
+            State::Closed => self.admit_ramping(now, timing),
+            State::Open => match self.remaining(now, timing.open_most) {
                 0 => {
                     self.enter(State::HalfOpen);
                     self.in_flight = 0;
                     self.passed = 0;
                     (self.probe(now, timing), Some(Cause::IntervalOver))
                 }
-                rest => (Admission::Refuse(rest), None),
+                remaining => (Admission::Reject(remaining), None),
             },
-            State::HalfOpen if self.has_place(timing) => (self.probe(now, timing), None),
-            State::HalfOpen => match self.rest(now, timing.lease) {
+            State::HalfOpen if self.can_probe(timing) => (self.probe(now, timing), None),
+            State::HalfOpen => match self.remaining(now, timing.lease) {
                 0 => {
                     // All of them are too old, because the lease starts with the last one.
                     self.enter(State::HalfOpen);
                     self.in_flight = 0;
                     (self.probe(now, timing), Some(Cause::LeaseOver))
                 }
-                rest => (Admission::Refuse(rest), None),
+                remaining => (Admission::Reject(remaining), None),
             },
         }
     }
 
     /// Lets an evenly spread, growing part of the calls through.
-    fn ask_ramping(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
-        let rest = self.rest(now, timing.ramp);
-        if rest == 0 {
+    fn admit_ramping(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
+        let remaining = self.remaining(now, timing.ramp);
+        if remaining == 0 {
             self.due = 0;
             return (Admission::Pass, Some(Cause::RampedUp));
         }
 
-        self.owed += WHOLE - (WHOLE - FIRST_SHARE) * rest / timing.ramp.max(1);
-        if self.owed < WHOLE {
-            return (Admission::Refuse(rest), None);
+        // Each call adds the current share, and a call goes through whenever the sum reaches one.
+        self.credit += ONE_CALL - (ONE_CALL - INITIAL_SHARE) * remaining / timing.ramp.max(1);
+        if self.credit < ONE_CALL {
+            return (Admission::Reject(remaining), None);
         }
 
-        self.owed -= WHOLE;
+        self.credit -= ONE_CALL;
         (Admission::Pass, None)
     }
 
     /// Whether another probe may start.
-    pub(crate) const fn has_place(&self, timing: &Timing) -> bool {
+    pub(crate) const fn can_probe(&self, timing: &Timing) -> bool {
         self.in_flight + self.passed < timing.probes
     }
 
@@ -165,7 +169,7 @@ impl Circuit {
         &mut self,
         outcome: Outcome,
         now: u64,
-        luck: u64,
+        random: u64,
         timing: &Timing,
     ) -> Option<Cause> {
         self.in_flight = self.in_flight.saturating_sub(1);
@@ -173,7 +177,7 @@ impl Circuit {
         match outcome {
             Outcome::Ignored => None,
             Outcome::Failure => {
-                self.open(now, luck, timing);
+                self.open(now, random, timing);
                 Some(Cause::ProbeFailed)
             }
             Outcome::Success => {
@@ -187,18 +191,18 @@ impl Circuit {
     }
 
     /// Opens the circuit, with a longer interval if the last recovery did not last.
-    pub(crate) fn open(&mut self, now: u64, luck: u64, timing: &Timing) {
+    pub(crate) fn open(&mut self, now: u64, random: u64, timing: &Timing) {
         let lasted = now.saturating_sub(self.closed_at);
         let is_relapse =
-            self.breaks > 0 && (self.state != State::Closed || lasted < timing.length(self.breaks));
-        self.breaks = if is_relapse {
-            self.breaks.saturating_add(1)
+            self.openings > 0 && (self.state != State::Closed || lasted < timing.interval(self.openings));
+        self.openings = if is_relapse {
+            self.openings.saturating_add(1)
         } else {
             1
         };
 
         self.enter(State::Open);
-        self.due = now.saturating_add(timing.shortened(timing.length(self.breaks), luck));
+        self.due = now.saturating_add(timing.shortened(timing.interval(self.openings), random));
     }
 
     fn close(&mut self, now: u64, ramp: u64) {
@@ -206,43 +210,44 @@ impl Circuit {
         self.closed_at = now;
         self.due = if ramp == 0 { 0 } else { now.saturating_add(ramp) };
         // The first call goes through.
-        self.owed = WHOLE - FIRST_SHARE;
+        self.credit = ONE_CALL - INITIAL_SHARE;
     }
 
     /// Closes the circuit and clears its history.
     pub(crate) fn reset(&mut self, now: u64) {
         self.close(now, 0);
-        self.breaks = 0;
+        self.openings = 0;
     }
 
     /// Whether a new circuit would behave the same from now on, provided that no call of this epoch has
     /// failed.
-    pub(crate) fn is_as_new(&self, now: u64, timing: &Timing) -> bool {
-        let has_lasted = now.saturating_sub(self.closed_at) >= timing.length(self.breaks);
-        self.state == State::Closed && self.due == 0 && (self.breaks == 0 || has_lasted)
+    pub(crate) fn is_idle(&self, now: u64, timing: &Timing) -> bool {
+        let has_lasted = now.saturating_sub(self.closed_at) >= timing.interval(self.openings);
+        self.state == State::Closed && self.due == 0 && (self.openings == 0 || has_lasted)
     }
 
-    /// Holds the circuit open for `rest`, as for the rest of the fleet. Returns whether it was not open.
+    /// Holds the circuit open for `remaining`, because the fleet has opened it. Returns whether that is a
+    /// change.
     #[cfg(feature = "fleet")]
-    pub(crate) fn hold(&mut self, now: u64, rest: u64) -> bool {
+    pub(crate) fn hold(&mut self, now: u64, remaining: u64) -> bool {
         let is_change = self.state != State::Open;
         if is_change {
             self.enter(State::Open);
         }
-        self.due = now.saturating_add(rest);
+        self.due = now.saturating_add(remaining);
         is_change
     }
 
-    /// Makes the circuit half-open with room for one probe, whose outcome decides.
+    /// Makes the circuit half-open for one probe, whose outcome decides.
     #[cfg(feature = "fleet")]
-    pub(crate) fn let_one_through(&mut self, now: u64, timing: &Timing) {
+    pub(crate) fn admit_probe(&mut self, now: u64, timing: &Timing) {
         self.enter(State::HalfOpen);
         self.in_flight = 0;
         self.passed = timing.probes.saturating_sub(1);
         self.due = now.saturating_add(timing.lease);
     }
 
-    /// Closes the circuit, as for the rest of the fleet. Returns whether it was not closed.
+    /// Closes the circuit, because the fleet has closed it. Returns whether that is a change.
     #[cfg(feature = "fleet")]
     pub(crate) fn release(&mut self, now: u64, timing: &Timing) -> bool {
         let is_change = self.state != State::Closed;
@@ -258,10 +263,10 @@ impl Circuit {
     }
 
     /// The time until `due`. If the clock was set back, the interval restarts, so that no caller waits for
-    /// longer than `most`.
-    fn rest(&mut self, now: u64, most: u64) -> u64 {
-        if self.due.saturating_sub(now) > most {
-            self.due = now.saturating_add(most);
+    /// longer than `max`.
+    fn remaining(&mut self, now: u64, max: u64) -> u64 {
+        if self.due.saturating_sub(now) > max {
+            self.due = now.saturating_add(max);
         }
         self.due.saturating_sub(now)
     }

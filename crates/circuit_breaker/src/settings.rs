@@ -1,3 +1,5 @@
+//! The validated settings of a circuit.
+
 use std::{sync::Arc, time::Duration};
 
 use clock::Time;
@@ -40,13 +42,13 @@ pub(crate) enum WindowSize {
 }
 
 /// Longer durations are reduced to a hundred years in microseconds, which every backend counts exactly.
-const LONGEST: u64 = 100 * 365 * 24 * 3600 * 1_000_000;
+const MAX_MICROS: u64 = 100 * 365 * 24 * 3600 * 1_000_000;
 
 /// Whole microseconds, rounded up.
 pub(crate) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000))
-        .unwrap_or(LONGEST)
-        .min(LONGEST)
+        .unwrap_or(MAX_MICROS)
+        .min(MAX_MICROS)
 }
 
 impl WindowSize {

@@ -1,8 +1,10 @@
+//! The contract of a backend that shares circuits between processes.
+
 use std::{fmt, pin::Pin, sync::Arc};
 
 use backends::Result;
 
-use crate::{Answer, Ask, FleetRules};
+use crate::{FleetRules, SharedState, SyncRequest};
 
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -14,14 +16,14 @@ backends::contract! {
     ///
     /// [`ask`](Store::ask) is one atomic step, and one round trip if there is a server: concurrent calls get
     /// the results of some serial order. All values are whole numbers below 2^53, so that a script can mirror
-    /// the rule. An unknown circuit is closed, at epoch 0. A circuit that would give the same answers may be
-    /// deleted. Implementors run the cases of `circuit_breaker::conformance` (feature `conformance`).
+    /// the rule. An unknown circuit is closed, at epoch 0. A circuit that would give the same responses may
+    /// be deleted. Implementors run the cases of `circuit_breaker::conformance` (feature `conformance`).
     ///
     /// Calls of a service never wait for a store. A process evaluates its own circuit, informs the store when
     /// that one opens, and regularly reads the state of the fleet.
     ///
     /// ```
-    /// use circuit_breaker::{Ask, FleetRules, Memory, State, Store};
+    /// use circuit_breaker::{FleetRules, Memory, State, Store, backend::SyncRequest};
     /// use std::time::Duration;
     ///
     /// # #[tokio::main(flavor = "current_thread")]
@@ -29,9 +31,9 @@ backends::contract! {
     /// let store = Memory::new();
     /// // Two processes have to agree.
     /// let rules = FleetRules::new(2, Duration::from_secs(30));
-    /// let first = store.ask("payments", &rules, 1, Ask::Open { epoch: 0 }).await?;
+    /// let first = store.ask("payments", &rules, 1, SyncRequest::Open { epoch: 0 }).await?;
     /// assert_eq!(first.state, State::Closed);
-    /// let second = store.ask("payments", &rules, 2, Ask::Open { epoch: 0 }).await?;
+    /// let second = store.ask("payments", &rules, 2, SyncRequest::Open { epoch: 0 }).await?;
     /// assert_eq!(second.state, State::Open);
     /// # Ok(())
     /// # }
@@ -44,20 +46,22 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// `Closed` after [`close`](Store::close), `Overloaded` if there is no room for another circuit,
-        /// otherwise the errors of the connection.
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Store::close),
+        /// [`Overloaded`](crate::ErrorKind::Overloaded) if the store cannot hold another circuit, otherwise
+        /// the errors of the connection.
         ///
         /// # Cancel safety
         ///
         /// A dropped call may or may not have taken effect. If it was granted a probe, that one is replaced
         /// after its lease.
+        #[doc(alias = "sync")]
         fn ask(
             &self,
             circuit: &str,
             rules: &FleetRules,
             process: u64,
-            ask: Ask,
-        ) -> impl Future<Output = Result<Answer>> + Send;
+            request: SyncRequest,
+        ) -> impl Future<Output = Result<SharedState>> + Send;
 
         /// Checks whether the backend can serve requests. Cancel safe.
         ///
@@ -66,7 +70,8 @@ backends::contract! {
         /// If it cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the store: later calls return `Closed`. Closing twice is not an error. Cancel safe.
+        /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Closing twice is not an
+        /// error. Cancel safe.
         ///
         /// # Errors
         ///

@@ -1,11 +1,15 @@
 //! Counters without contention: each thread has its own cache line, and the sum is computed when a decision
 //! needs it.
+//!
+//! A stripe is the set of counters of one thread. Each counter of successes carries a tag in its upper bits:
+//! the epoch of the circuit, which grows with each change, or the epoch and a bucket of time. A counter with
+//! another tag starts again, so a change of the circuit needs no reset.
 
 use std::{
     cell::Cell,
     sync::{
         OnceLock,
-        atomic::{AtomicUsize, Ordering as Relation},
+        atomic::{AtomicUsize, Ordering as StdOrdering},
     },
     thread::available_parallelism,
 };
@@ -17,7 +21,7 @@ use crate::{
 
 /// More than [`BUCKETS`], so that a thread whose time is slightly behind does not overwrite a bucket that
 /// still counts.
-const RING: u64 = BUCKETS + 2;
+const RING_LEN: u64 = BUCKETS + 2;
 
 /// The lower bits hold a count, the upper ones its tag: an epoch, or an epoch and a bucket.
 const TOTAL_BITS: u32 = 48;
@@ -35,7 +39,7 @@ struct Stripe {
     earlier: AtomicU64,
     rejected: AtomicU64,
     /// Successes by bucket of time.
-    buckets: [AtomicU64; RING as usize],
+    buckets: [AtomicU64; RING_LEN as usize],
 }
 
 impl Stripes {
@@ -47,12 +51,12 @@ impl Stripes {
             buckets: std::array::from_fn(|_| AtomicU64::new(0)),
         };
 
-        Self((0..count()).map(|_| stripe()).collect())
+        Self((0..stripe_count()).map(|_| stripe()).collect())
     }
 
     #[inline]
     fn own(&self) -> &Stripe {
-        &self.0[place() & (self.0.len() - 1)]
+        &self.0[thread_index() & (self.0.len() - 1)]
     }
 
     /// Counts a success of `epoch`, and of a bucket of time if there is one. Returns false and counts nothing
@@ -69,7 +73,7 @@ impl Stripes {
         }
 
         if let Some(bucket) = bucket {
-            let cell = &stripe.buckets[(bucket % RING) as usize];
+            let cell = &stripe.buckets[(bucket % RING_LEN) as usize];
             let _ = add(cell, BUCKET_BITS, tag(epoch, bucket), &is_current);
         }
         true
@@ -79,23 +83,23 @@ impl Stripes {
     pub(crate) fn total(&self, epoch: u64) -> u64 {
         self.0
             .iter()
-            .map(|stripe| counted(&stripe.total, TOTAL_BITS, epoch))
+            .map(|stripe| count_of(&stripe.total, TOTAL_BITS, epoch))
             .sum()
     }
 
     /// Successes of `epoch` in the window that ends with `bucket`.
     pub(crate) fn within(&self, epoch: u64, bucket: u64) -> u64 {
         let first = bucket.saturating_sub(BUCKETS - 1);
-        let of = |stripe: &Stripe| -> u64 {
+        let sum_of = |stripe: &Stripe| -> u64 {
             (first..=bucket)
                 .map(|bucket| {
-                    let cell = &stripe.buckets[(bucket % RING) as usize];
-                    counted(cell, BUCKET_BITS, tag(epoch, bucket))
+                    let cell = &stripe.buckets[(bucket % RING_LEN) as usize];
+                    count_of(cell, BUCKET_BITS, tag(epoch, bucket))
                 })
                 .sum()
         };
 
-        self.0.iter().map(of).sum()
+        self.0.iter().map(sum_of).sum()
     }
 
     #[inline]
@@ -113,10 +117,10 @@ impl Stripes {
     /// Successes of all epochs.
     pub(crate) fn successes(&self) -> u64 {
         let mask = (1 << TOTAL_BITS) - 1;
-        let of = |stripe: &Stripe| {
+        let sum_of = |stripe: &Stripe| {
             stripe.earlier.load(Ordering::Relaxed) + (stripe.total.load(Ordering::Relaxed) & mask)
         };
-        self.0.iter().map(of).sum()
+        self.0.iter().map(sum_of).sum()
     }
 }
 
@@ -141,6 +145,7 @@ fn add(cell: &AtomicU64, bits: u32, tag: u64, is_current: impl Fn() -> bool) -> 
         }
 
         let is_same = (seen ^ (tag << bits)) & !mask == 0;
+        // The count saturates, so that it does not run into the tag.
         if is_same && seen & mask == mask {
             return Some(0);
         }
@@ -153,7 +158,8 @@ fn add(cell: &AtomicU64, bits: u32, tag: u64, is_current: impl Fn() -> bool) -> 
     }
 }
 
-fn counted(cell: &AtomicU64, bits: u32, tag: u64) -> u64 {
+/// The count in `cell` if it has `tag`, and otherwise 0.
+fn count_of(cell: &AtomicU64, bits: u32, tag: u64) -> u64 {
     let mask = (1 << bits) - 1;
     let seen = cell.load(Ordering::Acquire);
     if (seen ^ (tag << bits)) & !mask == 0 {
@@ -164,8 +170,8 @@ fn counted(cell: &AtomicU64, bits: u32, tag: u64) -> u64 {
 }
 
 /// The number of stripes: a power of two, about as many as threads run in parallel.
-fn count() -> usize {
-    const MOST: usize = 16;
+fn stripe_count() -> usize {
+    const MAX_STRIPES: usize = 16;
     static COUNT: OnceLock<usize> = OnceLock::new();
 
     if cfg!(patterns_loom) {
@@ -176,25 +182,25 @@ fn count() -> usize {
         available_parallelism()
             .map_or(1, usize::from)
             .next_power_of_two()
-            .min(MOST)
+            .min(MAX_STRIPES)
     })
 }
 
 /// The stripe of the calling thread, before the reduction to the number of stripes.
 #[inline]
-fn place() -> usize {
+fn thread_index() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
 
     thread_local! {
-        static PLACE: Cell<usize> = const { Cell::new(usize::MAX) };
+        static INDEX: Cell<usize> = const { Cell::new(usize::MAX) };
     }
 
-    let own = |place: &Cell<usize>| {
-        if place.get() == usize::MAX {
-            place.set(THREADS.fetch_add(1, Relation::Relaxed) & (usize::MAX >> 1));
+    let get_or_assign = |index: &Cell<usize>| {
+        if index.get() == usize::MAX {
+            index.set(THREADS.fetch_add(1, StdOrdering::Relaxed) & (usize::MAX >> 1));
         }
-        place.get()
+        index.get()
     };
 
-    PLACE.try_with(own).unwrap_or(0)
+    INDEX.try_with(get_or_assign).unwrap_or(0)
 }

@@ -112,9 +112,9 @@ impl Telemetry {
     }
 }
 
-/// Reports that a store did not answer.
+/// Reports that a store did not respond.
 #[cfg(feature = "fleet")]
-pub(crate) fn alone(circuit: &str, error: &backends::Error) {
+pub(crate) fn fleet_unreachable(circuit: &str, error: &backends::Error) {
     #[cfg(feature = "tracing")]
     tracing::warn!(name: "patterns.circuit_breaker.alone", circuit, %error, "a circuit cannot reach its fleet");
     let _ = (circuit, error);

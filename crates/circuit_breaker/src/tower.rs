@@ -29,8 +29,8 @@
 //! | layer | failures | while the circuit is open |
 //! |---|---|---|
 //! | [`CircuitBreakerLayer::new`] | `Err` | [`CallError::Open`](crate::CallError::Open) |
-//! | `.judged_by(`[`ByStatus`]`)` | `Err`, and responses with a status of 500 or above: for HTTP clients | the same |
-//! | [`CircuitBreakerLayer::http`] | the same | a 503 response with `Retry-After`: for HTTP servers and proxies, such as axum's |
+//! | `.classify_with(`[`ByStatus`]`)` | `Err`, and responses with a status of 500 or above: for HTTP clients | [`CallError::Open`](crate::CallError::Open) |
+//! | [`CircuitBreakerLayer::http`] | `Err`, and a status of 500 or above | a 503 response with `Retry-After`: for HTTP servers and proxies, such as axum's |
 //!
 //! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller
 //! waits for it. Callers that are waiting when the circuit opens are woken.
@@ -57,18 +57,21 @@ use tower_layer::Layer;
 
 pub use self::{
     budget::Budget,
+    classify::{ByResult, ByStatus, Classify, IgnoreRejections},
     future::ResponseFuture,
-    judge::{ByResult, ByStatus, Judge, MadeCalls},
     open::{AsError, OnOpen, Unavailable},
     retry::{Retry, RetryFuture, RetryLayer},
-    service::Guarded,
+    service::CircuitBreakerService,
 };
+#[doc(hidden)]
+#[expect(deprecated, reason = "the former names stay at their paths")]
+pub use crate::deprecated::tower::{Guarded, Judge, MadeCalls};
 use crate::{CircuitBreaker, Dropped};
 pub(crate) use waiting::ReadinessWaiters;
 
 mod budget;
+mod classify;
 mod future;
-mod judge;
 mod open;
 mod retry;
 mod service;
@@ -78,7 +81,7 @@ mod waiting;
 #[derive(Clone, Debug)]
 pub struct CircuitBreakerLayer<J = ByResult, O = AsError, C: clock::Clock = PreciseClock> {
     breaker: CircuitBreaker<C>,
-    judge: J,
+    classifier: J,
     on_open: O,
     on_drop: Dropped,
 }
@@ -89,7 +92,7 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByResult, AsError, C> {
     pub const fn new(breaker: CircuitBreaker<C>) -> Self {
         Self {
             breaker,
-            judge: ByResult,
+            classifier: ByResult,
             on_open: AsError,
             on_drop: Dropped::Failure,
         }
@@ -103,7 +106,7 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByStatus, Unavailable, C> {
     pub const fn http(breaker: CircuitBreaker<C>) -> Self {
         Self {
             breaker,
-            judge: ByStatus,
+            classifier: ByStatus,
             on_open: Unavailable,
             on_drop: Dropped::Ignored,
         }
@@ -111,12 +114,12 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByStatus, Unavailable, C> {
 }
 
 impl<J, O, C: clock::Clock> CircuitBreakerLayer<J, O, C> {
-    /// Sets how results are classified: by a [`Judge`], or a closure over `Result<&Response, &Error>`.
+    /// Sets how results are classified: by a [`Classify`], or a closure over `Result<&Response, &Error>`.
     #[must_use]
-    pub fn judged_by<K>(self, judge: K) -> CircuitBreakerLayer<K, O, C> {
+    pub fn classify_with<K>(self, classifier: K) -> CircuitBreakerLayer<K, O, C> {
         CircuitBreakerLayer {
             breaker: self.breaker,
-            judge,
+            classifier,
             on_open: self.on_open,
             on_drop: self.on_drop,
         }
@@ -127,7 +130,7 @@ impl<J, O, C: clock::Clock> CircuitBreakerLayer<J, O, C> {
     pub fn on_open<P>(self, on_open: P) -> CircuitBreakerLayer<J, P, C> {
         CircuitBreakerLayer {
             breaker: self.breaker,
-            judge: self.judge,
+            classifier: self.classifier,
             on_open,
             on_drop: self.on_drop,
         }
@@ -135,11 +138,11 @@ impl<J, O, C: clock::Clock> CircuitBreakerLayer<J, O, C> {
 }
 
 impl<S, J: Clone, O: Clone, C: clock::Clock> Layer<S> for CircuitBreakerLayer<J, O, C> {
-    type Service = Guarded<S, J, O, C>;
+    type Service = CircuitBreakerService<S, J, O, C>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        let judge = self.judge.clone();
+        let classifier = self.classifier.clone();
         let on_open = self.on_open.clone();
-        Guarded::new(inner, self.breaker.clone(), judge, on_open, self.on_drop)
+        CircuitBreakerService::new(inner, self.breaker.clone(), classifier, on_open, self.on_drop)
     }
 }

@@ -1,3 +1,5 @@
+//! A clock that is cheap to read, because a thread updates it.
+
 use std::{
     io,
     sync::{
@@ -15,6 +17,14 @@ use crate::{Clock, PreciseClock, Time};
 ///
 /// A reading is at most one interval old, plus the delay of the scheduler. Clones share the thread, which
 /// ends with the last of them. Readings are comparable with those of [`PreciseClock`].
+///
+/// ```
+/// use clock::{Clock, CoarseClock, PreciseClock};
+///
+/// let clock = CoarseClock::start(std::time::Duration::from_millis(1))?;
+/// assert!(clock.now() <= PreciseClock::new().now());
+/// # Ok::<(), std::io::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct CoarseClock {
     nanos: Arc<AtomicU64>,

@@ -20,6 +20,8 @@
 //! assert_eq!(clock.now().since(start), Duration::from_secs(3));
 //! ```
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod coarse;
 mod manual;
 mod precise;

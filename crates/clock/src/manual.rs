@@ -1,3 +1,5 @@
+//! A clock for tests and virtual time.
+
 use std::{
     sync::{
         Arc,
@@ -8,7 +10,16 @@ use std::{
 
 use crate::{Clock, Time, time::saturating_nanos};
 
-/// A clock that changes only when it is told to. Clones share the time.
+/// A clock that changes only when it is advanced or set. Clones share the time.
+///
+/// ```
+/// use clock::{Clock, ManualClock};
+///
+/// let clock = ManualClock::new();
+/// let clone = clock.clone();
+/// clock.advance(std::time::Duration::from_millis(3));
+/// assert_eq!(clone.now().as_micros(), 3_000);
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct ManualClock {
     nanos: Arc<AtomicU64>,

@@ -1,3 +1,8 @@
+//! The default clock: the CPU's time-stamp counter plus an offset.
+//!
+//! The counter is fast to read, but may restart. So it is compared with the kernel's monotonic clock about
+//! once a second, and the offset is corrected if they disagree.
+
 use std::{
     fmt,
     sync::{
@@ -17,10 +22,18 @@ use crate::{Clock, Time, WallClock};
 ///
 /// After a suspend or a migration to another host, the counter may restart. The clock then continues from the
 /// time of day.
+///
+/// ```
+/// use clock::{Clock, PreciseClock};
+///
+/// let clock = PreciseClock::new();
+/// let start = clock.now();
+/// println!("took {:?}", clock.now().since(start));
+/// ```
 #[derive(Clone)]
 pub struct PreciseClock {
     counter: quanta::Clock,
-    shared: &'static Calibration,
+    calibration: &'static Calibration,
 }
 
 /// The data that converts a reading of the counter to the time.
@@ -49,9 +62,9 @@ trait Sources {
     fn wall(&self) -> u64;
 }
 
-/// A reading that is this many units of the counter behind the last check, or before it, is checked itself:
-/// about once a second.
-const UNCHECKED: u64 = 1 << 32;
+/// The units of the counter after which it is checked again: about a second. A reading from before the last
+/// check is checked, too.
+const CHECK_INTERVAL: u64 = 1 << 32;
 /// A larger difference between the counter and the kernel's clock shows that the counter has restarted, or
 /// the machine was suspended.
 const TOLERANCE: u64 = 1_000_000_000;
@@ -62,16 +75,16 @@ impl PreciseClock {
     pub fn new() -> Self {
         static SHARED: OnceLock<(quanta::Clock, Calibration)> = OnceLock::new();
 
-        let (counter, shared) = SHARED.get_or_init(|| {
+        let (counter, calibration) = SHARED.get_or_init(|| {
             let counter = quanta::Clock::new();
-            let shared = Calibration::default();
-            shared.check(&Machine(&counter));
-            (counter, shared)
+            let calibration = Calibration::default();
+            calibration.check(&Machine(&counter));
+            (counter, calibration)
         });
 
         Self {
             counter: counter.clone(),
-            shared,
+            calibration,
         }
     }
 }
@@ -85,7 +98,7 @@ impl Default for PreciseClock {
 impl Clock for PreciseClock {
     #[inline]
     fn now(&self) -> Time {
-        Time::from_nanos(self.shared.time(&Machine(&self.counter)))
+        Time::from_nanos(self.calibration.time(&Machine(&self.counter)))
     }
 }
 
@@ -103,7 +116,7 @@ impl Calibration {
         let checked = self.checked.load(Ordering::Acquire);
         let offset = self.offset.load(Ordering::Relaxed);
 
-        if counter.wrapping_sub(checked) < UNCHECKED {
+        if counter.wrapping_sub(checked) < CHECK_INTERVAL {
             sources.nanos(counter).wrapping_add(offset)
         } else {
             self.check(sources)
@@ -120,6 +133,8 @@ impl Calibration {
         let mut time = nanos.wrapping_add(self.offset.load(Ordering::Relaxed));
 
         let expected = last.time.saturating_add(kernel.saturating_sub(last.kernel));
+        // This is the first check, or the counter has jumped: continue from the time of day, but never
+        // backwards.
         if last.time == 0 || time.abs_diff(expected) > TOLERANCE {
             time = expected.max(sources.wall());
             self.offset.store(time.wrapping_sub(nanos), Ordering::Relaxed);
@@ -131,6 +146,7 @@ impl Calibration {
     }
 }
 
+/// The real sources of time. Tests use a fake.
 struct Machine<'a>(&'a quanta::Clock);
 
 impl Sources for Machine<'_> {
@@ -227,47 +243,51 @@ mod tests {
     fn goes_on_when_the_counter_begins_anew() {
         for uptime in [0, 3, 100_000] {
             let fake = Fake::default();
-            let shared = Calibration::default();
+            let calibration = Calibration::default();
             fake.wall.set(YEARS);
             fake.pass(uptime * SECOND);
 
-            let start = shared.check(&fake);
+            let start = calibration.check(&fake);
             assert_eq!(start, YEARS + uptime * SECOND);
 
             for _ in 0..100 {
                 fake.pass(SECOND / 10);
-                shared.time(&fake);
+                calibration.time(&fake);
             }
 
-            assert_eq!(shared.time(&fake), start + 10 * SECOND);
+            assert_eq!(calibration.time(&fake), start + 10 * SECOND);
             // An hour of suspend, which only the time of day includes.
             fake.wall.set(fake.wall.get() + 3_600 * SECOND);
             fake.counter.set(1_000);
-            assert_eq!(shared.time(&fake), start + 3_610 * SECOND, "up for {uptime} s");
+            assert_eq!(
+                calibration.time(&fake),
+                start + 3_610 * SECOND,
+                "up for {uptime} s"
+            );
             fake.pass(SECOND);
-            assert_eq!(shared.time(&fake), start + 3_611 * SECOND);
+            assert_eq!(calibration.time(&fake), start + 3_611 * SECOND);
         }
     }
 
     #[test]
     fn setting_the_time_of_day_does_not_change_this_clock() {
         let fake = Fake::default();
-        let shared = Calibration::default();
+        let calibration = Calibration::default();
         fake.wall.set(YEARS);
 
-        let start = shared.check(&fake);
+        let start = calibration.check(&fake);
         for wall in [0, 2 * YEARS] {
             fake.wall.set(wall);
             for _ in 0..10 {
                 fake.pass(SECOND);
-                shared.time(&fake);
+                calibration.time(&fake);
             }
         }
 
-        assert_eq!(shared.time(&fake), start + 20 * SECOND);
+        assert_eq!(calibration.time(&fake), start + 20 * SECOND);
         // Also not when the counter restarts.
         fake.wall.set(0);
         fake.counter.set(0);
-        assert_eq!(shared.time(&fake), start + 20 * SECOND);
+        assert_eq!(calibration.time(&fake), start + 20 * SECOND);
     }
 }

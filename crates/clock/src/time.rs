@@ -1,8 +1,19 @@
+//! A reading of a clock.
+
 use std::{ops::Add, time::Duration};
 
 /// A point in time, in whole nanoseconds since the origin of its clock.
 ///
 /// The range of 64 bits is 584 years. Arithmetic saturates instead of wrapping.
+///
+/// ```
+/// use clock::Time;
+/// use std::time::Duration;
+///
+/// let later = Time::ZERO + Duration::from_secs(2);
+/// assert_eq!(later.since(Time::ZERO), Duration::from_secs(2));
+/// assert_eq!(Time::ZERO.since(later), Duration::ZERO);
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(u64);
 

@@ -1,3 +1,5 @@
+//! The time of day.
+
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::{Clock, Time, time::saturating_nanos};
@@ -7,6 +9,13 @@ use crate::{Clock, Time, time::saturating_nanos};
 ///
 /// Use it for stored times, such as the end of a lease or the creation of a record. Administrators and time
 /// servers adjust it, so it may go backwards, and it differs between machines.
+///
+/// ```
+/// use clock::{Clock, WallClock};
+///
+/// let created_at = WallClock.now().as_micros(); // since 1970
+/// assert!(created_at > 1_700_000_000_000_000);
+/// ```
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WallClock;
 

@@ -10,7 +10,7 @@ use std::sync::{
 
 use clock::{Clock, ManualClock, Time};
 use loom::thread;
-use rate_limiter::{Algorithm, Ask, Decision, Direct, Limit, Memory};
+use rate_limiter::{Algorithm, Decision, Direct, Limit, Memory, Request};
 
 /// Requests `cost` tokens once in each of three threads, and returns the number of allowed requests.
 fn allowed<C: Clock>(limiter: Direct<C>, cost: u32) -> usize {
@@ -250,7 +250,7 @@ fn a_key_never_takes_tokens_of_the_next_key_in_its_slot() {
 
             let peek = |key| {
                 store
-                    .try_ask(&key, &token_bucket("1/h"), Ask::Peek(1))
+                    .try_decide(&key, &token_bucket("1/h"), Request::Peek(1))
                     .unwrap()
                     .decision
             };

@@ -1,3 +1,5 @@
+//! The names of the algorithms.
+
 use std::{error, fmt, str::FromStr};
 
 /// The rule that decides on requests.
@@ -11,7 +13,8 @@ pub enum Algorithm {
     Gcra,
     /// A bucket that fills with requests and leaks at the rate. See [`leaky_bucket`](crate::leaky_bucket).
     LeakyBucket,
-    /// The same as a queue, which tells when to go ahead. See [`leaky_bucket`](crate::leaky_bucket).
+    /// A leaky bucket as a queue, which delays requests instead of denying them. See
+    /// [`leaky_bucket`](crate::leaky_bucket).
     LeakyBucketQueue,
     /// Each window of the clock has the whole quota. See [`fixed_window`](crate::fixed_window).
     FixedWindow,

@@ -6,16 +6,19 @@
 //! A token is divided into `scale` units, so that a whole number of units flows in every tick: nothing is
 //! rounded, and no remainder is lost between calls. All values stay below 2^53, the range in which a Lua
 //! script counts exactly.
+//!
+//! A tick is the step in which time is counted: one microsecond, or more if the numbers would be too large.
+//! A state is "packed" if it is stored in one 64-bit word, which a store can change by compare-and-swap.
 
 use std::{num::NonZeroU64, time::Duration};
 
-use crate::{Decision, Quota, QuotaError, State, rule::LATEST};
+use crate::{Decision, Quota, QuotaError, State, rule::MAX_TIME};
 
 /// Whole numbers up to here are exact in a Lua number (IEEE 754 double precision).
 const EXACT: u64 = 1 << 53;
 
 /// The longest time to fill a bucket, in microseconds: 146,000 years, so that no instant overflows.
-const LONGEST_FILL: u64 = 1 << 62;
+const MAX_FILL_MICROS: u64 = 1 << 62;
 
 /// A quota in units and ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +31,9 @@ pub(crate) struct Bucket {
     /// Units in a full bucket: `burst * scale`.
     capacity: u64,
     /// Ticks until an empty bucket is full.
-    fill: u64,
-    /// The same in microseconds.
-    longest: u64,
+    fill_ticks: u64,
+    /// Microseconds until an empty bucket is full.
+    fill_micros: u64,
     /// Microseconds in one tick.
     tick: NonZeroU64,
     /// Exactly one unit flows in per microsecond.
@@ -71,8 +74,9 @@ impl State for BucketState {
 }
 
 /// Number of bits for `spare` in a packed state. They suffice for all rates that reduce to at most 2,048
-/// tokens per tick, and leave room for microseconds from the Unix epoch to the year 2077.
+/// tokens per tick, and leave enough bits for microseconds from the Unix epoch to the year 2077.
 const SPARE_BITS: u32 = 11;
+/// The times of packed states are below this, in microseconds.
 const LAST_PACKED: u64 = 3 << 50;
 /// Packed states are below this.
 pub(crate) const PACKED_END: u64 = LAST_PACKED << SPARE_BITS;
@@ -99,20 +103,18 @@ impl Bucket {
         let exact_scale = micros / divisor;
 
         // The largest scale whose full bucket, and a tick's inflow above it, stay below 2^53.
-        let largest_scale = EXACT.saturating_sub(inflow) / quota.burst();
+        let max_scale = EXACT.saturating_sub(inflow) / quota.burst();
         let rounded = |tick: u64| (exact_scale + tick / 2) / tick;
 
-        let mut tick = exact_scale.div_ceil(largest_scale.max(1));
-        if rounded(tick) > largest_scale {
+        let mut tick = exact_scale.div_ceil(max_scale.max(1));
+        if rounded(tick) > max_scale {
             tick += 1;
         }
 
         let scale = rounded(tick);
+        // How far the rounded scale is from the exact one; at most 1 ppm is accepted below.
         let deviation = u128::from((scale * tick).abs_diff(exact_scale));
-        let capacity = quota
-            .burst()
-            .checked_mul(scale)
-            .filter(|_| scale <= largest_scale);
+        let capacity = quota.burst().checked_mul(scale).filter(|_| scale <= max_scale);
 
         let parts = (
             NonZeroU64::new(scale),
@@ -126,12 +128,12 @@ impl Bucket {
         };
 
         let fill = capacity.div_ceil(inflow.get());
-        let longest = fill
+        let fill_micros = fill
             .checked_mul(tick.get())
-            .filter(|longest| *longest <= LONGEST_FILL);
+            .filter(|fill_micros| *fill_micros <= MAX_FILL_MICROS);
 
-        let exact = deviation * 1_000_000 <= u128::from(exact_scale);
-        let Some(longest) = longest.filter(|_| exact) else {
+        let is_accurate = deviation * 1_000_000 <= u128::from(exact_scale);
+        let Some(fill_micros) = fill_micros.filter(|_| is_accurate) else {
             return Err(QuotaError::Uncountable);
         };
 
@@ -143,8 +145,8 @@ impl Bucket {
             scale,
             inflow,
             capacity,
-            fill,
-            longest,
+            fill_ticks: fill,
+            fill_micros,
             tick,
             is_simple,
             period,
@@ -154,9 +156,9 @@ impl Bucket {
     /// The fast path of taking `cost`, which is at most the burst, for rates with one unit per microsecond,
     /// which most rates are. `None` for other rates, or if the clock was set back.
     #[inline(always)]
-    pub(crate) fn take_simply(&self, state: &mut BucketState, now: u64, cost: u64) -> Option<Decision> {
+    pub(crate) fn take_fast(&self, state: &mut BucketState, now: u64, cost: u64) -> Option<Decision> {
         // Microseconds equal units, because one unit flows in per microsecond.
-        let capacity = self.longest;
+        let capacity = self.fill_micros;
         let missing = state.whole_at.saturating_sub(now);
         if !self.is_simple || missing > capacity {
             return None;
@@ -179,10 +181,11 @@ impl Bucket {
         ))
     }
 
-    /// `take_simply` for one token on a packed state. It avoids the divisions that a full decision needs.
+    /// `take_fast` for one token on a packed state. It avoids the divisions that a full decision needs.
+    /// Returns the new word, and whether the token was taken.
     #[inline(always)]
-    pub(crate) fn allow_simply(&self, word: u64, now: u64) -> Option<(u64, bool)> {
-        let capacity = self.longest;
+    pub(crate) fn allow_fast(&self, word: u64, now: u64) -> Option<(u64, bool)> {
+        let capacity = self.fill_micros;
         let missing = (word >> SPARE_BITS).saturating_sub(now);
         if !self.is_simple || missing > capacity {
             return None;
@@ -193,14 +196,11 @@ impl Bucket {
             return Some((word, false));
         }
 
-        Some((
-            BucketState {
-                whole_at: now + missing,
-                spare: 0,
-            }
-            .pack()?,
-            true,
-        ))
+        let next = BucketState {
+            whole_at: now + missing,
+            spare: 0,
+        };
+        Some((next.pack()?, true))
     }
 
     /// The numbers that the Lua script needs: burst, units per token and per tick, the tick, and the ticks of
@@ -216,25 +216,25 @@ impl Bucket {
         ]
     }
 
-    /// Whether a packed state is further ahead than an empty bucket at `now`. Written like `allow_simply`, so
+    /// Whether a packed state is further ahead than an empty bucket at `now`. Written like `allow_fast`, so
     /// that the compiler reuses the comparison.
     #[inline(always)]
     pub(crate) const fn is_ahead(&self, word: u64, now: u64) -> bool {
-        (word >> SPARE_BITS).saturating_sub(now) > self.longest
+        (word >> SPARE_BITS).saturating_sub(now) > self.fill_micros
     }
 
     /// Reads the bucket at `now`, in microseconds, and corrects a state from before the clock was set back.
     #[inline]
     pub(crate) fn view(&self, state: &mut BucketState, now: u64) -> BucketView<'_> {
-        let now = now.min(LATEST);
+        let now = now.min(MAX_TIME);
         let tick = self.ticks(now);
-        let whole = if self.tick.get() == 1 {
+        let full_tick = if self.tick.get() == 1 {
             state.whole_at
         } else {
             state.whole_at.div_ceil(self.tick.get())
         };
 
-        let ticks = whole.saturating_sub(tick);
+        let ticks = full_tick.saturating_sub(tick);
         let (missing, ahead) = if ticks == 0 {
             (0, 0)
         } else {
@@ -261,19 +261,19 @@ impl Bucket {
         };
 
         // Compare before multiplying, so that the products stay below 2^53.
-        if ticks <= self.fill {
+        if ticks <= self.fill_ticks {
             return ((ticks * self.inflow.get() - spare).min(self.capacity), 0);
         }
-        self.missing_more(state, tick, ticks)
+        self.missing_when_ahead(state, tick, ticks)
     }
 
     #[cold]
-    fn missing_more(&self, state: &mut BucketState, tick: u64, ticks: u64) -> (u64, u64) {
+    fn missing_when_ahead(&self, state: &mut BucketState, tick: u64, ticks: u64) -> (u64, u64) {
         // The bucket was emptied in the future. If it is only slightly ahead, a concurrent thread read the
         // clock later but came first: nothing flows in until then. If it is further ahead, the clock was set
         // back or the quota has changed: the bucket is empty now.
-        if ticks - self.fill <= self.period {
-            return (self.capacity, ticks - self.fill);
+        if ticks - self.fill_ticks <= self.period {
+            return (self.capacity, ticks - self.fill_ticks);
         }
 
         *state = self.state(tick, self.capacity);
@@ -338,7 +338,7 @@ impl BucketView<'_> {
 
     /// The time until the bucket is full.
     #[inline]
-    pub(crate) fn until_whole(&self) -> Duration {
+    pub(crate) fn until_full(&self) -> Duration {
         self.until_missing_at_most(0)
     }
 
@@ -351,10 +351,10 @@ impl BucketView<'_> {
 
     /// Gives back `cost` tokens that were taken at `taken_at`, except those that have flowed in since, and
     /// returns the new state.
-    pub(crate) fn give(&mut self, cost: u64, taken_at: u64) -> BucketState {
+    pub(crate) fn refund(&mut self, cost: u64, taken_at: u64) -> BucketState {
         let bucket = self.bucket;
         let ticks = self.tick.saturating_sub(bucket.ticks(taken_at));
-        let flowed = if ticks < bucket.fill {
+        let flowed = if ticks < bucket.fill_ticks {
             ticks * bucket.inflow.get()
         } else {
             bucket.capacity
@@ -382,7 +382,7 @@ impl BucketView<'_> {
 pub(crate) struct WordBucket {
     bucket: Bucket,
     /// A word that is further ahead than this is from before the clock was set back.
-    furthest: u64,
+    max_word: u64,
 }
 
 /// A request on a [`WordBucket`], with everything that can be computed before the word is read.
@@ -390,27 +390,28 @@ pub(crate) struct WordRequest<'a> {
     bucket: &'a Bucket,
     now: u64,
     tick: u64,
-    /// The same instant in units.
+    /// The time of the request in units of inflow.
     units: u64,
-    /// Units asked for.
+    /// The cost in units.
     cost: u64,
     /// The latest instant at which the bucket may be full afterwards.
     latest: u64,
     /// A word beyond this is from before the clock was set back.
-    furthest: u64,
+    max_word: u64,
 }
 
 impl WordBucket {
-    /// The highest inflow per tick that leaves room for a clock that counts from the Unix epoch, until the
-    /// year 2112.
-    const MOST_INFLOW: u64 = 1 << 11;
+    /// The highest inflow per tick that leaves enough bits for a clock that counts from the Unix epoch, until
+    /// the year 2112.
+    const MAX_INFLOW: u64 = 1 << 11;
+    /// Later ticks are treated as this one.
     const LAST_TICK: u64 = 1 << 52;
 
     pub(crate) fn new(bucket: Bucket) -> Option<Self> {
         let inflow = bucket.inflow.get();
-        (inflow <= Self::MOST_INFLOW).then(|| Self {
+        (inflow <= Self::MAX_INFLOW).then(|| Self {
             bucket,
-            furthest: bucket.capacity + bucket.period * inflow,
+            max_word: bucket.capacity + bucket.period * inflow,
         })
     }
 
@@ -445,7 +446,7 @@ impl WordBucket {
             units,
             cost,
             latest,
-            furthest: units + self.furthest,
+            max_word: units + self.max_word,
         })
     }
 }
@@ -467,8 +468,8 @@ impl WordRequest<'_> {
     /// The word of an empty bucket, if this one is from before the clock was set back. As in
     /// `Bucket::missing`, a small difference comes from a concurrent thread.
     #[inline]
-    pub(crate) fn mend(&self, word: u64) -> Option<u64> {
-        (word > self.furthest).then_some(self.latest)
+    pub(crate) fn repair(&self, word: u64) -> Option<u64> {
+        (word > self.max_word).then_some(self.latest)
     }
 
     /// The decision for a request that left or found the bucket with `word`.
@@ -484,7 +485,7 @@ impl WordRequest<'_> {
         };
 
         if taken {
-            Decision::allowed(view.tokens(), view.until_whole())
+            Decision::allowed(view.tokens(), view.until_full())
         } else {
             let allowed = self.bucket.capacity - self.cost;
             Decision::Denied {
@@ -494,6 +495,7 @@ impl WordRequest<'_> {
     }
 }
 
+/// The greatest common divisor.
 const fn gcd(mut a: u64, mut b: u64) -> u64 {
     while b != 0 {
         (a, b) = (b, a % b);

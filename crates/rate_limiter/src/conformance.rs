@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use backends::conformance::{done, kind_of};
 
-use crate::{Algorithm, Answer, Ask, BoxFuture, Capability, Decision, DynStore, Limit, Quota, Result};
+use crate::{Algorithm, BoxFuture, Capability, Decision, DynStore, Limit, Quota, Request, Response, Result};
 
 mod every;
 mod releases;
@@ -90,17 +90,17 @@ impl Fixture {
             .unwrap_or_else(|error| panic!("the time did not move: {error}"));
     }
 
-    async fn try_ask(&self, key: &str, limit: &Limit, ask: Ask) -> Result<Answer> {
+    async fn try_decide(&self, key: &str, limit: &Limit, request: Request) -> Result<Response> {
         let key = format!("{}{key}", self.prefix);
-        self.store.ask(key.as_bytes(), limit, ask).await
+        self.store.ask(key.as_bytes(), limit, request).await
     }
 
-    async fn ask(&self, key: &str, limit: &Limit, ask: Ask) -> Answer {
-        done(self.try_ask(key, limit, ask).await)
+    async fn decide(&self, key: &str, limit: &Limit, request: Request) -> Response {
+        done(self.try_decide(key, limit, request).await)
     }
 
     async fn take(&self, key: &str, limit: &Limit, cost: u32) -> Decision {
-        self.ask(key, limit, Ask::Take(cost)).await.decision
+        self.decide(key, limit, Request::Take(cost)).await.decision
     }
 
     async fn allows(&self, key: &str, limit: &Limit, cost: u32) -> bool {

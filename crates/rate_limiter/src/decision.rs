@@ -1,6 +1,8 @@
+//! The decision on a request: allowed, denied for now, or never possible.
+
 use std::time::Duration;
 
-/// The answer to a request.
+/// The decision on a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// The request may go ahead, and its cost has been taken.
@@ -49,7 +51,7 @@ impl Decision {
         }
     }
 
-    /// How long to wait before asking again. `None` if the request is allowed, or waiting does not help.
+    /// How long to wait before trying again. `None` if the request is allowed, or waiting does not help.
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {

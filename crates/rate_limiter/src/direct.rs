@@ -1,3 +1,5 @@
+//! A limiter without keys, in the memory of this process.
+
 use std::fmt;
 
 use backends::Result;
@@ -31,6 +33,7 @@ pub struct Direct<C = PreciseClock> {
 }
 
 enum StateCell {
+    /// A bucket whose state is one atomic word: the instant at which it is full again.
     Word(WordBucket, AtomicU64),
     Locked(Mutex<LimitState>),
 }
@@ -59,12 +62,14 @@ impl<C: Clock> Direct<C> {
     pub fn try_allow(&self) -> bool {
         match &self.cell {
             StateCell::Word(bucket, word) => {
-                bucket
-                    .request(self.now(), 1)
-                    .is_ok_and(|request| match take(&request, word) {
-                        Some((_, taken)) => taken,
-                        None => self.take_again(bucket, word, 1).is_allowed(),
-                    })
+                let Ok(request) = bucket.request(self.now(), 1) else {
+                    return false;
+                };
+
+                match take(&request, word) {
+                    Some((_, taken)) => taken,
+                    None => self.take_again(bucket, word, 1).is_allowed(),
+                }
             }
             StateCell::Locked(state) => self.take_locked(state, 1).is_allowed(),
         }
@@ -74,7 +79,7 @@ impl<C: Clock> Direct<C> {
     ///
     /// # Errors
     ///
-    /// `Invalid` when `cost` is zero.
+    /// [`Invalid`](crate::ErrorKind::Invalid) when `cost` is zero.
     #[inline]
     pub fn try_acquire(&self, cost: u32) -> Result<Decision> {
         if cost == 0 {
@@ -110,7 +115,8 @@ impl<C: Clock> Direct<C> {
         self.limit.take(&mut state, self.now(), cost)
     }
 
-    /// Takes from a word that was ahead of the first reading of the clock.
+    /// Takes from a word that was ahead of the first reading of the clock: another thread has stored a later
+    /// time, or the clock was set back.
     #[cold]
     #[inline(never)]
     fn take_again(&self, bucket: &WordBucket, word: &AtomicU64, cost: u32) -> Decision {
@@ -122,9 +128,9 @@ impl<C: Clock> Direct<C> {
                 Err(never_fits) => return never_fits,
             };
 
-            let (next, taken) = match (request.take(seen), request.mend(seen)) {
+            let (next, taken) = match (request.take(seen), request.repair(seen)) {
                 (Some(next), _) => (next, true),
-                (None, Some(mended)) => (mended, false),
+                (None, Some(repaired)) => (repaired, false),
                 (None, None) => return request.decision(seen, false),
             };
 

@@ -2,14 +2,21 @@
 //!
 //! A version, followed by a letter and big-endian numbers for each state. Several limits on one key are a
 //! list, and so are the slots of a named limit.
+//!
+//! | letter | state | numbers, 8 bytes each |
+//! |---|---|---|
+//! | `-` | none | |
+//! | `b` | bucket | `whole_at`, `spare` |
+//! | `f` | fixed window | `end`, `taken` |
+//! | `c` | sliding window counter | `end`; `before` and `taken` in one; `period_log2` |
+//! | `l` | sliding window log | its expiry, the number of entries; then each entry: its time, and 4 bytes of cost |
+//! | `a` | several parts | their number; then their states |
+//! | `p` | slots | their number; then for each its period, its variant and its state |
 
 use crate::{
     BucketState, LimitState, State as _,
     fixed_window::WindowState,
-    limit::{
-        AnyState,
-        stored::{PartId, Slot},
-    },
+    limit::{AnyState, PartId, Slot},
     sliding_window_counter::CounterState,
     sliding_window_log::LogState,
 };
@@ -18,7 +25,7 @@ const VERSION: u8 = 1;
 
 pub(crate) fn encode(state: &LimitState) -> Vec<u8> {
     let mut out = vec![VERSION];
-    put(&mut out, state.inner());
+    write_state(&mut out, state.inner());
     out
 }
 
@@ -26,27 +33,23 @@ pub(crate) fn encode(state: &LimitState) -> Vec<u8> {
 pub(crate) fn decode(bytes: &[u8]) -> Option<LimitState> {
     let [VERSION, rest @ ..] = bytes else { return None };
     let mut rest = rest;
-    let state = take(&mut rest, 1)?;
+    let state = read_state(&mut rest, 1)?;
     rest.is_empty().then(|| LimitState::from_inner(state))
 }
 
-fn put(out: &mut Vec<u8>, state: &AnyState) {
-    let mut numbers = |letter: u8, numbers: &[u64]| {
-        out.push(letter);
-        numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
-    };
-
+fn write_state(out: &mut Vec<u8>, state: &AnyState) {
     match state {
-        AnyState::Fresh => numbers(b'-', &[]),
-        AnyState::Bucket(BucketState { whole_at, spare }) => numbers(b'b', &[*whole_at, *spare]),
-        AnyState::Window(WindowState { end, taken }) => numbers(b'f', &[*end, *taken]),
+        AnyState::Fresh => write_fields(out, b'-', &[]),
+        AnyState::Bucket(BucketState { whole_at, spare }) => write_fields(out, b'b', &[*whole_at, *spare]),
+        AnyState::Window(WindowState { end, taken }) => write_fields(out, b'f', &[*end, *taken]),
         AnyState::Counter(CounterState {
             end,
             before,
             taken,
             period_log2,
         }) => {
-            numbers(
+            write_fields(
+                out,
                 b'c',
                 &[
                     *end,
@@ -56,42 +59,52 @@ fn put(out: &mut Vec<u8>, state: &AnyState) {
             );
         }
         AnyState::Log(log) => {
-            numbers(b'l', &[log.fresh_at(), log.entries().count() as u64]);
+            write_fields(out, b'l', &[log.fresh_at(), log.entries().count() as u64]);
             for (at, cost) in log.entries() {
                 out.extend(at.to_be_bytes());
                 out.extend(cost.to_be_bytes());
             }
         }
         AnyState::All(states) => {
-            numbers(b'a', &[states.len() as u64]);
-            states.iter().for_each(|state| put(out, state));
+            write_fields(out, b'a', &[states.len() as u64]);
+            for state in states {
+                write_state(out, state);
+            }
         }
         AnyState::Slots(slots) => {
-            numbers(b'p', &[slots.len() as u64]);
+            write_fields(out, b'p', &[slots.len() as u64]);
             for Slot { id, state } in slots {
                 out.extend(id.period.to_be_bytes());
                 out.extend(id.variant.to_be_bytes());
-                put(out, state);
+                write_state(out, state);
             }
         }
     }
 }
 
-fn take(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
+fn write_fields(out: &mut Vec<u8>, letter: u8, numbers: &[u64]) {
+    out.push(letter);
+    for number in numbers {
+        out.extend(number.to_be_bytes());
+    }
+}
+
+/// Reads a state from the front of `bytes`. Lists may be nested `depth` times.
+fn read_state(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
     let letter = *bytes.split_off_first()?;
     Some(match letter {
         b'-' => AnyState::Fresh,
         b'b' => AnyState::Bucket(BucketState {
-            whole_at: number(bytes)?,
-            spare: number(bytes)?,
+            whole_at: read_number(bytes)?,
+            spare: read_number(bytes)?,
         }),
         b'f' => AnyState::Window(WindowState {
-            end: number(bytes)?,
-            taken: number(bytes)?,
+            end: read_number(bytes)?,
+            taken: read_number(bytes)?,
         }),
         b'c' => {
-            let end = number(bytes)?;
-            let counts = number(bytes)?;
+            let end = read_number(bytes)?;
+            let counts = read_number(bytes)?;
             let before = (counts >> 32) as u32;
             let taken = counts as u32;
 
@@ -99,56 +112,55 @@ fn take(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
                 end,
                 before,
                 taken,
-                period_log2: number(bytes)?.try_into().ok()?,
+                period_log2: read_number(bytes)?.try_into().ok()?,
             })
         }
-        b'l' => {
-            let fresh_at = number(bytes)?;
-            let count = number(bytes)?;
-
-            let entries = bytes.split_off(..usize::try_from(count).ok()?.checked_mul(12)?)?;
-            let entries = entries.chunks_exact(12).map(|entry| {
-                let (at, cost) = entry.split_at(8);
-                Some((
-                    u64::from_be_bytes(at.try_into().ok()?),
-                    u32::from_be_bytes(cost.try_into().ok()?),
-                ))
-            });
-
-            AnyState::Log(Box::new(LogState::from_entries(
-                fresh_at,
-                entries.collect::<Option<Vec<_>>>()?,
-            )?))
-        }
+        b'l' => AnyState::Log(Box::new(read_log(bytes)?)),
         b'a' if depth > 0 => {
-            let count = usize::try_from(number(bytes)?)
-                .ok()
-                .filter(|count| *count <= bytes.len())?;
-            let states = (0..count).map(|_| take(bytes, depth - 1));
+            let states = (0..read_count(bytes)?).map(|_| read_state(bytes, depth - 1));
             AnyState::All(states.collect::<Option<_>>()?)
         }
         b'p' if depth > 0 => {
-            let count = usize::try_from(number(bytes)?)
-                .ok()
-                .filter(|count| *count <= bytes.len())?;
-            AnyState::Slots((0..count).map(|_| slot(bytes)).collect::<Option<_>>()?)
+            let slots = (0..read_count(bytes)?).map(|_| read_slot(bytes));
+            AnyState::Slots(slots.collect::<Option<_>>()?)
         }
         _ => return None,
     })
 }
 
-fn slot(bytes: &mut &[u8]) -> Option<Slot> {
+fn read_log(bytes: &mut &[u8]) -> Option<LogState> {
+    const ENTRY_LEN: usize = 12;
+
+    let fresh_at = read_number(bytes)?;
+    let len = read_count(bytes)?.checked_mul(ENTRY_LEN)?;
+
+    let mut entries = Vec::new();
+    for entry in bytes.split_off(..len)?.chunks_exact(ENTRY_LEN) {
+        let (at, cost) = entry.split_first_chunk()?;
+        entries.push((u64::from_be_bytes(*at), u32::from_be_bytes(cost.try_into().ok()?)));
+    }
+
+    LogState::from_entries(fresh_at, entries)
+}
+
+/// Reads the length of a list. Each item takes at least one byte, so a larger number is damaged.
+fn read_count(bytes: &mut &[u8]) -> Option<usize> {
+    let count = usize::try_from(read_number(bytes)?).ok()?;
+    (count <= bytes.len()).then_some(count)
+}
+
+fn read_slot(bytes: &mut &[u8]) -> Option<Slot> {
     let id = PartId {
-        period: number(bytes)?,
-        variant: number(bytes)?,
+        period: read_number(bytes)?,
+        variant: read_number(bytes)?,
     };
     Some(Slot {
         id,
-        state: take(bytes, 0)?,
+        state: read_state(bytes, 0)?,
     })
 }
 
-fn number(bytes: &mut &[u8]) -> Option<u64> {
+fn read_number(bytes: &mut &[u8]) -> Option<u64> {
     bytes
         .split_off(..8)
         .and_then(|number| number.try_into().ok())

@@ -1,4 +1,4 @@
-//! Decisions while the store does not answer.
+//! Decisions while the store does not respond.
 //!
 //! A store that is down, frozen or unresponsive must not stop the service that uses it. When a request
 //! exceeds its deadline, the decision is made locally. Later requests are decided locally at once, except for
@@ -15,15 +15,16 @@ use clock::{Clock, PreciseClock};
 use parking_lot::Mutex;
 
 use crate::{
-    Answer, Ask, Capability, Decision, Limit, Memory, Quota, QuotaError, Store, rule::span, telemetry,
+    Capability, Decision, Limit, Memory, Quota, QuotaError, Request, Response, Store, rule::capped_micros,
+    telemetry,
 };
 
 const BACKEND: &str = "fallback";
 /// Pause between two attempts to reach an unavailable store, at first and at most.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// How requests are decided while the store does not answer.
+/// How requests are decided while the store does not respond.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum OnStoreError {
     /// They are allowed. Suits limits that control costs rather than protect a service.
@@ -37,21 +38,31 @@ pub enum OnStoreError {
     },
 }
 
-/// A store that answers even while the store behind it does not.
+/// A store that responds even while the store behind it does not.
 ///
 /// With [`OnStoreError::Local`], there is no burst when the store is back, even if it has lost its state. A
 /// key that has used a third of its local share is refused a third of its quota, until the local tokens have
 /// flowed in again. Other keys have their whole quota. With several parts, the one with the fewest tokens
 /// left counts.
+///
+/// ```
+/// use rate_limiter::{Limit, RateLimiter, Store, fallback::{Fallback, OnStoreError}};
+///
+/// fn limiter<S: Store>(remote: S, limit: Limit) -> rate_limiter::Result<RateLimiter<Fallback<S>>> {
+///     // During an outage, each of ten processes enforces a tenth of the quota.
+///     let store = Fallback::builder(OnStoreError::Local { fraction: 0.1 }).build(remote)?;
+///     Ok(RateLimiter::new(store, limit))
+/// }
+/// ```
 pub struct Fallback<S, C = PreciseClock> {
     store: S,
     clock: C,
     on_error: OnStoreError,
     deadline: Duration,
     local: Memory<Vec<u8>, Limit, C>,
-    /// Limits, and the part of each that this process enforces.
+    /// A cache of limits, each with its share: the fraction of it that this process enforces.
     shares: Mutex<Vec<(Limit, Limit)>>,
-    /// The time in microseconds; 0 while the store answers.
+    /// When the store is tried again, in microseconds; 0 while the store responds.
     next_attempt: AtomicU64,
     /// Pause between attempts, in microseconds.
     pause: AtomicU64,
@@ -74,7 +85,7 @@ pub struct FallbackBuilder<C = PreciseClock> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FallbackStats {
-    /// Requests that the store did not answer in time, or answered with an error.
+    /// Requests that the store did not decide in time, or that failed with an error.
     pub failures: u64,
     /// Requests that were decided locally.
     pub decided_here: u64,
@@ -83,8 +94,8 @@ pub struct FallbackStats {
 }
 
 impl Fallback<()> {
-    /// A builder with the defaults: a deadline of 40 ms for the store, and room for 1,048,576 keys while it
-    /// is down.
+    /// A builder with the defaults: a deadline of 40 ms for the store, and a capacity of 1,048,576 keys while
+    /// it is down.
     #[must_use]
     pub fn builder(on_error: OnStoreError) -> FallbackBuilder {
         let deadline = Duration::from_millis(40);
@@ -98,7 +109,7 @@ impl Fallback<()> {
 }
 
 impl<C: Clock + Clone> FallbackBuilder<C> {
-    /// Sets how long to wait for an answer of the store.
+    /// Sets how long to wait for a response of the store.
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         Self { deadline, ..self }
@@ -128,7 +139,8 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     ///
     /// # Errors
     ///
-    /// `Config` if a fraction is not above 0 and at most 1, or the number of keys is invalid.
+    /// [`Config`](crate::ErrorKind::Config) if a fraction is not above 0 and at most 1, or the number of keys
+    /// is invalid.
     pub fn build<S: Store>(self, store: S) -> Result<Fallback<S, C>> {
         if let OnStoreError::Local { fraction } = self.on_error
             && !(fraction > 0.0 && fraction <= 1.0)
@@ -148,7 +160,7 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
             clock: self.clock,
             shares: Mutex::default(),
             next_attempt: AtomicU64::new(0),
-            pause: AtomicU64::new(span(FIRST_PAUSE.as_micros())),
+            pause: AtomicU64::new(capped_micros(FIRST_PAUSE.as_micros())),
             last_down: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             decided_here: AtomicU64::new(0),
@@ -161,7 +173,7 @@ enum DecidedBy {
     Store,
     /// By the store, less what was granted under this local share.
     StoreAfterOutage(Limit),
-    Here,
+    Local,
 }
 
 impl<S: Store, C: Clock> Fallback<S, C> {
@@ -174,7 +186,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         }
     }
 
-    /// The store that is asked first.
+    /// The store that is tried first.
     pub const fn store(&self) -> &S {
         &self.store
     }
@@ -188,15 +200,16 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         let now = self.now();
         let next = self.next_attempt.load(Ordering::Relaxed);
         if next != 0 {
-            let pause = self.pause.load(Ordering::Relaxed) + span(self.deadline.as_micros());
-            let is_chosen = now >= next
+            // The store is down. Once the pause is over, the one request that wins the exchange probes it.
+            let pause = self.pause.load(Ordering::Relaxed) + capped_micros(self.deadline.as_micros());
+            let is_probe = now >= next
                 && self
                     .next_attempt
                     .compare_exchange(next, now + pause, Ordering::Relaxed, Ordering::Relaxed)
                     .is_ok();
 
-            if !is_chosen {
-                return Ok(DecidedBy::Here);
+            if !is_probe {
+                return Ok(DecidedBy::Local);
             }
         }
 
@@ -205,52 +218,59 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             return Ok(DecidedBy::Store);
         };
 
-        if last_down == 0 || now > last_down.saturating_add(time_to_forget(limit)) {
+        if last_down == 0 || now > last_down.saturating_add(refill_time(limit)) {
             return Ok(DecidedBy::Store);
         }
         Ok(DecidedBy::StoreAfterOutage(self.share(limit, fraction)?))
     }
 
-    async fn ask_store(&self, key: &[u8], limit: &Limit, ask: Ask) -> Option<Result<Answer>> {
-        match tokio::time::timeout(self.deadline, self.store.ask(key, limit, ask)).await {
-            Ok(Ok(answer)) => {
+    /// Sends the request to the store. `None` if the store is down or too slow.
+    async fn try_store(&self, key: &[u8], limit: &Limit, request: Request) -> Option<Result<Response>> {
+        match tokio::time::timeout(self.deadline, self.store.ask(key, limit, request)).await {
+            Ok(Ok(response)) => {
                 self.next_attempt.store(0, Ordering::Relaxed);
-                self.pause.store(span(FIRST_PAUSE.as_micros()), Ordering::Relaxed);
-                Some(Ok(answer))
+                self.pause
+                    .store(capped_micros(FIRST_PAUSE.as_micros()), Ordering::Relaxed);
+                Some(Ok(response))
             }
             Ok(Err(error)) if !is_down(&error) => Some(Err(error)),
             Ok(Err(_)) | Err(_) => {
-                self.failures.fetch_add(1, Ordering::Relaxed);
-                #[cfg(feature = "metrics")]
-                backends::telemetry::metrics::counter!("patterns.rate_limiter.store_errors", backends::telemetry::BACKEND => self.store.capability().backend)
-                    .increment(1);
-
-                let now = self.now();
-                let pause = self.pause.load(Ordering::Relaxed);
-                self.last_down.fetch_max(now, Ordering::Relaxed);
-                self.next_attempt.store(now + pause, Ordering::Relaxed);
-                self.pause.store(
-                    (2 * pause).min(span(LONGEST_PAUSE.as_micros())),
-                    Ordering::Relaxed,
-                );
+                self.record_failure();
                 None
             }
         }
     }
 
-    fn decide_here(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
+    /// Marks the store as down, and doubles the pause before the next attempt.
+    fn record_failure(&self) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        #[cfg(feature = "metrics")]
+                backends::telemetry::metrics::counter!("patterns.rate_limiter.store_errors", backends::telemetry::BACKEND => self.store.capability().backend)
+                    .increment(1);
+
         let now = self.now();
-        self.count_here();
+        let pause = self.pause.load(Ordering::Relaxed);
+        self.last_down.fetch_max(now, Ordering::Relaxed);
+        self.next_attempt.store(now + pause, Ordering::Relaxed);
+        self.pause.store(
+            (2 * pause).min(capped_micros(MAX_PAUSE.as_micros())),
+            Ordering::Relaxed,
+        );
+    }
+
+    fn decide_locally(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        let now = self.now();
+        self.count_local_decision();
         self.last_down.fetch_max(now, Ordering::Relaxed);
 
-        let taken = if matches!(ask, Ask::Peek(_)) {
+        let taken = if matches!(request, Request::Peek(_)) {
             0
         } else {
-            ask.cost()
+            request.cost()
         };
 
         match self.on_error {
-            OnStoreError::Allow => Ok(Answer {
+            OnStoreError::Allow => Ok(Response {
                 decision: Decision::allowed(0, Duration::ZERO),
                 taken,
                 at: now,
@@ -262,21 +282,15 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                     .saturating_sub(now)
                     .max(1);
 
-                let decision = Decision::Denied {
-                    retry_after: Duration::from_micros(until),
-                };
-
-                Ok(Answer {
-                    decision,
-                    taken: 0,
-                    at: now,
-                })
+                Ok(Response::denied(Duration::from_micros(until), now))
             }
-            OnStoreError::Local { fraction } => self.local.try_ask(key, &self.share(limit, fraction)?, ask),
+            OnStoreError::Local { fraction } => {
+                self.local.try_decide(key, &self.share(limit, fraction)?, request)
+            }
         }
     }
 
-    fn count_here(&self) {
+    fn count_local_decision(&self) {
         self.decided_here.fetch_add(1, Ordering::Relaxed);
 
         let policy = match self.on_error {
@@ -288,7 +302,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         telemetry::decided_here(self.store.capability().backend, policy);
     }
 
-    /// Corrects an answer of the store, which does not know what was granted while it was down. If `key` has
+    /// Corrects a response of the store, which does not know what was granted while it was down. If `key` has
     /// used a third of its local `share`, other processes have probably granted as much, so it must leave a
     /// third of `limit` in the store.
     async fn hold_back(
@@ -296,33 +310,36 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         key: &[u8],
         limit: &Limit,
         share: &Limit,
-        ask: Ask,
-        answer: Answer,
-    ) -> Result<Answer> {
+        request: Request,
+        response: Response,
+    ) -> Result<Response> {
         let Decision::Allowed {
             delay,
             remaining,
             reset_after,
-        } = answer.decision
+        } = response.decision
         else {
-            return Ok(answer);
+            return Ok(response);
         };
 
-        let unused = match self.local.try_ask(key, share, Ask::Peek(1))?.decision {
+        // How many tokens of its local share the key has left.
+        let unused = match self.local.try_decide(key, share, Request::Peek(1))?.decision {
             Decision::Allowed { remaining, .. } => remaining + 1,
             _ => 0,
         };
 
+        // The same fraction of the whole limit is held back.
         let used = burst(share).saturating_sub(unused);
         let held = (u128::from(burst(limit)) * u128::from(used)).div_ceil(burst(share).into()) as u64;
 
+        // Tokens that the store has granted out of those held back.
         let excess = u32::try_from(held.saturating_sub(remaining)).unwrap_or(u32::MAX);
-        let is_allowed = excess == 0 || matches!(ask, Ask::TakeUpTo(_)) && excess < answer.taken;
+        let is_allowed = excess == 0 || matches!(request, Request::TakeUpTo(_)) && excess < response.taken;
 
-        let taken = if is_allowed { answer.taken - excess } else { 0 };
-        if taken < answer.taken {
+        let taken = if is_allowed { response.taken - excess } else { 0 };
+        if taken < response.taken {
             // If this fails, the key has fewer tokens than it should, never more.
-            let _ = self.refund(key, limit, answer.taken - taken, answer.at).await;
+            let _ = self.refund(key, limit, response.taken - taken, response.at).await;
         }
 
         let decision = if is_allowed {
@@ -333,43 +350,31 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             }
         } else {
             // Less is held back once the local share has another token.
-            let next = Ask::Peek(u32::try_from(unused + 1).unwrap_or(u32::MAX));
-            let retry_after = self.local.try_ask(key, share, next)?.decision.retry_after();
+            let next = Request::Peek(u32::try_from(unused + 1).unwrap_or(u32::MAX));
+            let retry_after = self.local.try_decide(key, share, next)?.decision.retry_after();
             Decision::Denied {
                 retry_after: retry_after.unwrap_or(FIRST_PAUSE),
             }
         };
 
-        Ok(Answer {
+        Ok(Response {
             decision,
             taken,
-            at: answer.at,
+            at: response.at,
         })
     }
 
     /// The part of `limit` that this process enforces.
     fn share(&self, limit: &Limit, fraction: f64) -> Result<Limit> {
         /// A service usually has a few limits. One that creates them dynamically computes the part each time.
-        const MOST: usize = 64;
+        const MAX_CACHED: usize = 64;
 
         let mut shares = self.shares.lock();
         if let Some((_, share)) = shares.iter().find(|(whole, _)| whole == limit) {
             return Ok(share.clone().or_named_as(Some(limit)));
         }
 
-        let part = |part: &crate::Part| {
-            let of = |tokens: u64| ((tokens as f64 * fraction) as u64).max(1);
-            let quota = Quota::new(of(part.quota().tokens()), part.quota().period())?;
-            Limit::new(part.algorithm(), quota.with_burst(of(part.quota().burst()))?)
-        };
-
-        let parts: Result<Vec<Limit>, QuotaError> = limit.parts().map(part).collect();
-        let share = parts.and_then(|mut parts| match parts.len() {
-            1 => Ok(parts.remove(0)),
-            _ => Limit::all_of(parts),
-        });
-
-        let share = share.map_err(|error| {
+        let share = scale_limit(limit, fraction).map_err(|error| {
             Error::new(
                 ErrorKind::Config,
                 BACKEND,
@@ -378,7 +383,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             )
         })?;
 
-        if shares.len() >= MOST {
+        if shares.len() >= MAX_CACHED {
             shares.remove(0);
         }
 
@@ -392,22 +397,22 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
         self.store.capability()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
         match self.decided_by(limit)? {
-            DecidedBy::Here => {}
+            DecidedBy::Local => {}
             DecidedBy::Store => {
-                if let Some(answer) = self.ask_store(key, limit, ask).await {
-                    return answer;
+                if let Some(response) = self.try_store(key, limit, request).await {
+                    return response;
                 }
             }
             DecidedBy::StoreAfterOutage(share) => {
-                if let Some(answer) = self.ask_store(key, limit, ask).await {
-                    return self.hold_back(key, limit, &share, ask, answer?).await;
+                if let Some(response) = self.try_store(key, limit, request).await {
+                    return self.hold_back(key, limit, &share, request, response?).await;
                 }
             }
         }
 
-        self.decide_here(key, limit, ask)
+        self.decide_locally(key, limit, request)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -424,7 +429,7 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
                     ErrorKind::Timeout,
                     BACKEND,
                     "refund",
-                    "no answer in time",
+                    "no response in time",
                 ))
             })
     }
@@ -439,6 +444,23 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
     }
 }
 
+/// `limit` with a fraction of the tokens and of the burst of each part, and at least one.
+fn scale_limit(limit: &Limit, fraction: f64) -> Result<Limit, QuotaError> {
+    let scale = |tokens: u64| ((tokens as f64 * fraction) as u64).max(1);
+
+    let mut parts = Vec::new();
+    for part in limit.parts() {
+        let quota = part.quota();
+        let scaled = Quota::new(scale(quota.tokens()), quota.period())?.with_burst(scale(quota.burst()))?;
+        parts.push(Limit::new(part.algorithm(), scaled)?);
+    }
+
+    match parts.len() {
+        1 => Ok(parts.remove(0)),
+        _ => Limit::all_of(parts),
+    }
+}
+
 /// Whether the error is caused by the store rather than the request.
 fn is_down(error: &Error) -> bool {
     matches!(
@@ -447,19 +469,19 @@ fn is_down(error: &Error) -> bool {
     )
 }
 
-/// The most tokens that `limit` grants at once.
+/// The maximum number of tokens that `limit` grants at once.
 fn burst(limit: &Limit) -> u64 {
     limit.parts().map(|part| part.quota().burst()).min().unwrap_or(1)
 }
 
 /// Microseconds after which tokens taken under `limit` no longer count.
-fn time_to_forget(limit: &Limit) -> u64 {
+fn refill_time(limit: &Limit) -> u64 {
     let of_part = |part: &crate::Part| {
         let quota = part.quota();
         let period = quota.period().as_micros();
         (period * u128::from(quota.burst()) / u128::from(quota.tokens())).max(2 * period)
     };
-    span(limit.parts().map(of_part).max().unwrap_or(0))
+    capped_micros(limit.parts().map(of_part).max().unwrap_or(0))
 }
 
 backends::impl_debug!(<S: fmt::Debug, C> Fallback { store, on_error });

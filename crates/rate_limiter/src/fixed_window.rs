@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::{
     Decision, Quota, QuotaError, Rule, State,
-    rule::{LATEST, allow_unpacked},
+    rule::{MAX_TIME, allow_unpacked},
     window::Period,
 };
 
@@ -52,13 +52,13 @@ impl FixedWindow {
     /// The state of the window that contains `now`.
     #[inline]
     fn current(&self, state: WindowState, now: u64) -> WindowState {
-        debug_assert!(now <= LATEST, "callers check the range");
+        debug_assert!(now <= MAX_TIME, "callers check the range");
         let end = self.period.end(now);
         if now < state.end {
             // The same window, or a later one because a concurrent thread with a later reading came first. If
             // it is further ahead, the clock was set back: the taken tokens count for the current window.
-            let overtaken = state.end > end && state.end - end <= self.period.micros();
-            let end = if overtaken { state.end } else { end };
+            let is_next_window = state.end > end && state.end - end <= self.period.micros();
+            let end = if is_next_window { state.end } else { end };
             return WindowState { end, ..state };
         }
 
@@ -71,7 +71,7 @@ impl Rule for FixedWindow {
 
     #[inline]
     fn take(&self, state: &mut WindowState, now: u64, cost: u32) -> Decision {
-        let now = now.min(LATEST);
+        let now = now.min(MAX_TIME);
         let cost = u64::from(cost);
         if cost > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
@@ -81,6 +81,7 @@ impl Rule for FixedWindow {
         let until_end = Duration::from_micros(current.end - now);
 
         if current.taken + cost > self.tokens {
+            // The clock was set back. Store the corrected window, although nothing is taken.
             if current.end < state.end {
                 *state = current;
             }
@@ -100,7 +101,7 @@ impl Rule for FixedWindow {
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         let state = WindowState::unpack(word);
-        if now <= LATEST && state.end == self.period.end(now) {
+        if now <= MAX_TIME && state.end == self.period.end(now) {
             if state.taken >= self.tokens {
                 return Some((word, false));
             }
@@ -114,11 +115,11 @@ impl Rule for FixedWindow {
 
     fn available(&self, state: &WindowState, now: u64) -> u64 {
         self.tokens
-            .saturating_sub(self.current(*state, now.min(LATEST)).taken)
+            .saturating_sub(self.current(*state, now.min(MAX_TIME)).taken)
     }
 
     fn refund(&self, state: &mut WindowState, now: u64, taken_at: u64, cost: u32) {
-        let current = self.current(*state, now.min(LATEST));
+        let current = self.current(*state, now.min(MAX_TIME));
         // Tokens taken in an earlier window no longer count.
         if taken_at.saturating_add(self.period.micros()) >= current.end {
             *state = WindowState {
@@ -129,7 +130,7 @@ impl Rule for FixedWindow {
     }
 
     fn mend(&self, state: &mut WindowState, now: u64) {
-        let current = self.current(*state, now.min(LATEST));
+        let current = self.current(*state, now.min(MAX_TIME));
         if current.end < state.end {
             *state = current;
         }

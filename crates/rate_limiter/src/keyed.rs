@@ -27,19 +27,19 @@ impl<K> KeyedLimiter<K> {
     ///
     /// # Errors
     ///
-    /// `Config` if the text is not a valid limit.
+    /// [`Config`](crate::ErrorKind::Config) if the text is not a valid limit.
     pub fn keyed(limit: &str) -> Result<Self> {
         Ok(Self::in_memory(parse(limit)?))
     }
 }
 
 impl<K, C: Clock> KeyedLimiter<K, C> {
-    /// The same as [`keyed`](RateLimiter::keyed) on another clock, such as a
+    /// Enforces `limit` as [`keyed`](RateLimiter::keyed) does, on another clock, such as a
     /// [`ManualClock`](crate::ManualClock) in a test.
     ///
     /// # Errors
     ///
-    /// `Config` if the text is not a valid limit.
+    /// [`Config`](crate::ErrorKind::Config) if the text is not a valid limit.
     pub fn keyed_with_clock(limit: &str, clock: C) -> Result<Self> {
         Ok(Self::new(Memory::builder().clock(clock).build()?, parse(limit)?))
     }
@@ -64,7 +64,8 @@ impl SharedLimiter {
     ///
     /// # Errors
     ///
-    /// `Config` if the text is not a valid limit, and the errors of [`open`](crate::open()).
+    /// [`Config`](crate::ErrorKind::Config) if the text is not a valid limit, and the errors of
+    /// [`open`](crate::open()).
     ///
     /// # Cancel safety
     ///

@@ -5,7 +5,7 @@
 //! - As a **meter**, the bucket fills with each request and leaks at the rate. A request that would make it
 //!   overflow is denied. It admits exactly the same requests as a [token bucket](crate::token_bucket).
 //! - As a **queue**, requests wait in the bucket and leave it one after the other, which smooths a burst to
-//!   the rate. The decision tells *when* an admitted request may go ahead. The bucket holds `burst` tokens.
+//!   the rate. The decision says *when* an admitted request may go ahead. The bucket holds `burst` tokens.
 //!
 //! **Bound.** The meter has the bound of the token bucket, `burst + rate * t` in any window of length t. From
 //! the queue, at most `rate * t` and one more request leave, if callers observe their delays.
@@ -43,9 +43,7 @@ impl LeakyBucketQueue {
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         TokenBucket::new(quota).map(Self)
     }
-}
 
-impl LeakyBucketQueue {
     #[cfg(feature = "redis")]
     pub(crate) const fn bucket(&self) -> &crate::bucket::Bucket {
         self.0.bucket()
@@ -56,14 +54,14 @@ as_token_bucket!(LeakyBucketMeter);
 
 as_token_bucket!(LeakyBucketQueue, |queue, state, now, cost| {
     // Everything in the queue leaves first.
-    let waits = queue.0.until_whole(state, now);
+    let delay = queue.0.until_full(state, now);
     match queue.0.take(state, now, cost) {
         Decision::Allowed {
             remaining,
             reset_after,
             ..
         } => Decision::Allowed {
-            delay: waits,
+            delay,
             remaining,
             reset_after,
         },

@@ -14,10 +14,10 @@ use backends::{Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
 
 use self::{
-    leases::{Leases, Lookup, PATIENCE, UnusedPermits},
+    leases::{Leases, Lookup, MAX_BATCH_WAITS},
     permit_request::PermitRequest,
 };
-use crate::{Answer, Ask, Capability, Decision, Limit, Store, store::no_cost};
+use crate::{Capability, Decision, Limit, Request, Response, Store, store::no_cost};
 
 mod leases;
 mod permit_request;
@@ -26,7 +26,7 @@ const BACKEND: &str = "lease";
 
 /// A source of permits. Every [`Store`] is one.
 pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
-    /// Takes as many permits from the quota of `key` as are available, at most `most`.
+    /// Takes as many permits from the quota of `key` as are available, at most `max`.
     ///
     /// # Errors
     ///
@@ -35,9 +35,9 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
     /// # Cancel safety
     ///
     /// A dropped call may have taken permits. They are replaced as the quota refills.
-    fn lease(&self, key: &[u8], limit: &Limit, most: u32) -> impl Future<Output = Result<Answer>> + Send;
+    fn lease(&self, key: &[u8], limit: &Limit, max: u32) -> impl Future<Output = Result<Response>> + Send;
 
-    /// Gives back `permits` that were taken at `taken_at`, which is [`Answer::at`].
+    /// Gives back `permits` that were taken at `taken_at`, which is [`Response::at`].
     ///
     /// # Errors
     ///
@@ -56,8 +56,8 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
 }
 
 impl<S: Store> PermitSource for S {
-    async fn lease(&self, key: &[u8], limit: &Limit, most: u32) -> Result<Answer> {
-        self.ask(key, limit, Ask::TakeUpTo(most)).await
+    async fn lease(&self, key: &[u8], limit: &Limit, max: u32) -> Result<Response> {
+        self.ask(key, limit, Request::TakeUpTo(max)).await
     }
 
     async fn give_back(&self, key: &[u8], limit: &Limit, permits: u32, taken_at: u64) -> Result<()> {
@@ -73,6 +73,15 @@ impl<S: Store> PermitSource for S {
 /// A request that costs more than a batch goes to the source directly. Once the source has no permits left,
 /// requests are denied locally for the time in which a batch refills, so a token may wait for that long
 /// before it is granted. [`Decision::Allowed`] reports what remains of the lease, not of the quota.
+///
+/// ```
+/// use rate_limiter::{Limit, RateLimiter, Store, lease::Leased};
+///
+/// fn limiter<S: Store>(remote: S, limit: Limit) -> rate_limiter::Result<RateLimiter<Leased<S>>> {
+///     let store = Leased::builder().max_batch(500).build(remote)?;
+///     Ok(RateLimiter::new(store, limit))
+/// }
+/// ```
 pub struct Leased<S, C = PreciseClock> {
     shared: Arc<Inner<S, C>>,
 }
@@ -86,15 +95,15 @@ struct Inner<S, C> {
 
 #[derive(Clone, Copy)]
 struct Options {
-    most: u32,
-    lasts: Duration,
+    max_batch: u32,
+    lease_duration: Duration,
 }
 
 /// Settings of a [`Leased`] store.
 #[derive(Clone, Debug)]
 pub struct LeaseBuilder<C = PreciseClock> {
-    most: u32,
-    lasts: Duration,
+    max_batch: u32,
+    lease_duration: Duration,
     max_keys: usize,
     clock: C,
 }
@@ -120,13 +129,13 @@ pub struct LeaseStats {
 
 impl Leased<()> {
     /// A builder with the defaults: batches of at most a hundredth of what the quota grants in a second,
-    /// leases of one second, and room for 65,536 keys.
+    /// leases of one second, and a capacity of 65,536 keys.
     #[must_use]
     pub fn builder() -> LeaseBuilder {
-        let lasts = Duration::from_secs(1);
+        let lease_duration = Duration::from_secs(1);
         LeaseBuilder {
-            most: u32::MAX,
-            lasts,
+            max_batch: u32::MAX,
+            lease_duration,
             max_keys: 1 << 16,
             clock: PreciseClock::new(),
         }
@@ -137,17 +146,20 @@ impl<C: Clock> LeaseBuilder<C> {
     /// Sets the maximum size of a batch. A batch is also at most a hundredth of what the quota grants in a
     /// second, and at least one permit.
     #[must_use]
-    pub fn most(self, permits: u32) -> Self {
+    pub fn max_batch(self, permits: u32) -> Self {
         Self {
-            most: permits,
+            max_batch: permits,
             ..self
         }
     }
 
     /// Sets how long a lease lasts. The rest of a batch is then given back.
     #[must_use]
-    pub fn lasts(self, time: Duration) -> Self {
-        Self { lasts: time, ..self }
+    pub fn lease_duration(self, time: Duration) -> Self {
+        Self {
+            lease_duration: time,
+            ..self
+        }
     }
 
     /// Sets the maximum number of keys with leases. Requests for further keys go to the source.
@@ -163,8 +175,8 @@ impl<C: Clock> LeaseBuilder<C> {
     #[must_use]
     pub fn clock<D: Clock>(self, clock: D) -> LeaseBuilder<D> {
         LeaseBuilder {
-            most: self.most,
-            lasts: self.lasts,
+            max_batch: self.max_batch,
+            lease_duration: self.lease_duration,
             max_keys: self.max_keys,
             clock,
         }
@@ -174,17 +186,18 @@ impl<C: Clock> LeaseBuilder<C> {
     ///
     /// # Errors
     ///
-    /// `Config` if the size of batches, the time of leases or the number of keys is zero.
+    /// [`Config`](crate::ErrorKind::Config) if the size of batches, the time of leases or the number of keys
+    /// is zero.
     pub fn build<S: PermitSource>(self, source: S) -> Result<Leased<S, C>> {
-        if self.most == 0 || self.lasts.is_zero() || self.max_keys == 0 {
+        if self.max_batch == 0 || self.lease_duration.is_zero() || self.max_keys == 0 {
             let message =
                 "the permits of a batch, the time of a lease and the number of keys must not be zero";
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
 
         let options = Options {
-            most: self.most,
-            lasts: self.lasts,
+            max_batch: self.max_batch,
+            lease_duration: self.lease_duration,
         };
         let leases = Leases::new(self.max_keys);
 
@@ -200,17 +213,18 @@ impl<C: Clock> LeaseBuilder<C> {
 }
 
 impl<S: PermitSource, C: Clock> Leased<S, C> {
-    /// Decides from the lease alone, in nanoseconds. Returns `None` if the source has to be asked, which
+    /// Decides from the lease alone, in nanoseconds. Returns `None` if the source has to be called, which
     /// [`ask`](Store::ask) does.
     ///
     /// # Errors
     ///
-    /// `Invalid` if `cost` is zero, `Closed` after [`close`](Store::close).
+    /// [`Invalid`](crate::ErrorKind::Invalid) if `cost` is zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// [`close`](Store::close).
     #[inline]
     pub fn try_acquire(&self, key: &[u8], limit: &Limit, cost: u32) -> Result<Option<Decision>> {
-        match self.look(key, limit, Ask::Take(cost))? {
-            Lookup::Here(answer) => Ok(Some(answer.decision)),
-            Lookup::InProgress(_) | Lookup::Nothing => Ok(None),
+        match self.lookup(key, limit, Request::Take(cost))? {
+            Lookup::Decided(response) => Ok(Some(response.decision)),
+            Lookup::InProgress(_) | Lookup::Miss => Ok(None),
         }
     }
 
@@ -224,17 +238,19 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         &self.shared.source
     }
 
-    fn look(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Lookup> {
-        if ask.cost() == 0 {
+    /// Decides from the lease if possible, and starts a request for the next batch if one is due.
+    fn lookup(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Lookup> {
+        if request.cost() == 0 {
             return Err(no_cost(BACKEND));
         }
 
         let shared = &self.shared;
         let now = shared.clock.now().as_micros();
 
-        let (found, trip) = with_name(key, limit, |lease| shared.leases.look(lease, now, ask))?;
-        if let Some(notifier) = trip {
-            PermitRequest::start(shared, key, limit, ask.cost(), notifier);
+        let (found, new_request) =
+            with_lease_key(key, limit, |lease| shared.leases.lookup(lease, now, request))?;
+        if let Some(notifier) = new_request {
+            PermitRequest::start(shared, key, limit, request.cost(), notifier);
         }
         Ok(found)
     }
@@ -248,27 +264,28 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
         }
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
         // A batch is at least one permit.
-        let is_too_large = matches!(ask, Ask::Take(cost @ 2..) if cost > self.shared.largest_batch(limit));
+        let is_too_large =
+            matches!(request, Request::Take(cost @ 2..) if cost > self.shared.batch_limit(limit));
         // Other requests may use up a new batch before this one sees it.
-        let patience = if is_too_large { 0 } else { PATIENCE };
-        for _ in 0..patience {
-            match self.look(key, limit, ask)? {
-                Lookup::Here(answer) => return Ok(answer),
-                Lookup::Nothing => break,
-                Lookup::InProgress(wait) => wait.over().await?,
+        let max_waits = if is_too_large { 0 } else { MAX_BATCH_WAITS };
+        for _ in 0..max_waits {
+            match self.lookup(key, limit, request)? {
+                Lookup::Decided(response) => return Ok(response),
+                Lookup::Miss => break,
+                Lookup::InProgress(wait) => wait.finished().await?,
             }
         }
 
-        let answer = self.shared.source.ask(key, limit, ask).await?;
-        self.shared.leases.count_direct(answer.taken);
-        Ok(answer)
+        let response = self.shared.source.ask(key, limit, request).await?;
+        self.shared.leases.count_direct(response.taken);
+        Ok(response)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         let now = self.shared.clock.now().as_micros();
-        if with_name(key, limit, |lease| self.shared.leases.put_back(lease, now, cost))? {
+        if with_lease_key(key, limit, |lease| self.shared.leases.put_back(lease, now, cost))? {
             return Ok(());
         }
         self.shared.source.refund(key, limit, cost, taken_at).await
@@ -280,15 +297,10 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     }
 
     async fn close(&self) -> Result<()> {
-        for UnusedPermits {
-            key,
-            limit,
-            permits,
-            at,
-        } in self.shared.leases.close()
-        {
+        for unused in self.shared.leases.close() {
+            let key = request_key(&unused.key);
             self.shared
-                .give_back(without_name(&key), &limit, permits, at)
+                .give_back(key, &unused.limit, unused.permits, unused.at)
                 .await;
         }
 
@@ -300,15 +312,17 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
 impl<S: PermitSource, C: Clock> Inner<S, C> {
     /// A hundredth of the permits that flow in per second, but no more than the quota can hold.
-    fn largest_batch(&self, limit: &Limit) -> u32 {
+    fn batch_limit(&self, limit: &Limit) -> u32 {
         let of_part = |part: &crate::Part| {
             let quota = part.quota();
-            let a_second = u128::from(quota.tokens()) * 1_000_000 / quota.period().as_micros().max(1);
-            (a_second / 100).clamp(1, u128::from(quota.burst()))
+            let per_second = u128::from(quota.tokens()) * 1_000_000 / quota.period().as_micros().max(1);
+            (per_second / 100).clamp(1, u128::from(quota.burst()))
         };
 
-        let most = limit.parts().map(of_part).min().unwrap_or(1);
-        u32::try_from(most).unwrap_or(u32::MAX).min(self.options.most)
+        let max_batch = limit.parts().map(of_part).min().unwrap_or(1);
+        u32::try_from(max_batch)
+            .unwrap_or(u32::MAX)
+            .min(self.options.max_batch)
     }
 
     async fn give_back(&self, key: &[u8], limit: &Limit, permits: u32, at: u64) {
@@ -317,31 +331,32 @@ impl<S: PermitSource, C: Clock> Inner<S, C> {
     }
 }
 
-/// Calls `f` with the key of a lease. Limits on one key have separate leases, even without names.
-fn with_name<T>(key: &[u8], limit: &Limit, f: impl FnOnce(&[u8]) -> T) -> T {
+/// Calls `f` with the key of a lease: `key`, followed by 8 bytes that identify the limit. Limits on one key
+/// have separate leases, even without names.
+fn with_lease_key<T>(key: &[u8], limit: &Limit, f: impl FnOnce(&[u8]) -> T) -> T {
     /// Longer keys need an allocation.
-    const SHORT: usize = 120;
+    const MAX_INLINE_LEN: usize = 120;
 
-    let mark = mark(limit).to_le_bytes();
+    let limit_id = limit_id(limit).to_le_bytes();
     let end = key.len();
-    if end > SHORT {
-        return f(&[key, &mark].concat());
+    if end > MAX_INLINE_LEN {
+        return f(&[key, &limit_id].concat());
     }
 
-    let mut both = [0; SHORT + 8];
-    both[..end].copy_from_slice(key);
-    both[end..end + 8].copy_from_slice(&mark);
-    f(&both[..end + 8])
+    let mut buffer = [0; MAX_INLINE_LEN + 8];
+    buffer[..end].copy_from_slice(key);
+    buffer[end..end + 8].copy_from_slice(&limit_id);
+    f(&buffer[..end + 8])
 }
 
 /// The name of a limit, or a hash of its quotas.
 #[inline]
-fn mark(limit: &Limit) -> u64 {
+fn limit_id(limit: &Limit) -> u64 {
     if limit.name() != 0 {
         return limit.name();
     }
 
-    let mut mark = 0_u64;
+    let mut limit_id = 0_u64;
     for part in limit.parts() {
         let quota = part.quota();
         let algorithm = part.algorithm() as u64;
@@ -352,14 +367,17 @@ fn mark(limit: &Limit) -> u64 {
             quota.burst(),
             quota.period().as_nanos() as u64,
         ] {
-            mark = (mark ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+            limit_id = (limit_id ^ word)
+                .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+                .rotate_left(29);
         }
     }
 
-    mark
+    limit_id
 }
 
-fn without_name(lease_key: &[u8]) -> &[u8] {
+/// The key of the request in the key of its lease.
+fn request_key(lease_key: &[u8]) -> &[u8] {
     &lease_key[..lease_key.len().saturating_sub(8)]
 }
 

@@ -1,21 +1,28 @@
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "tower")), doc = include_str!("../README.md"))]
-
-// How a request travels: `RateLimiter` passes the key and the `Limit` to its store. In memory, `try_acquire`
-// finds the slot of the key (`memory/slots.rs`), applies the rule of the algorithm (`token_bucket.rs` and
-// others), a pure function, and exchanges the state by compare-and-swap. The asynchronous calls go through
-// the trait `Store`: Redis runs the same rule as a Lua script (`redis/script.rs`), and `CqlStore` and
-// `PostgresStore` run it between a read and a conditional write.
+//!
+//! ## How a request travels
+//!
+//! [`RateLimiter`] passes the key and its [`Limit`] to a store. [`Memory`] finds the slot of the key, applies
+//! the rule of the algorithm, which is a pure function such as that of [`token_bucket`], and exchanges the
+//! state by compare-and-swap.
+//!
+//! The asynchronous calls go through the trait [`Store`]. Redis runs the same rule as a Lua script.
+//! `CqlStore` and `PostgresStore` run it between a read and a conditional write. On Redis and PostgreSQL,
+//! concurrent requests share a call to the server.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 mod readme {}
 
 mod algorithm;
+pub mod backend;
 mod bucket;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod decision;
+mod deprecated;
 mod direct;
 #[cfg(any(test, fuzzing, feature = "scylla", feature = "postgres"))]
 mod encoding;
@@ -35,6 +42,8 @@ mod memory;
 mod open;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(any(feature = "postgres", feature = "redis"))]
+mod queue;
 mod quota;
 #[cfg(feature = "redis")]
 pub mod redis;
@@ -64,16 +73,20 @@ pub use crate::redis::RedisStore;
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlStore;
 pub use algorithm::{Algorithm, UnknownAlgorithm};
-pub use bucket::BucketState;
+#[doc(hidden)]
+pub use backend::{BoxFuture, BucketState, LimitState, Rule, State};
 pub use decision::Decision;
+#[doc(hidden)]
+#[expect(deprecated, reason = "the former names stay at their paths")]
+pub use deprecated::{Answer, Ask, AskMany};
 pub use direct::Direct;
 pub use keyed::{KeyedLimiter, SharedLimiter};
-pub use limit::{Limit, LimitState, Part};
+pub use limit::{Limit, Part};
 pub use limiter::RateLimiter;
 pub use memory::{Memory, MemoryBuilder, OnFull, Stats};
 pub use open::open;
 pub use quota::{ParseQuotaError, Quota, QuotaError};
 pub use reexports::*;
 pub use reservation::{Refusal, Reservation};
-pub use rule::{Rule, State};
-pub use store::{Answer, Ask, AskMany, BoxFuture, Capability, DynStore, Store};
+
+pub use store::{BatchStore, Capability, DynStore, Request, Response, Store};

@@ -1,17 +1,25 @@
+//! A limit: one or more parts, each a quota with its algorithm, and the name that separates its state from
+//! that of other limits. As a [`Rule`], it dispatches to the algorithm of each part.
+
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    Algorithm, BucketState, Decision, Quota, QuotaError, Rule, State,
-    bucket::{self, WordBucket},
-    fixed_window::{FixedWindow, WindowState},
+    Algorithm, Decision, Quota, QuotaError, Rule,
+    bucket::WordBucket,
+    fixed_window::FixedWindow,
     leaky_bucket::LeakyBucketQueue,
-    rule::{outcome, take_unpacked},
-    sliding_window_counter::{CounterState, SlidingWindowCounter},
-    sliding_window_log::{LogState, SlidingWindowLog},
+    rule::{into_allowed, take_unpacked},
+    sliding_window_counter::SlidingWindowCounter,
+    sliding_window_log::SlidingWindowLog,
     token_bucket::TokenBucket,
 };
 
+mod state;
 pub(crate) mod stored;
+
+pub use state::LimitState;
+pub(crate) use state::{AnyState, PartId, Slot};
+use state::{COUNTER, PackedKind, WINDOW};
 
 /// A quota and the algorithm that enforces it, or several of these on one key, each of which must allow a
 /// request.
@@ -34,7 +42,13 @@ pub(crate) mod stored;
 /// [`RateLimiter`](crate::RateLimiter) derives a name from the quota, unless the limit [has
 /// one](Limit::named).
 #[derive(Clone, Debug, Eq)]
-pub struct Limit(Parts, Option<Name>, Option<Arc<str>>);
+pub struct Limit {
+    parts: Parts,
+    name: Option<Name>,
+    /// The name as it was given, for metrics.
+    #[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only metrics show it"))]
+    label: Option<Arc<str>>,
+}
 
 /// Separates the state of a limit from that of other limits on the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +77,7 @@ impl Name {
 /// Compares what the limits enforce. Their names do not matter.
 impl PartialEq for Limit {
     fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0
+        self.parts == other.parts
     }
 }
 
@@ -90,25 +104,6 @@ enum AnyRule {
     SlidingWindowLog(SlidingWindowLog),
 }
 
-/// The state of a key under a [`Limit`].
-///
-/// The state is kept when the quota changes, and reset when the algorithm changes.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct LimitState(AnyState);
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) enum AnyState {
-    #[default]
-    Fresh,
-    Bucket(BucketState),
-    Window(WindowState),
-    Counter(CounterState),
-    Log(Box<LogState>),
-    All(Box<[AnyState]>),
-    /// The state of a named limit on a server.
-    Slots(Box<[stored::Slot]>),
-}
-
 impl Limit {
     /// Enforces `quota` by `algorithm`.
     ///
@@ -129,7 +124,7 @@ impl Limit {
             Algorithm::SlidingWindowLog => AnyRule::SlidingWindowLog(SlidingWindowLog::new(&quota)?),
         };
 
-        Ok(Self(Parts::One(Part { quota, rule }), None, None))
+        Ok(Self::unnamed(Parts::One(Part { quota, rule })))
     }
 
     /// Enforces `quota` by a token bucket.
@@ -155,19 +150,27 @@ impl Limit {
         if parts.is_empty() {
             Err(QuotaError::Empty)
         } else {
-            Ok(Self(Parts::All(parts), None, None))
+            Ok(Self::unnamed(Parts::All(parts)))
+        }
+    }
+
+    const fn unnamed(parts: Parts) -> Self {
+        Self {
+            parts,
+            name: None,
+            label: None,
         }
     }
 
     /// Names the state of this limit. Limits of the same name share the state of a key, in all processes;
     /// limits of different names do not. Metrics have the name as their label `name`.
     ///
-    /// On Redis and PostgreSQL, releases with different limits of one name can run side by side, and no key
+    /// On a server, releases with different limits of one name can run side by side, and no key
     /// gets more than both allow together. Each part has its own state, which it keeps when its tokens
     /// change, and when other parts are added, removed or moved. A part with a new algorithm starts with a
     /// full quota; one with a new period keeps what still counts.
     ///
-    /// In memory and in CQL, the state is kept when the quota changes, and reset when an algorithm or the
+    /// In memory, the state is kept when the quota changes, and reset when an algorithm or the
     /// number of parts does. Limits of one name that are in use at the same time must have the same
     /// algorithms and periods there.
     ///
@@ -192,24 +195,39 @@ impl Limit {
             Name::of(&[b"named", name.as_bytes()])
         };
 
-        Self(self.0, Some(hash), Some(name.into()))
+        Self {
+            parts: self.parts,
+            name: Some(hash),
+            label: Some(name.into()),
+        }
     }
 
     /// Sets a name if there is none: that of `other`, or one derived from the quotas.
     pub(crate) fn or_named_as(self, other: Option<&Self>) -> Self {
-        if self.1.is_some() {
+        if self.name.is_some() {
             return self;
         }
-        let other = other.and_then(|other| Some((other.1?, other.2.clone())));
-        let (name, text) = other.unwrap_or_else(|| (self.derived_name(), None));
-        Self(self.0, Some(name), text)
+
+        let (name, label) = match other {
+            Some(Self {
+                name: Some(name),
+                label,
+                ..
+            }) => (*name, label.clone()),
+            _ => (self.derived_name(), None),
+        };
+        Self {
+            parts: self.parts,
+            name: Some(name),
+            label,
+        }
     }
 
     /// Prepares this limit to replace `former`, whose name it takes if it has none.
     pub(crate) fn replacing(self, former: &Self) -> Self {
         let mut limit = self.or_named_as(Some(former));
         let derived = limit.derived_name();
-        if let Some(name) = &mut limit.1 {
+        if let Some(name) = &mut limit.name {
             name.is_derived = name.hash == derived.hash;
         }
         limit
@@ -229,13 +247,13 @@ impl Limit {
     /// The name as it was given; empty if there is none.
     #[cfg(feature = "metrics")]
     pub(crate) fn label(&self) -> &str {
-        self.2.as_deref().unwrap_or_default()
+        self.label.as_deref().unwrap_or_default()
     }
 
     /// The hash of the name; 0 if there is none.
     #[inline]
     pub(crate) const fn name(&self) -> u64 {
-        match self.1 {
+        match self.name {
             Some(name) => name.hash,
             None => 0,
         }
@@ -244,16 +262,18 @@ impl Limit {
     /// The maximum number of tokens that a key with a full quota is granted within `elapsed`: the bound that
     /// the module of each algorithm states.
     #[must_use]
-    pub fn most_within(&self, elapsed: Duration) -> u128 {
+    pub fn max_within(&self, elapsed: Duration) -> u128 {
         self.parts()
-            .map(|part| part.most_within(elapsed))
+            .map(|part| part.max_within(elapsed))
             .min()
             .unwrap_or(0)
     }
 
     /// The limit as a bucket in one word, if that is possible.
     pub(crate) fn word(&self) -> Option<WordBucket> {
-        let Parts::One(part) = &self.0 else { return None };
+        let Parts::One(part) = &self.parts else {
+            return None;
+        };
         match &part.rule {
             AnyRule::Bucket(_, rule) => WordBucket::new(*rule.bucket()),
             _ => None,
@@ -268,7 +288,7 @@ impl Limit {
 
     /// The quotas with their algorithms.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = &Part> {
-        match &self.0 {
+        match &self.parts {
             Parts::One(part) => std::slice::from_ref(part),
             Parts::All(parts) => parts,
         }
@@ -294,15 +314,13 @@ impl Part {
             AnyRule::SlidingWindowLog(_) => Algorithm::SlidingWindowLog,
         }
     }
-}
 
-impl Part {
     /// The numbers that the Lua script needs, and how many there are.
     #[cfg(feature = "redis")]
     pub(crate) fn numbers(&self) -> ([u64; 5], usize) {
-        fn padded<const N: usize>(own: [u64; N]) -> ([u64; 5], usize) {
+        fn padded<const N: usize>(values: [u64; N]) -> ([u64; 5], usize) {
             let mut numbers = [0; 5];
-            numbers[..N].copy_from_slice(&own);
+            numbers[..N].copy_from_slice(&values);
             (numbers, N)
         }
 
@@ -315,7 +333,7 @@ impl Part {
         }
     }
 
-    fn most_within(&self, elapsed: Duration) -> u128 {
+    fn max_within(&self, elapsed: Duration) -> u128 {
         let windows = elapsed.as_nanos() / self.quota.period().as_nanos();
         let tokens = u128::from(self.quota.tokens());
 
@@ -323,7 +341,7 @@ impl Part {
             Algorithm::TokenBucket
             | Algorithm::Gcra
             | Algorithm::LeakyBucket
-            | Algorithm::LeakyBucketQueue => self.quota.most_within(elapsed),
+            | Algorithm::LeakyBucketQueue => self.quota.max_within(elapsed),
             // Whole windows, and parts of one before and one after them.
             Algorithm::FixedWindow | Algorithm::SlidingWindowCounter => tokens * (windows + 2),
             Algorithm::SlidingWindowLog => tokens * (windows + 1),
@@ -331,29 +349,41 @@ impl Part {
     }
 }
 
+impl AnyState {
+    /// Whether this is the kind of state that `rule` keeps.
+    const fn is_of(&self, rule: &AnyRule) -> bool {
+        match rule {
+            AnyRule::Bucket(..) | AnyRule::LeakyBucketQueue(_) => matches!(self, Self::Bucket(_)),
+            AnyRule::FixedWindow(_) => matches!(self, Self::Window(_)),
+            AnyRule::SlidingWindowCounter(_) => matches!(self, Self::Counter(_)),
+            AnyRule::SlidingWindowLog(_) => matches!(self, Self::Log(_)),
+        }
+    }
+}
+
 /// Calls a method of the rule in `$part` with the matching state in `$state`. A state of another kind is
 /// reset.
 macro_rules! with_state {
-    ($part:expr, $state:expr, |$rule:ident, $own:ident| $call:expr) => {
+    ($part:expr, $state:expr, |$rule:ident, $typed_state:ident| $call:expr) => {
         match &$part.rule {
             AnyRule::Bucket(_, $rule) => {
-                let $own = $state.bucket();
+                let $typed_state = $state.bucket();
                 $call
             }
             AnyRule::LeakyBucketQueue($rule) => {
-                let $own = $state.bucket();
+                let $typed_state = $state.bucket();
                 $call
             }
             AnyRule::FixedWindow($rule) => {
-                let $own = $state.window();
+                let $typed_state = $state.window();
                 $call
             }
             AnyRule::SlidingWindowCounter($rule) => {
-                let $own = $state.counter();
+                let $typed_state = $state.counter();
                 $call
             }
             AnyRule::SlidingWindowLog($rule) => {
-                let $own = $state.log();
+                let $typed_state = $state.log();
                 $call
             }
         }
@@ -362,7 +392,7 @@ macro_rules! with_state {
 
 impl Part {
     fn take(&self, state: &mut AnyState, now: u64, cost: u32) -> Decision {
-        with_state!(self, state, |rule, own| rule.take(own, now, cost))
+        with_state!(self, state, |rule, typed_state| rule.take(typed_state, now, cost))
     }
 
     fn peek(&self, state: &AnyState, now: u64, cost: u32) -> Decision {
@@ -378,18 +408,23 @@ impl Part {
             (AnyRule::SlidingWindowLog(rule), AnyState::Log(log)) => rule.available(log, now),
             _ => {
                 let mut state = state.clone();
-                with_state!(self, state, |rule, own| rule.available(own, now))
+                with_state!(self, state, |rule, typed_state| rule.available(typed_state, now))
             }
         }
     }
 
     fn refund(&self, state: &mut AnyState, now: u64, taken_at: u64, cost: u32) {
-        with_state!(self, state, |rule, own| rule.refund(own, now, taken_at, cost));
+        with_state!(self, state, |rule, typed_state| rule.refund(
+            typed_state,
+            now,
+            taken_at,
+            cost
+        ));
     }
 
     fn mend(&self, state: &mut AnyState, now: u64) {
         if state.is_of(&self.rule) {
-            with_state!(self, state, |rule, own| rule.mend(own, now));
+            with_state!(self, state, |rule, typed_state| rule.mend(typed_state, now));
         }
     }
 }
@@ -403,7 +438,7 @@ impl Rule for Limit {
     }
 
     fn take(&self, state: &mut LimitState, now: u64, cost: u32) -> Decision {
-        match &self.0 {
+        match &self.parts {
             Parts::One(part) => part.take(&mut state.0, now, cost),
             Parts::All(parts) => take_all(parts, state.0.all(parts.len()), now, cost),
         }
@@ -412,7 +447,7 @@ impl Rule for Limit {
     #[inline(always)]
     fn take_packed(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
         // Without the general state, which would be kept in memory rather than in registers.
-        match &self.0 {
+        match &self.parts {
             Parts::One(Part {
                 rule: AnyRule::Bucket(_, rule),
                 ..
@@ -431,7 +466,7 @@ impl Rule for Limit {
 
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
-        match &self.0 {
+        match &self.parts {
             Parts::One(Part {
                 rule: AnyRule::Bucket(_, rule),
                 ..
@@ -444,19 +479,19 @@ impl Rule for Limit {
                 rule: AnyRule::SlidingWindowCounter(rule),
                 ..
             }) if COUNTER.has(word) => COUNTER.apply(word, |word| rule.allow_packed(word, now)),
-            _ => outcome(self.unpack_and_take(word, now, 1)),
+            _ => into_allowed(self.unpack_and_take(word, now, 1)),
         }
     }
 
     fn peek(&self, state: &LimitState, now: u64, cost: u32) -> Decision {
-        match &self.0 {
+        match &self.parts {
             Parts::One(part) => part.peek(&state.0, now, cost),
             Parts::All(parts) => peek_all(parts, state.0.clone().all(parts.len()), now, cost),
         }
     }
 
     fn available(&self, state: &LimitState, now: u64) -> u64 {
-        match &self.0 {
+        match &self.parts {
             Parts::One(part) => part.available(&state.0, now),
             Parts::All(parts) => {
                 let mut state = state.0.clone();
@@ -473,7 +508,7 @@ impl Rule for Limit {
     }
 
     fn refund(&self, state: &mut LimitState, now: u64, taken_at: u64, cost: u32) {
-        match &self.0 {
+        match &self.parts {
             Parts::One(part) => part.refund(&mut state.0, now, taken_at, cost),
             Parts::All(parts) => {
                 for (part, state) in parts.iter().zip(state.0.all(parts.len())) {
@@ -484,7 +519,7 @@ impl Rule for Limit {
     }
 
     fn mend(&self, state: &mut LimitState, now: u64) {
-        match (&self.0, &mut state.0) {
+        match (&self.parts, &mut state.0) {
             (Parts::One(part), state) => part.mend(state, now),
             (Parts::All(parts), AnyState::All(states)) if states.len() == parts.len() => {
                 for (part, state) in parts.iter().zip(states) {
@@ -497,7 +532,7 @@ impl Rule for Limit {
 
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
-        match &self.0 {
+        match &self.parts {
             Parts::One(Part {
                 rule: AnyRule::Bucket(_, rule),
                 ..
@@ -530,6 +565,7 @@ fn peek_all(parts: &[Part], states: &[AnyState], now: u64, cost: u32) -> Decisio
         .unwrap_or(Decision::NeverFits { burst: 0 })
 }
 
+/// Takes `cost` from all parts if each of them allows it, and otherwise from none.
 fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Decision {
     let decision = peek_all(parts, states, now, cost);
     for (part, state) in parts.iter().zip(states) {
@@ -546,7 +582,7 @@ fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Dec
     decision
 }
 
-/// Combines two decisions.
+/// The decision that satisfies both parts.
 fn strictest(a: Decision, b: Decision) -> Decision {
     use Decision::{Allowed, Denied, NeverFits};
 
@@ -575,133 +611,3 @@ fn strictest(a: Decision, b: Decision) -> Decision {
         },
     }
 }
-
-/// Defines the accessor for a kind of state. It resets a state of another kind.
-macro_rules! accessor {
-    ($name:ident, $variant:ident, $state:ty) => {
-        #[inline]
-        fn $name(&mut self) -> &mut $state {
-            if !matches!(self, Self::$variant(_)) {
-                *self = Self::$variant(Default::default());
-            }
-            match self {
-                Self::$variant(state) => state,
-                _ => unreachable!("just made so"),
-            }
-        }
-    };
-}
-
-impl AnyState {
-    accessor!(bucket, Bucket, BucketState);
-    accessor!(window, Window, WindowState);
-    accessor!(counter, Counter, CounterState);
-    accessor!(log, Log, LogState);
-
-    fn all(&mut self, count: usize) -> &mut [Self] {
-        if !matches!(self, Self::All(states) if states.len() == count) {
-            *self = Self::All(vec![Self::Fresh; count].into());
-        }
-
-        match self {
-            Self::All(states) => states,
-            _ => unreachable!("just made so"),
-        }
-    }
-
-    /// Whether this is the kind of state that `rule` keeps.
-    const fn is_of(&self, rule: &AnyRule) -> bool {
-        match rule {
-            AnyRule::Bucket(..) | AnyRule::LeakyBucketQueue(_) => matches!(self, Self::Bucket(_)),
-            AnyRule::FixedWindow(_) => matches!(self, Self::Window(_)),
-            AnyRule::SlidingWindowCounter(_) => matches!(self, Self::Counter(_)),
-            AnyRule::SlidingWindowLog(_) => matches!(self, Self::Log(_)),
-        }
-    }
-
-    fn fresh_at(&self) -> u64 {
-        match self {
-            Self::Fresh => 0,
-            Self::Bucket(state) => state.fresh_at(),
-            Self::Window(state) => state.fresh_at(),
-            Self::Counter(state) => state.fresh_at(),
-            Self::Log(state) => state.fresh_at(),
-            Self::All(states) => states.iter().map(Self::fresh_at).max().unwrap_or(0),
-            Self::Slots(slots) => slots.iter().map(|slot| slot.state.fresh_at()).max().unwrap_or(0),
-        }
-    }
-}
-
-#[cfg(any(test, fuzzing, feature = "postgres", feature = "scylla"))]
-impl LimitState {
-    pub(crate) const fn inner(&self) -> &AnyState {
-        &self.0
-    }
-
-    pub(crate) const fn from_inner(state: AnyState) -> Self {
-        Self(state)
-    }
-}
-
-impl State for LimitState {
-    #[inline]
-    fn fresh_at(&self) -> u64 {
-        self.0.fresh_at()
-    }
-
-    #[inline]
-    fn pack(&self) -> Option<u64> {
-        match &self.0 {
-            AnyState::Bucket(state) => state.pack(),
-            AnyState::Window(state) => Some(state.pack()? | WINDOW.0),
-            AnyState::Counter(state) => Some(state.pack()? | COUNTER.0),
-            _ => None,
-        }
-    }
-
-    #[inline]
-    fn unpack(word: u64) -> Self {
-        Self(if WINDOW.has(word) {
-            AnyState::Window(WindowState::unpack(word & PackedKind::STATE))
-        } else if COUNTER.has(word) {
-            AnyState::Counter(CounterState::unpack(word & PackedKind::STATE))
-        } else {
-            AnyState::Bucket(BucketState::unpack(word))
-        })
-    }
-
-    #[inline]
-    fn packed_fresh_at(word: u64) -> u64 {
-        if word < bucket::PACKED_END {
-            BucketState::packed_fresh_at(word)
-        } else {
-            Self::unpack(word).fresh_at()
-        }
-    }
-}
-
-/// The highest bits of a packed state, which distinguish a window from a bucket. Those of a bucket are below.
-#[derive(Clone, Copy)]
-struct PackedKind(u64);
-
-const WINDOW: PackedKind = PackedKind(0b110 << 60);
-const COUNTER: PackedKind = PackedKind(0b111 << 60);
-
-impl PackedKind {
-    /// The bits of the state itself.
-    const STATE: u64 = (1 << 60) - 1;
-
-    #[inline(always)]
-    const fn has(self, word: u64) -> bool {
-        word & !Self::STATE == self.0
-    }
-
-    /// Changes the state in a word of this kind.
-    #[inline(always)]
-    fn apply<T>(self, word: u64, change: impl FnOnce(u64) -> Option<(u64, T)>) -> Option<(u64, T)> {
-        let (next, result) = change(word & Self::STATE)?;
-        Some((next | self.0, result))
-    }
-}
-
-const _: () = assert!(bucket::PACKED_END <= WINDOW.0);

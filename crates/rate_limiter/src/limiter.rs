@@ -1,3 +1,5 @@
+//! The limiter that users call: a limit, and the store that keeps the state of its keys.
+
 // Not `async fn`, because of stores that are chosen at run time: the signature has to state that the future
 // is `Send`. The compiler cannot infer this where the future is spawned, as it no longer knows the lifetimes
 // behind an `Arc<dyn DynStore>`.
@@ -14,7 +16,7 @@ use backends::Result;
 use clock::{Clock, PreciseClock};
 
 use crate::{
-    Answer, Ask, AskMany, Capability, Decision, Limit, Memory, Store,
+    BatchStore, Capability, Decision, Limit, Memory, Request, Response, Store,
     memory::BACKEND,
     telemetry::{self, Decisions},
 };
@@ -97,8 +99,9 @@ impl<S> RateLimiter<S> {
         &self.queues
     }
 
+    /// In shadow mode, counts a denial and turns it into a grant.
     #[inline]
-    pub(crate) fn overlook(&self, decision: Decision) -> Decision {
+    pub(crate) fn apply_shadow(&self, decision: Decision) -> Decision {
         match &self.shadow {
             Some(shadow) if !decision.is_allowed() => {
                 shadow.denied.fetch_add(1, Ordering::Relaxed);
@@ -126,7 +129,8 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::ask`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed, and the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -134,19 +138,18 @@ impl<S: Store> RateLimiter<S> {
     pub fn allow(&self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<bool>> + Send {
         async move {
             let key = key.as_ref();
-            let answer = self.ask(key, Ask::Take(1)).await?;
-            if answer.decision.delay().is_zero() {
-                return Ok(self.overlook(answer.decision).is_allowed());
+            let response = self.decide(key, Request::Take(1)).await?;
+            if response.decision.delay().is_zero() {
+                return Ok(self.apply_shadow(response.decision).is_allowed());
             }
 
             // The request has entered the queue, and has to leave it again.
-            self.store.refund(key, &self.limit, 1, answer.at).await?;
+            self.store.refund(key, &self.limit, 1, response.at).await?;
 
-            Ok(self
-                .overlook(Decision::Denied {
-                    retry_after: answer.decision.delay(),
-                })
-                .is_allowed())
+            let denied = Decision::Denied {
+                retry_after: response.decision.delay(),
+            };
+            Ok(self.apply_shadow(denied).is_allowed())
         }
     }
 
@@ -154,7 +157,8 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::ask`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed, and the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -164,14 +168,18 @@ impl<S: Store> RateLimiter<S> {
         key: impl AsRef<[u8]> + Send,
         cost: u32,
     ) -> impl Future<Output = Result<Decision>> + Send {
-        async move { Ok(self.overlook(self.ask(key.as_ref(), Ask::Take(cost)).await?.decision)) }
+        async move {
+            let response = self.decide(key.as_ref(), Request::Take(cost)).await?;
+            Ok(self.apply_shadow(response.decision))
+        }
     }
 
-    /// Takes as many tokens from `key` as are available, at most `most`. [`Answer::taken`] tells how many.
+    /// Takes as many tokens from `key` as are available, at most `max`. [`Response::taken`] is their number.
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::ask`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed, and the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -179,29 +187,31 @@ impl<S: Store> RateLimiter<S> {
     pub fn acquire_up_to(
         &self,
         key: impl AsRef<[u8]> + Send,
-        most: u32,
-    ) -> impl Future<Output = Result<Answer>> + Send {
-        async move { self.ask(key.as_ref(), Ask::TakeUpTo(most)).await }
+        max: u32,
+    ) -> impl Future<Output = Result<Response>> + Send {
+        async move { self.decide(key.as_ref(), Request::TakeUpTo(max)).await }
     }
 
-    /// The answer that [`acquire`](RateLimiter::acquire) would give, without taking anything. Cancel safe.
+    /// The decision that [`acquire`](RateLimiter::acquire) would make, without taking anything. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::ask`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed, and the errors of the connection.
     pub fn peek(
         &self,
         key: impl AsRef<[u8]> + Send,
         cost: u32,
     ) -> impl Future<Output = Result<Decision>> + Send {
-        async move { Ok(self.ask(key.as_ref(), Ask::Peek(cost)).await?.decision) }
+        async move { Ok(self.decide(key.as_ref(), Request::Peek(cost)).await?.decision) }
     }
 
-    /// Gives back `cost` tokens of `key` that were taken at [`Answer::at`].
+    /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::refund`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed, and the errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -215,20 +225,21 @@ impl<S: Store> RateLimiter<S> {
         async move { self.store.refund(key.as_ref(), &self.limit, cost, taken_at).await }
     }
 
-    pub(crate) async fn ask(&self, key: &[u8], ask: Ask) -> Result<Answer> {
+    /// Sends `request` to the store, and records the result in the metrics.
+    pub(crate) async fn decide(&self, key: &[u8], request: Request) -> Result<Response> {
         let backend = self.store.capability().backend;
-        let result = telemetry::observe(backend, self.store.ask(key, &self.limit, ask)).await;
-        self.decisions.answered(backend, &self.limit, &result);
+        let result = telemetry::observe(backend, self.store.ask(key, &self.limit, request)).await;
+        self.decisions.count_result(backend, &self.limit, &result);
         result
     }
 
-    /// The same as [`acquire`](Self::acquire) under another limit.
+    /// Takes `cost` tokens under `limit` instead of the limiter's own.
     #[cfg(feature = "tower")]
     pub(crate) async fn acquire_under(&self, key: &[u8], limit: &Limit, cost: u32) -> Result<Decision> {
         let backend = self.store.capability().backend;
-        let result = telemetry::observe(backend, self.store.ask(key, limit, Ask::Take(cost))).await;
-        self.decisions.answered(backend, &self.limit, &result);
-        Ok(self.overlook(result?.decision))
+        let result = telemetry::observe(backend, self.store.ask(key, limit, Request::Take(cost))).await;
+        self.decisions.count_result(backend, &self.limit, &result);
+        Ok(self.apply_shadow(result?.decision))
     }
 
     /// Properties that differ between backends.
@@ -245,7 +256,7 @@ impl<S: Store> RateLimiter<S> {
         async move { self.store.health().await }
     }
 
-    /// Closes the store: later calls return `Closed`. Cancel safe.
+    /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Cancel safe.
     ///
     /// # Errors
     ///
@@ -255,7 +266,7 @@ impl<S: Store> RateLimiter<S> {
     }
 }
 
-impl<S: AskMany> RateLimiter<S> {
+impl<S: BatchStore> RateLimiter<S> {
     /// Takes `cost` tokens from each of `keys`, or nothing from it. Returns one decision per key, in their
     /// order. As many requests as possible share a round trip.
     ///
@@ -272,15 +283,18 @@ impl<S: AskMany> RateLimiter<S> {
         cost: u32,
     ) -> impl Future<Output = Vec<Result<Decision>>> + Send {
         async move {
-            let asks: Vec<_> = keys.iter().map(|key| (key.as_ref(), Ask::Take(cost))).collect();
-            let answers = self.store.ask_many(&self.limit, &asks).await;
+            let requests: Vec<_> = keys
+                .iter()
+                .map(|key| (key.as_ref(), Request::Take(cost)))
+                .collect();
+            let responses = self.store.ask_many(&self.limit, &requests).await;
             let backend = self.store.capability().backend;
 
-            let decide = |answer| {
-                self.decisions.answered(backend, &self.limit, &answer);
-                Ok(self.overlook(answer?.decision))
+            let decide = |response| {
+                self.decisions.count_result(backend, &self.limit, &response);
+                Ok(self.apply_shadow(response?.decision))
             };
-            answers.into_iter().map(decide).collect()
+            responses.into_iter().map(decide).collect()
         }
     }
 }
@@ -300,7 +314,7 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     ///
     /// # Errors
     ///
-    /// `Closed` after the store was closed.
+    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed.
     #[inline]
     pub fn try_allow<Q>(&self, key: &Q) -> Result<bool>
     where
@@ -317,14 +331,15 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         };
 
         self.decisions.count(BACKEND, &self.limit, decision);
-        Ok(self.overlook(decision).is_allowed())
+        Ok(self.apply_shadow(decision).is_allowed())
     }
 
     /// Takes `cost` tokens from `key`, or nothing, without `await`.
     ///
     /// # Errors
     ///
-    /// The errors of [`Memory::try_acquire`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed.
     #[inline]
     pub fn try_acquire<Q>(&self, key: &Q, cost: u32) -> Result<Decision>
     where
@@ -334,7 +349,7 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         self.try_acquire_under(key, &self.limit, cost)
     }
 
-    /// The same under any limit.
+    /// Takes `cost` tokens under `limit` instead of the limiter's own, without `await`.
     #[inline(always)]
     pub(crate) fn try_acquire_under<Q>(&self, key: &Q, limit: &Limit, cost: u32) -> Result<Decision>
     where
@@ -343,6 +358,6 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     {
         let decision = self.store.try_acquire(key, limit, cost)?;
         self.decisions.count(BACKEND, &self.limit, decision);
-        Ok(self.overlook(decision))
+        Ok(self.apply_shadow(decision))
     }
 }

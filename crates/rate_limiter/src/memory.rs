@@ -1,3 +1,10 @@
+//! The store in the memory of this process.
+//!
+//! Keys are spread over shards by their hash. A state that fits in a 64-bit word lives in a hash table
+//! without locks (`slots`); everything else is done under the lock of the shard (`shard`). Each operation is
+//! a `Change`, which is tried without the lock first. A key is "fresh" when its quota is full again, so that
+//! it may be evicted.
+
 use std::{
     borrow::Borrow,
     cell::Cell,
@@ -17,7 +24,7 @@ use self::{
     slots::{Slots, Tag},
 };
 use crate::{
-    Answer, Ask, AskMany, Capability, Decision, Limit, Rule, Store,
+    BatchStore, Capability, Decision, Limit, Request, Response, Rule, Store,
     store::{closed, no_cost},
     sync::{AtomicU64, Mutex, Ordering},
 };
@@ -54,13 +61,24 @@ const DEFAULT_MAX_KEYS: usize = 1 << 20;
 ///
 /// `K` is the type of the keys, and `R` the rule, by default a [`Limit`] that is chosen at run time.
 /// [`Store`] is implemented for `Memory<Vec<u8>, Limit>`.
+///
+/// ```
+/// use rate_limiter::{Memory, OnFull, RateLimiter};
+///
+/// let store: Memory<u64> = Memory::builder().max_keys(10_000).on_full(OnFull::SharedBucket).build()?;
+/// let limiter = RateLimiter::new(store, "1/h".parse()?);
+/// assert!(limiter.try_allow(&7)?);
+/// assert!(!limiter.try_allow(&7)?);
+/// assert_eq!(limiter.store().stats().keys, 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Memory<K = Vec<u8>, R: Rule = Limit, C = PreciseClock> {
     slots: Slots,
     shards: Box<[LockedShard<R>]>,
     /// Maximum number of keys in a shard.
-    room: usize,
+    shard_capacity: usize,
     /// Buffer for the keys of a shard that is being rebuilt.
-    moving: Mutex<Vec<(Tag, u64)>>,
+    rebuild_buffer: Mutex<Vec<(Tag, u64)>>,
     /// The quota that new keys share while their shard is full.
     overflow: Option<Mutex<R::State>>,
     hasher: HashBuilder,
@@ -91,7 +109,7 @@ struct KeyLocation {
 struct ShardCell<S> {
     locked: Mutex<Shard<S>>,
     /// Until this time in microseconds, rebuilding the shard would free nothing.
-    none_fresh_until: AtomicU64,
+    next_expiry: AtomicU64,
 }
 
 /// Settings of a [`Memory`] store.
@@ -125,7 +143,7 @@ pub struct Stats {
 }
 
 impl Memory {
-    /// A builder with room for 1,048,576 keys on a [`PreciseClock`].
+    /// A builder with a capacity of 1,048,576 keys on a [`PreciseClock`].
     #[must_use]
     pub fn builder() -> MemoryBuilder {
         MemoryBuilder {
@@ -169,7 +187,7 @@ impl<C: Clock> MemoryBuilder<C> {
     ///
     /// # Errors
     ///
-    /// `Config` if `max_keys` is zero or above 2^30.
+    /// [`Config`](crate::ErrorKind::Config) if `max_keys` is zero or above 2^30.
     pub fn build<K, R: Rule>(self) -> Result<Memory<K, R, C>> {
         if self.max_keys == 0 || self.max_keys > 1 << 30 {
             let message = format!("max_keys is {}; it must be from 1 to 2^30", self.max_keys);
@@ -185,18 +203,18 @@ impl<C: Clock> MemoryBuilder<C> {
 
     fn build_checked<K, R: Rule>(self) -> Option<Memory<K, R, C>> {
         let count = shard::count_for(self.max_keys);
-        let room = self.max_keys / count;
+        let shard_capacity = self.max_keys / count;
 
         let shard = || ShardCell {
             locked: Mutex::new(Shard::new()),
-            none_fresh_until: AtomicU64::new(0),
+            next_expiry: AtomicU64::new(0),
         };
 
         Some(Memory {
-            slots: Slots::new(count, room)?,
+            slots: Slots::new(count, shard_capacity)?,
             shards: (0..count).map(|_| CachePadded(shard())).collect(),
-            room,
-            moving: Mutex::new(Vec::with_capacity(room)),
+            shard_capacity,
+            rebuild_buffer: Mutex::new(Vec::with_capacity(shard_capacity)),
             overflow: (self.on_full == OnFull::SharedBucket).then(Mutex::default),
             hasher: HashBuilder::default(),
             clock: self.clock,
@@ -218,7 +236,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     ///
     /// # Errors
     ///
-    /// `Closed` after [`close`](Store::close).
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Store::close).
     #[inline]
     pub fn try_allow<Q>(&self, key: &Q, rule: &R) -> Result<bool>
     where
@@ -228,32 +246,21 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         self.check_open("acquire")?;
         let location = self.location(key, rule);
 
-        match self.change(
-            location,
-            &Allow {
-                rule,
-                clock: &self.clock,
-            },
-        ) {
-            Some(allowed) => Ok(allowed),
-            None => Ok(self
-                .take_locked(
-                    location,
-                    &Take {
-                        rule,
-                        clock: &self.clock,
-                        cost: 1,
-                    },
-                )?
-                .is_allowed()),
+        let clock = &self.clock;
+        if let Some(allowed) = self.change(location, &Allow { rule, clock }) {
+            return Ok(allowed);
         }
+
+        let take = Take { rule, clock, cost: 1 };
+        Ok(self.take_locked(location, &take)?.is_allowed())
     }
 
     /// Takes `cost` tokens from `key` under `rule`, or nothing. Waits at most for the lock of a shard.
     ///
     /// # Errors
     ///
-    /// `Invalid` if `cost` is zero, `Closed` after [`close`](Store::close).
+    /// [`Invalid`](crate::ErrorKind::Invalid) if `cost` is zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// [`close`](Store::close).
     #[inline]
     pub fn try_acquire<Q>(&self, key: &Q, rule: &R, cost: u32) -> Result<Decision>
     where
@@ -262,70 +269,51 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     {
         self.check(cost)?;
 
-        self.take(
-            key,
-            rule,
-            &Take {
-                rule,
-                clock: &self.clock,
-                cost,
-            },
-        )
+        let clock = &self.clock;
+        self.take(key, rule, &Take { rule, clock, cost })
     }
 
-    /// Answers `ask` on `key` under `rule`, in one atomic step.
+    /// Decides on `request` for `key` under `rule`, in one atomic step.
     ///
     /// # Errors
     ///
-    /// The errors of [`try_acquire`](Memory::try_acquire).
-    pub fn try_ask<Q>(&self, key: &Q, rule: &R, ask: Ask) -> Result<Answer>
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed.
+    pub fn try_decide<Q>(&self, key: &Q, rule: &R, request: Request) -> Result<Response>
     where
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        self.check(ask.cost())?;
+        self.check(request.cost())?;
         let clock = &self.clock;
+
+        // The changes record their time and their number of tokens here.
         let at = &Cell::new(0);
-        let asked = &Cell::new(0);
+        let requested = &Cell::new(0);
 
-        let decision = match ask {
-            Ask::Take(cost) => {
-                asked.set(cost);
-
-                self.take(
-                    key,
-                    rule,
-                    &Timed {
-                        change: Take { rule, clock, cost },
-                        at,
-                    },
-                )
+        let decision = match request {
+            Request::Take(cost) => {
+                requested.set(cost);
+                let change = Take { rule, clock, cost };
+                self.take(key, rule, &Timed { change, at })
             }
-            Ask::TakeUpTo(most) => self.take(
-                key,
-                rule,
-                &Timed {
-                    change: TakeUpTo {
-                        rule,
-                        clock,
-                        most,
-                        taken: asked,
-                    },
-                    at,
-                },
-            ),
-            Ask::Peek(cost) => self.take(
-                key,
-                rule,
-                &Timed {
-                    change: Peek { rule, clock, cost },
-                    at,
-                },
-            ),
+            Request::TakeUpTo(max) => {
+                let change = TakeUpTo {
+                    rule,
+                    clock,
+                    max,
+                    taken: requested,
+                };
+                self.take(key, rule, &Timed { change, at })
+            }
+            Request::Peek(cost) => {
+                let change = Peek { rule, clock, cost };
+                self.take(key, rule, &Timed { change, at })
+            }
         }?;
 
-        let taken = if decision.is_allowed() { asked.get() } else { 0 };
-        Ok(Answer {
+        let taken = if decision.is_allowed() { requested.get() } else { 0 };
+        Ok(Response {
             decision,
             taken,
             at: at.get(),
@@ -336,14 +324,15 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     ///
     /// # Errors
     ///
-    /// The errors of [`try_acquire`](Memory::try_acquire).
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed.
     pub fn try_refund<Q>(&self, key: &Q, rule: &R, cost: u32, taken_at: u64) -> Result<()>
     where
         K: Borrow<Q>,
         Q: Hash + ?Sized,
     {
         self.check(cost)?;
-        // An evicted key has its full quota: there is nothing to give back.
+
         let location = self.location(key, rule);
 
         let refund = Refund {
@@ -354,6 +343,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         };
 
         if self.change(location, &refund).is_none() {
+            // An evicted key has its full quota: there is nothing to give back.
             let _ = self.change_locked(location, &refund);
         }
         Ok(())
@@ -384,7 +374,8 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         }
     }
 
-    /// Returns the same type as the fast path, so that neither copies its decision.
+    /// Makes a decision under the lock of the shard. Returns the same type as the fast path, so that neither
+    /// copies its decision.
     #[cold]
     #[inline(never)]
     fn take_locked(
@@ -392,16 +383,19 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         location: KeyLocation,
         take: &impl Change<R, Result = Decision>,
     ) -> Result<Decision> {
-        Ok(self
-            .change_locked(location, take)
-            .unwrap_or_else(|retry_after| match &self.overflow {
-                Some(shared) => {
-                    let mut state = shared.lock();
-                    let now = take.read_clock();
-                    take.apply(&mut state, now)
-                }
-                None => Decision::Denied { retry_after },
-            }))
+        let retry_after = match self.change_locked(location, take) {
+            Ok(decision) => return Ok(decision),
+            Err(retry_after) => retry_after,
+        };
+
+        // The key is new, and its shard is full.
+        let Some(overflow) = &self.overflow else {
+            return Ok(Decision::Denied { retry_after });
+        };
+
+        let mut state = overflow.lock();
+        let now = take.read_clock();
+        Ok(take.apply(&mut state, now))
     }
 
     #[inline]
@@ -419,41 +413,35 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         let slot = self.slots.ring(location.shard).find(location.tag)?;
         // The clock is read while the slot is loaded from memory.
         let changed = slot.change(location.tag, change, Some(change.read_clock()))?;
-        if changed.is_sooner_fresh {
+        if changed.expires_sooner {
             self.shards[location.shard]
                 .0
-                .none_fresh_until
+                .next_expiry
                 .store(0, Ordering::Relaxed);
         }
 
         Some(changed.result)
     }
 
-    /// Changes the state of a key under the lock of its shard. The error tells when there will be room for
-    /// the key.
+    /// Changes the state of a key under the lock of its shard. If the shard is full, the error is the time
+    /// until a key can be evicted.
     fn change_locked<T: Change<R>>(&self, location: KeyLocation, change: &T) -> Result<T::Result, Duration> {
         let KeyLocation { tag, shard } = location;
-        let CachePadded(ShardCell {
-            locked,
-            none_fresh_until,
-        }) = &self.shards[shard];
-        let slots = &self.slots;
-        let room = self.room;
-        let moving = &self.moving;
+        let CachePadded(ShardCell { locked, next_expiry }) = &self.shards[shard];
 
         let context = Context {
-            slots,
+            slots: &self.slots,
             shard,
-            room,
-            none_fresh_until,
-            moving,
+            shard_capacity: self.shard_capacity,
+            next_expiry,
+            rebuild_buffer: &self.rebuild_buffer,
         };
 
         let mut locked = locked.lock();
         match locked.change(&context, tag, change) {
             Ok(result) => Ok(result),
             Err(ShardFull) => {
-                let until = none_fresh_until.load(Ordering::Relaxed);
+                let until = next_expiry.load(Ordering::Relaxed);
                 Err(Duration::from_micros(until.saturating_sub(locked.latest())))
             }
         }
@@ -470,7 +458,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
 
 impl<K, R: Rule, C> Memory<K, R, C> {
     const fn max_keys(&self) -> usize {
-        self.room * self.shards.len()
+        self.shard_capacity * self.shards.len()
     }
 
     #[inline]
@@ -488,8 +476,8 @@ impl<C: Clock> Store for Memory<Vec<u8>, Limit, C> {
         Capability::new(BACKEND).linearizable().max_keys(self.max_keys())
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
-        self.try_ask(key, limit, ask)
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        self.try_decide(key, limit, request)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -506,10 +494,11 @@ impl<C: Clock> Store for Memory<Vec<u8>, Limit, C> {
     }
 }
 
-impl<C: Clock> AskMany for Memory<Vec<u8>, Limit, C> {
-    async fn ask_many(&self, limit: &Limit, asks: &[(&[u8], Ask)]) -> Vec<Result<Answer>> {
-        asks.iter()
-            .map(|(key, ask)| self.try_ask(*key, limit, *ask))
+impl<C: Clock> BatchStore for Memory<Vec<u8>, Limit, C> {
+    async fn ask_many(&self, limit: &Limit, requests: &[(&[u8], Request)]) -> Vec<Result<Response>> {
+        requests
+            .iter()
+            .map(|(key, request)| self.try_decide(*key, limit, *request))
             .collect()
     }
 }

@@ -1,3 +1,5 @@
+//! Opens a store on the backend that a URL names.
+
 use std::sync::Arc;
 
 use backends::{Backend, Name, Result, Storage};
@@ -13,7 +15,7 @@ use crate::{DynStore, Limit, Memory};
 /// Opens the store `name` where `backend` says: in memory, on Redis, ScyllaDB, Cassandra or PostgreSQL.
 /// Stores of different names do not share quotas.
 ///
-/// A folder holds no limits. If `backend` names nothing else, they are in the memory of this process: each
+/// A directory holds no limits. If `backend` names nothing else, they are in the memory of this process: each
 /// process then grants the whole quota, and a restart resets it.
 ///
 /// On Redis, `name` is the prefix of the keys; `RedisStore::new` uses `rl:`. In CQL it is the name of the
@@ -37,8 +39,9 @@ use crate::{DynStore, Limit, Memory};
 ///
 /// # Errors
 ///
-/// `Unsupported` if no storage can hold limits, or its feature of this crate is not enabled; `Invalid` for a
-/// name that is no valid [`Name`]; the errors of the storage.
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold limits, or its feature of this crate
+/// is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`]; the errors of
+/// the storage.
 ///
 /// # Cancel safety
 ///
@@ -50,8 +53,9 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
         match backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])? {
             Storage::Memory => {
                 let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-                let make = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
-                backend.in_memory(name.as_str(), health, make).await?
+                let create =
+                    || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
+                backend.in_memory(name.as_str(), health, create).await?
             }
             #[cfg(feature = "redis")]
             Storage::Redis(redis) => {
@@ -79,22 +83,23 @@ fn table(name: Name<'_>) -> String {
     escape(&name.or_substitute(fits))
 }
 
+/// Replaces each character that a table cannot have, and then also `_`, by `_` and two hexadecimal digits.
 #[cfg(feature = "scylla")]
 fn escape(name: &str) -> String {
-    let is_table = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    if name.bytes().all(is_table) {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    if name.bytes().all(is_allowed) {
         return name.to_owned();
     }
 
-    let letter = |byte: u8| {
-        if is_table(byte) && byte != b'_' {
+    let escape_byte = |byte: u8| {
+        if is_allowed(byte) && byte != b'_' {
             char::from(byte).to_string()
         } else {
             format!("_{byte:02x}")
         }
     };
 
-    name.bytes().map(letter).collect()
+    name.bytes().map(escape_byte).collect()
 }
 
 #[cfg(all(test, feature = "scylla"))]

@@ -16,37 +16,41 @@ use std::{
 
 use backends::{
     Backoff, Error, ErrorKind, Postgres, Result,
-    queue::{Full, Queue, Worker, abandoned},
+    queue::{Queue, Worker},
     text::check_name,
     tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
-use crate::{Answer, Ask, Capability, Limit, LimitState, Rule, State, Store, encoding, store::no_cost};
+use crate::{
+    Capability, Limit, LimitState, Request, Response, Rule, State, Store, encoding,
+    limit::stored::UNNAMED,
+    queue::{QueueFull, Queued, submit},
+    store::no_cost,
+};
 
 const BACKEND: &str = "postgres";
 /// How often a decision is retried because another process came first.
-const ATTEMPTS: u32 = 64;
+const MAX_ATTEMPTS: u32 = 64;
 /// Pauses between these attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
-/// The most decisions that are made together, and that wait for their turn.
-const MOST: usize = 512;
-const MOST_WAITING: usize = 65_536;
-/// How many states a process remembers, and for how long it extrapolates the time of the server.
-const MOST_KNOWN: usize = 65_536;
-const TIME_LASTS: Duration = Duration::from_secs(1);
-/// The longest key whose state is remembered, in bytes.
-const MAX_KNOWN_KEY: usize = 2_400;
+/// The maximum number of decisions that are made together.
+const MAX_BATCH: usize = 512;
+/// The maximum number of decisions that wait for their turn.
+const QUEUE_CAPACITY: usize = 65_536;
+/// The maximum number of states that a process caches.
+const CACHE_CAPACITY: usize = 65_536;
+/// For how long the time of the server is extrapolated from a reply.
+const MAX_TIME_AGE: Duration = Duration::from_secs(1);
+/// The longest key whose state is cached, in bytes.
+const MAX_CACHED_KEY_LEN: usize = 2_400;
 /// How often keys with a full quota are removed, in microseconds.
-const SWEEP_EVERY: u64 = 60_000_000;
+const SWEEP_INTERVAL: u64 = 60_000_000;
 
 /// The table and its functions. Released entries never change.
-const STEPS: &[&str] = &[
+const MIGRATIONS: &[&str] = &[
     include_str!("postgres/limits1.sql"),
     include_str!("postgres/limits2.sql"),
 ];
@@ -72,10 +76,10 @@ struct Inner {
     name: Box<str>,
     /// Replaces the server's time, in tests.
     now: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
-    queue: Queue<Pending>,
-    /// What this process has written, each with its time.
-    known: Mutex<HashMap<Key, (LimitState, u64)>>,
-    /// The server's time, and when it came.
+    queue: Queue<QueuedJob>,
+    /// The states that this process has written, each with the time of the write.
+    cache: Mutex<HashMap<Key, (LimitState, u64)>>,
+    /// The server's time in its last reply, and when that was received.
     time: Mutex<Option<(u64, Instant)>>,
     /// When the store was last swept.
     swept: AtomicU64,
@@ -85,26 +89,30 @@ struct Inner {
 type Key = (Vec<u8>, u64);
 
 /// A decision that waits for its turn.
-struct Pending {
+struct Job {
     key: Key,
     limit: Limit,
     change: Change,
     attempts: u32,
-    answer: oneshot::Sender<Result<Answer>>,
 }
+
+type QueuedJob = Queued<Job>;
 
 #[derive(Clone, Copy)]
 enum Change {
-    Ask(Ask),
+    Decide(Request),
     Refund { cost: u32, taken_at: u64 },
 }
 
 /// The state of a key, before and after the decisions.
 struct KeyState {
+    /// The stored bytes; `None` without a row. The write succeeds only if the row still has them.
     before: Option<Vec<u8>>,
+    /// When they were written, in microseconds.
     before_at: i64,
     state: LimitState,
     is_changed: bool,
+    /// The time of the decisions, in microseconds.
     now: u64,
 }
 
@@ -114,15 +122,15 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name has characters other than letters, digits, dots, dashes, colons and underscores;
-    /// the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
+    /// dashes, colons and underscores; the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a store", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
-        postgres.migrate("rate_limiter", STEPS).await?;
+        postgres.migrate("rate_limiter", MIGRATIONS).await?;
         Ok(Self::with(postgres, name, None))
     }
 
@@ -132,7 +140,7 @@ impl PostgresStore {
             name: name.into(),
             now,
             queue: Queue::default(),
-            known: Mutex::default(),
+            cache: Mutex::default(),
             time: Mutex::default(),
             swept: AtomicU64::new(0),
         }))
@@ -142,7 +150,7 @@ impl PostgresStore {
     /// migrations.
     #[must_use]
     pub fn migration(schema: &str) -> String {
-        migration(schema, "rate_limiter", STEPS)
+        migration(schema, "rate_limiter", MIGRATIONS)
     }
 
     /// Replaces the server's time, in microseconds, in tests.
@@ -152,28 +160,23 @@ impl PostgresStore {
         Self::with(self.0.postgres.clone(), &self.0.name, Some(Box::new(now)))
     }
 
-    async fn change(&self, key: &[u8], limit: &Limit, change: Change) -> Result<Answer> {
-        let (answer, answered) = oneshot::channel();
-        let pending = Pending {
+    async fn change(&self, key: &[u8], limit: &Limit, change: Change) -> Result<Response> {
+        let job = Job {
             key: (key.to_vec(), limit.stored_name()),
             limit: limit.clone(),
             change,
             attempts: 0,
-            answer,
         };
 
-        match self.0.queue.push(pending, MOST_WAITING) {
-            Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(&self.0).run(worker)),
-            Ok(None) => {}
-            Err(Full) => {
-                let text = format!("{MOST_WAITING} decisions wait");
-                return Err(Error::new(ErrorKind::Overloaded, BACKEND, "acquire", text));
-            }
-        }
+        submit(BACKEND, job, |queued| self.enqueue(queued)).await
+    }
 
-        answered
-            .await
-            .unwrap_or_else(|_| Err(abandoned(BACKEND, "acquire")))
+    /// Adds a job to the queue, and starts the task that serves it unless that runs already.
+    fn enqueue(&self, queued: QueuedJob) -> Result<(), QueueFull> {
+        if let Some(worker) = self.0.queue.push(queued, QUEUE_CAPACITY).map_err(|_| QueueFull)? {
+            tokio::spawn(Arc::clone(&self.0).run(worker));
+        }
+        Ok(())
     }
 }
 
@@ -182,11 +185,11 @@ impl Store for PostgresStore {
         Capability::new(BACKEND).server_clock().rolling_updates()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
-        if ask.cost() == 0 {
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        if request.cost() == 0 {
             return Err(no_cost(BACKEND));
         }
-        self.change(key, limit, Change::Ask(ask)).await
+        self.change(key, limit, Change::Decide(request)).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -209,25 +212,25 @@ impl Store for PostgresStore {
     }
 }
 
-impl Pending {
-    /// Makes the decision, if the state of the key is there.
-    fn apply(&self, states: &mut BTreeMap<Key, KeyState>) -> Option<Answer> {
+impl Job {
+    /// Makes the decision, if `states` has the state of the key.
+    fn apply(&self, states: &mut BTreeMap<Key, KeyState>) -> Option<Response> {
         let key = states.get_mut(&self.key)?;
         let before = key.state.clone();
         let change = |state: &mut LimitState| self.change.apply(&self.limit, state, key.now);
-        let answer = self.limit.change_stored(&mut key.state, key.now, change);
+        let response = self.limit.change_stored(&mut key.state, key.now, change);
         key.is_changed |= key.state != before;
-        Some(answer)
+        Some(response)
     }
 }
 
 impl Change {
-    fn apply(self, limit: &Limit, state: &mut LimitState, now: u64) -> Answer {
+    fn apply(self, limit: &Limit, state: &mut LimitState, now: u64) -> Response {
         match self {
-            Self::Ask(ask) => ask.answer(limit, state, now),
+            Self::Decide(request) => request.apply(limit, state, now),
             Self::Refund { cost, taken_at } => {
                 limit.refund(state, now, taken_at, cost);
-                Answer {
+                Response {
                     decision: limit.peek(state, now, 1),
                     taken: 0,
                     at: now,
@@ -238,47 +241,51 @@ impl Change {
 }
 
 impl Inner {
-    /// The states that this process has written, if it knows the time.
-    fn recall(&self, jobs: &[Pending]) -> BTreeMap<Key, KeyState> {
-        let now = match &self.now {
-            Some(now) => now(),
-            None => match *self.time.lock() {
-                Some((time, since)) if since.elapsed() < TIME_LASTS => {
-                    time.saturating_add(since.elapsed().as_micros() as u64)
-                }
-                _ => return BTreeMap::new(),
-            },
+    /// The time of the server, extrapolated from its last reply; `None` if that is too old.
+    fn estimated_now(&self) -> Option<u64> {
+        if let Some(now) = &self.now {
+            return Some(now());
+        }
+
+        let (time, received) = (*self.time.lock())?;
+        let age = received.elapsed();
+        (age < MAX_TIME_AGE).then(|| time.saturating_add(age.as_micros() as u64))
+    }
+
+    /// The states of the keys of `jobs` as this process wrote them last. Another one may have changed them.
+    fn cached_states(&self, jobs: &[QueuedJob]) -> BTreeMap<Key, KeyState> {
+        let mut states = BTreeMap::new();
+        let Some(now) = self.estimated_now() else {
+            return states;
         };
 
-        let known = self.known.lock();
-        let recall = |job: &Pending| {
-            let (state, at) = known.get(&job.key)?;
-            let before = Some(encoding::encode(state));
-            let before_at = signed(*at);
+        let cache = self.cache.lock();
+        for Queued { job, .. } in jobs {
+            if let Some((state, written_at)) = cache.get(&job.key) {
+                let state = KeyState {
+                    before: Some(encoding::encode(state)),
+                    before_at: signed(*written_at),
+                    state: state.clone(),
+                    is_changed: false,
+                    now: now.max(*written_at),
+                };
+                states.insert(job.key.clone(), state);
+            }
+        }
 
-            let state = KeyState {
-                before,
-                before_at,
-                state: state.clone(),
-                is_changed: false,
-                now: now.max(*at),
-            };
-            Some((job.key.clone(), state))
-        };
-
-        jobs.iter().filter_map(recall).collect()
+        states
     }
 
     /// Reads the states of the keys.
     async fn read(&self, keys: BTreeSet<Key>) -> Result<BTreeMap<Key, KeyState>> {
         let mut states: BTreeMap<_, _> = keys.into_iter().map(|key| (key, None)).collect();
         let keys: Vec<&[u8]> = states.keys().map(|(key, _)| &key[..]).collect();
-        let rules: Vec<i64> = states.keys().map(|(_, rule)| rule.cast_signed()).collect();
+        let names: Vec<i64> = states.keys().map(|(_, name)| name.cast_signed()).collect();
 
         let values: [Value<'_>; 3] = [
             (&&*self.name, Type::TEXT),
             (&keys, Type::BYTEA_ARRAY),
-            (&rules, Type::INT8_ARRAY),
+            (&names, Type::INT8_ARRAY),
         ];
 
         let sql = "SELECT state, at, now FROM patterns.limits_read1($1, $2, $3)";
@@ -320,19 +327,25 @@ impl Inner {
             .ok_or_else(|| Error::unlike(BACKEND, "acquire"))
     }
 
-    /// The same, but a named limit without a state begins with the one that release 0.1.0 has stored. That
-    /// row stays as it is.
+    /// Reads the states of `keys`. A key without a row begins with the state that an earlier release has
+    /// stored under the [former name](Limit::former_names) of its limit.
     async fn read_or_take_over(
         &self,
         keys: BTreeSet<Key>,
-        jobs: &[Pending],
+        jobs: &[QueuedJob],
     ) -> Result<BTreeMap<Key, KeyState>> {
-        let named = jobs
-            .iter()
-            .filter(|job| job.limit.has_slots() && keys.contains(&job.key));
-        let former: BTreeMap<&Key, Key> = named
-            .map(|job| (&job.key, (job.key.0.clone(), job.limit.name())))
-            .collect();
+        let mut former: BTreeMap<&Key, Key> = BTreeMap::new();
+        for Queued { job, .. } in jobs {
+            // This store has had names from its first release, so unnamed rows belong to other limits.
+            let former_name = job.limit.former_names().find(|name| *name != UNNAMED);
+            if let Some(name) = former_name
+                && keys.contains(&job.key)
+            {
+                let (key, _) = &job.key;
+                former.insert(&job.key, (key.clone(), name));
+            }
+        }
+
         let mut states = self
             .read(keys.iter().chain(former.values()).cloned().collect())
             .await?;
@@ -359,11 +372,11 @@ impl Inner {
             return Ok(Vec::new());
         };
 
-        let list =
+        let column_of =
             |get: fn(&KeyState) -> i64| changed.iter().map(|(_, state)| get(state)).collect::<Vec<_>>();
 
         let keys: Vec<&[u8]> = changed.iter().map(|((key, _), _)| &key[..]).collect();
-        let rules: Vec<i64> = changed.iter().map(|((_, rule), _)| rule.cast_signed()).collect();
+        let names: Vec<i64> = changed.iter().map(|((_, name), _)| name.cast_signed()).collect();
         let after: Vec<Vec<u8>> = changed
             .iter()
             .map(|(_, state)| encoding::encode(&state.state))
@@ -373,12 +386,15 @@ impl Inner {
         let values: [Value<'_>; 8] = [
             (&&*self.name, Type::TEXT),
             (&keys, Type::BYTEA_ARRAY),
-            (&rules, Type::INT8_ARRAY),
+            (&names, Type::INT8_ARRAY),
             (&after, Type::BYTEA_ARRAY),
-            (&list(|state| signed(state.now)), Type::INT8_ARRAY),
-            (&list(|state| signed(state.state.fresh_at())), Type::INT8_ARRAY),
+            (&column_of(|state| signed(state.now)), Type::INT8_ARRAY),
+            (
+                &column_of(|state| signed(state.state.fresh_at())),
+                Type::INT8_ARRAY,
+            ),
             (&before, Type::BYTEA_ARRAY),
-            (&list(|state| state.before_at), Type::INT8_ARRAY),
+            (&column_of(|state| state.before_at), Type::INT8_ARRAY),
         ];
 
         let sql = "SELECT patterns.limits_write1($1, $2, $3, $4, $5, $6, $7, $8)";
@@ -389,31 +405,32 @@ impl Inner {
             .collect::<Result<Vec<_>>>()?;
 
         self.sweep(now);
-        let mut known = self.known.lock();
-        let mut lost = Vec::new();
+        let mut cache = self.cache.lock();
+        let mut conflicts = Vec::new();
 
-        if known.len() + changed.len() > MOST_KNOWN {
-            known.clear();
+        if cache.len() + changed.len() > CACHE_CAPACITY {
+            cache.clear();
         }
 
-        for (place, (key, state)) in (1..).zip(changed) {
-            if written.binary_search(&place).is_ok() {
-                if key.0.len() <= MAX_KNOWN_KEY {
-                    known.insert(key, (state.state, state.now));
+        // The function returns the positions of the written keys in its arrays, counted from 1.
+        for (position, (key, state)) in (1..).zip(changed) {
+            if written.binary_search(&position).is_ok() {
+                if key.0.len() <= MAX_CACHED_KEY_LEN {
+                    cache.insert(key, (state.state, state.now));
                 }
             } else {
-                known.remove(&key);
-                lost.push(key);
+                cache.remove(&key);
+                conflicts.push(key);
             }
         }
 
-        Ok(lost)
+        Ok(conflicts)
     }
 
     /// Removes keys with a full quota in the background, now and then.
     fn sweep(&self, now: u64) {
         let swept = self.swept.load(Ordering::Relaxed);
-        let is_due = now >= swept.saturating_add(SWEEP_EVERY);
+        let is_due = now >= swept.saturating_add(SWEEP_INTERVAL);
         if !is_due
             || self
                 .swept
@@ -446,78 +463,74 @@ impl Inner {
     }
 
     /// Makes decisions until none are left.
-    async fn run(self: Arc<Self>, mut worker: Worker<Pending>) {
+    async fn run(self: Arc<Self>, mut worker: Worker<QueuedJob>) {
         let mut backoff = BACKOFF;
-        while let Some(jobs) = worker.next_batch(|_| MOST) {
-            let again = self.decide(jobs).await;
-            if again.is_empty() {
+        while let Some(jobs) = worker.next_batch(|_| MAX_BATCH) {
+            let retries = self.decide(jobs).await;
+            if retries.is_empty() {
                 backoff = BACKOFF;
             } else {
-                worker.put_back(again);
+                worker.put_back(retries);
                 sleep(backoff.pause()).await;
             }
         }
     }
 
-    /// Makes decisions, and returns those for which another process came first.
-    async fn decide(&self, jobs: Vec<Pending>) -> Vec<Pending> {
-        let mut states = self.recall(&jobs);
-        let mut answers: Vec<_> = jobs.iter().map(|job| job.apply(&mut states)).collect();
+    /// Decides on `jobs` and replies to their callers. Returns the jobs that have to be repeated, because
+    /// another process has changed their key first.
+    async fn decide(&self, jobs: Vec<QueuedJob>) -> Vec<QueuedJob> {
+        let (responses, conflicts) = match self.apply_and_write(&jobs).await {
+            Ok(written) => written,
+            Err(error) => {
+                for queued in jobs {
+                    let _ = queued.reply.send(Err(error.for_another()));
+                }
+                return Vec::new();
+            }
+        };
+
+        let mut retries = Vec::new();
+        for (mut queued, response) in jobs.into_iter().zip(responses) {
+            let result = if conflicts.binary_search(&queued.job.key).is_err() {
+                response.ok_or_else(|| Error::unlike(BACKEND, "acquire"))
+            } else if queued.job.attempts < MAX_ATTEMPTS {
+                queued.job.attempts += 1;
+                retries.push(queued);
+                continue;
+            } else {
+                let message = format!("{MAX_ATTEMPTS} other decisions on the key came first");
+                Err(Error::new(ErrorKind::Conflict, BACKEND, "acquire", message))
+            };
+
+            // A caller that is gone needs no result.
+            let _ = queued.reply.send(result);
+        }
+
+        retries
+    }
+
+    /// Applies `jobs` to their states, and writes these. Returns the response of each job, and the sorted
+    /// keys whose write has failed on a conflict.
+    async fn apply_and_write(&self, jobs: &[QueuedJob]) -> Result<(Vec<Option<Response>>, Vec<Key>)> {
+        let mut states = self.cached_states(jobs);
+        let mut responses: Vec<_> = jobs.iter().map(|queued| queued.job.apply(&mut states)).collect();
 
         // A decision that changes nothing is not confirmed by a write, so it needs the stored state.
         states.retain(|_, state| state.is_changed);
+        let keys = jobs.iter().map(|queued| &queued.job.key);
+        let unread: BTreeSet<Key> = keys.filter(|key| !states.contains_key(*key)).cloned().collect();
 
-        let open: BTreeSet<Key> = jobs
-            .iter()
-            .map(|job| &job.key)
-            .filter(|key| !states.contains_key(*key))
-            .cloned()
-            .collect();
-
-        if !open.is_empty() {
-            let mut read = match self.read_or_take_over(open, &jobs).await {
-                Ok(read) => read,
-                Err(error) => return fail(jobs, &error),
-            };
-
-            for (job, answer) in jobs.iter().zip(&mut answers) {
-                *answer = job.apply(&mut read).or(*answer);
+        if !unread.is_empty() {
+            let mut stored = self.read_or_take_over(unread, jobs).await?;
+            for (queued, response) in jobs.iter().zip(&mut responses) {
+                *response = queued.job.apply(&mut stored).or(*response);
             }
-            states.extend(read);
+            states.extend(stored);
         }
 
-        let lost = match self.write(states).await {
-            Ok(lost) => lost,
-            Err(error) => return fail(jobs, &error),
-        };
-
-        let mut again = Vec::new();
-        for (mut job, answer) in jobs.into_iter().zip(answers) {
-            if lost.binary_search(&job.key).is_err() {
-                let _ = job
-                    .answer
-                    .send(answer.ok_or_else(|| Error::unlike(BACKEND, "acquire")));
-            } else if job.attempts < ATTEMPTS {
-                job.attempts += 1;
-                again.push(job);
-            } else {
-                let text = format!("{ATTEMPTS} other decisions on the key came first");
-                let _ = job
-                    .answer
-                    .send(Err(Error::new(ErrorKind::Conflict, BACKEND, "acquire", text)));
-            }
-        }
-
-        again
+        let conflicts = self.write(states).await?;
+        Ok((responses, conflicts))
     }
-}
-
-/// Answers all decisions with the same error.
-fn fail(jobs: Vec<Pending>, error: &Error) -> Vec<Pending> {
-    for job in jobs {
-        let _ = job.answer.send(Err(error.for_another()));
-    }
-    Vec::new()
 }
 
 fn signed(number: u64) -> i64 {

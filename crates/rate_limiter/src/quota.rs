@@ -1,3 +1,5 @@
+//! Quotas, and their text form such as `100/s burst 20`.
+
 use std::{error, fmt, num::NonZeroU64, str::FromStr, time::Duration};
 
 use backends::{
@@ -39,10 +41,10 @@ impl Quota {
     /// If `tokens` is zero, `period` is not a whole number of microseconds from one microsecond to 365 days,
     /// or the rate exceeds 1,000,000,000 tokens per second.
     pub fn new(tokens: u64, period: Duration) -> Result<Self, QuotaError> {
-        const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+        const MAX_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
 
         let tokens = NonZeroU64::new(tokens).ok_or(QuotaError::ZeroTokens)?;
-        if !period.subsec_nanos().is_multiple_of(1_000) || period > LONGEST {
+        if !period.subsec_nanos().is_multiple_of(1_000) || period > MAX_PERIOD {
             return Err(QuotaError::Period);
         }
 
@@ -118,7 +120,7 @@ impl Quota {
     /// The maximum number of tokens that an exact limiter admits within `elapsed`, starting with a full
     /// quota: the burst, and what flows in meanwhile, rounded down.
     #[must_use]
-    pub fn most_within(&self, elapsed: Duration) -> u128 {
+    pub fn max_within(&self, elapsed: Duration) -> u128 {
         let micros = elapsed.as_nanos().div_ceil(1_000);
         let inflow = micros.saturating_mul(u128::from(self.tokens())) / u128::from(self.period_micros.get());
         inflow + u128::from(self.burst())
@@ -128,17 +130,17 @@ impl Quota {
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = self.period_micros.get();
-        let unit = UNITS
+        let (unit_name, unit_micros) = *UNITS
             .iter()
             .find(|(_, unit)| micros.is_multiple_of(*unit))
             .unwrap_or(&UNITS[UNITS.len() - 1]);
 
         write!(f, "{}/", self.tokens)?;
-        if micros != unit.1 {
-            write!(f, "{}", micros / unit.1)?;
+        if micros != unit_micros {
+            write!(f, "{}", micros / unit_micros)?;
         }
 
-        write!(f, "{}", unit.0)?;
+        f.write_str(unit_name)?;
         if self.burst != self.tokens {
             write!(f, " burst {}", self.burst)?;
         }
@@ -168,8 +170,10 @@ impl FromStr for Quota {
     /// `100/second`, `10 per minute`, `10 requests / 2 seconds`, `100/s, burst 20`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let malformed = || ParseQuotaError::Malformed(text.into());
-        // It has the same length as `text`.
+
         let lower = text.to_ascii_lowercase();
+
+        // `<rate> burst <tokens>`
         let (rate, burst) = match lower.split_once("burst") {
             Some((rate, burst)) if rate.ends_with([' ', ',']) => (
                 rate.trim_end().trim_end_matches(','),
@@ -179,6 +183,7 @@ impl FromStr for Quota {
             None => (lower.as_str(), None),
         };
 
+        // The rate is `<tokens> [noun]/[count]<unit>`.
         let (tokens, period) = rate
             .split_once('/')
             .or_else(|| rate.split_once(" per "))

@@ -10,7 +10,8 @@
 //! | state of an earlier release | is taken over by the first request; keys with other values are neither copied nor changed |
 //! | a denied request | writes nothing, so nothing is replicated or logged |
 //! | cluster | one key per decision, so one slot, even if the key contains braces |
-//! | many decisions in one call | on a single server, 64 of them share a call of a script, which takes less than half of its processor time. Once a minute, 32 temporary keys tell a single server from a proxy over several, such as twemproxy |
+//! | many decisions in one call | on a single server, 64 of them share a call of a script, which takes less than half of its CPU time. Once a minute, 32 temporary keys tell a single server from a proxy over several, such as twemproxy |
+//! | concurrent calls | share calls of a script in the same way, once 8 of them are in progress. No call waits for a timer, or for the reply to another one. On a cluster, behind a proxy over several servers and with [`Builder::wait`], each has a call of its own |
 //! | a script that the server does not know | is sent again with the request, transparently for callers |
 //! | failover | loses what the new master had not received; [`Builder::wait`] reports what replicas have received |
 //!
@@ -18,20 +19,22 @@
 //! it should, by at most the lost grants. If a limit must not be exceeded even then, use `wait`, and deny
 //! requests that too few replicas have acknowledged.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use ::redis::Value;
-use backends::{
-    Error, ErrorKind, Redis, Result,
-    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, Wait, is_unknown_script},
-};
+use backends::{Error, ErrorKind, Redis, Result, Retry, redis_1::Wait};
 
 use self::{
+    client::{Client, TimeSource},
+    coalesce::Coalescer,
     proxy::Probe,
-    script::{Request, Source, Sources},
+    script::Operation,
 };
-use crate::{Answer, Ask, AskMany, Capability, Decision, Limit, Store};
+#[doc(hidden)]
+pub use crate::deprecated::redis::TooFew;
+use crate::{BatchStore, Capability, Limit, Request, Response, Store};
 
+mod client;
+mod coalesce;
 mod many;
 mod proxy;
 pub mod script;
@@ -51,37 +54,37 @@ pub mod script;
 /// ```
 pub struct RedisStore {
     redis: Redis,
-    prefix: Box<[u8]>,
-    wait: Option<(Wait, TooFew)>,
-    now: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
-    scripts: Sources,
-    probe: Probe,
+    client: Arc<Client>,
+    wait: Option<(Wait, OnUnderReplicated)>,
+    probe: Arc<Probe>,
+    coalescer: Coalescer,
 }
 
 /// Settings of a [`RedisStore`].
 pub struct Builder {
     prefix: Box<[u8]>,
-    wait: Option<(Wait, TooFew)>,
-    now: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
+    wait: Option<(Wait, OnUnderReplicated)>,
+    now: Option<TimeSource>,
 }
 
 /// How a grant is treated if too few replicas have acknowledged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TooFew {
+pub enum OnUnderReplicated {
     /// It is valid.
     Allow,
     /// The request is denied. Its tokens stay taken.
     Deny,
-    /// The request fails with an ambiguous `Unavailable` error.
+    /// The request fails with an ambiguous [`Unavailable`](crate::ErrorKind::Unavailable) error.
     Fail,
 }
 
-/// An answer, and how many replicas have acknowledged the taken tokens.
+/// A response, and how many replicas have acknowledged the taken tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Acknowledged {
-    /// The answer.
-    pub answer: Answer,
+    /// The response.
+    #[doc(alias = "response")]
+    pub answer: Response,
     /// The number of replicas that have received them.
     pub replicas: u32,
 }
@@ -97,14 +100,14 @@ impl Builder {
     }
 
     /// Makes each decision wait until `replicas` have received it, for up to `timeout`. If fewer have,
-    /// `too_few` applies. These decisions use separate connections.
+    /// `on_under_replicated` applies. These decisions use separate connections.
     ///
     /// In a call for many keys, 64 of them share a wait on a single server. On a cluster, they wait one after
     /// the other.
     #[must_use]
-    pub fn wait(self, replicas: u32, timeout: Duration, too_few: TooFew) -> Self {
+    pub fn wait(self, replicas: u32, timeout: Duration, on_under_replicated: OnUnderReplicated) -> Self {
         Self {
-            wait: Some((Wait::for_replicas(replicas, timeout), too_few)),
+            wait: Some((Wait::for_replicas(replicas, timeout), on_under_replicated)),
             ..self
         }
     }
@@ -123,12 +126,15 @@ impl Builder {
     #[must_use]
     pub fn build(self, redis: Redis) -> RedisStore {
         RedisStore {
-            redis,
-            prefix: self.prefix,
+            client: Arc::new(Client::new(
+                self.prefix,
+                self.now,
+                redis.backend() == "redis-cluster",
+            )),
             wait: self.wait,
-            now: self.now,
-            scripts: Sources::new(),
-            probe: Probe::default(),
+            probe: Arc::default(),
+            coalescer: Coalescer::default(),
+            redis,
         }
     }
 }
@@ -150,223 +156,31 @@ impl RedisStore {
         }
     }
 
-    /// The same as [`ask`](Store::ask), and then waits until `replicas` have received the taken tokens, for
-    /// up to `timeout`. Fewer are not an error: [`Acknowledged::replicas`] tells how many there are.
+    /// Decides on `request` as [`Store::ask`] does, and then waits until `replicas` have received the taken
+    /// tokens, for up to `timeout`. Fewer are not an error: [`Acknowledged::replicas`] is their number.
     ///
     /// It uses a separate connection, so that other requests do not wait.
     ///
     /// # Errors
     ///
-    /// The errors of [`ask`](Store::ask), and `Overloaded` if no connection became free in time.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed, and the errors of the connection, and
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if no connection became free in time.
     ///
     /// # Cancel safety
     ///
     /// A dropped call may or may not have taken its cost.
-    pub async fn ask_acknowledged(
+    pub async fn decide_acknowledged(
         &self,
-        key: &[u8],
-        limit: &Limit,
-        ask: Ask,
-        replicas: u32,
-        timeout: Duration,
-    ) -> Result<Acknowledged> {
-        self.ask_waiting(key, limit, ask, Wait::for_replicas(replicas, timeout))
-            .await
-    }
-
-    async fn ask_waiting(&self, key: &[u8], limit: &Limit, ask: Ask, wait: Wait) -> Result<Acknowledged> {
-        let arguments = self.arguments(limit, Request::Ask(ask))?;
-        let keys = [self.name(key, limit)];
-        let (reply, replicas) = self
-            .run_waiting(self.scripts.for_one(limit), &keys, &arguments, wait)
-            .await?;
-
-        Ok(Acknowledged {
-            answer: script::answer(&reply)?,
-            replicas,
-        })
-    }
-
-    /// Runs a script and waits. Returns its reply, and how many replicas have received its writes.
-    async fn run_waiting(
-        &self,
-        script: &Source,
-        keys: &[Vec<u8>],
-        arguments: &[u64],
-        wait: Wait,
-    ) -> Result<(Vec<i64>, u32)> {
-        let command = |name, script: &str| {
-            let mut command = ::redis::cmd(name);
-            command.arg(script).arg(keys.len()).arg(keys).arg(arguments);
-            command
-        };
-
-        let acknowledged = match self
-            .redis
-            .durable("acquire", &command("EVALSHA", &script.hash), wait)
-            .await
-        {
-            Err(error) if is_unknown_script(&error) => {
-                self.redis
-                    .durable("acquire", &command("EVAL", script.text), wait)
-                    .await?
-            }
-            result => result?,
-        };
-
-        Ok((integers(&acknowledged.value)?, acknowledged.replicas))
-    }
-
-    /// Applies [`Builder::wait`] to an answer that `replicas` have acknowledged.
-    fn require_replicas(&self, answer: Answer, replicas: u32) -> Result<Answer> {
-        let Some((wait, too_few)) = self.wait else {
-            return Ok(answer);
-        };
-
-        if replicas >= wait.replicas() || answer.taken == 0 {
-            return Ok(answer);
-        }
-
-        match too_few {
-            TooFew::Allow => Ok(answer),
-            TooFew::Deny => {
-                let decision = Decision::Denied {
-                    retry_after: wait.timeout(),
-                };
-
-                Ok(Answer {
-                    decision,
-                    taken: 0,
-                    ..answer
-                })
-            }
-            TooFew::Fail => {
-                let message = format!("{replicas} replicas of {} have acknowledged", wait.replicas());
-                let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), "acquire", message);
-                Err(error.with_retry(backends::Retry::Ambiguous))
-            }
-        }
-    }
-
-    fn arguments(&self, limit: &Limit, request: Request) -> Result<Vec<u64>> {
-        let now = self.now.as_ref().map(|now| now());
-        let mut arguments = if limit.has_slots() {
-            script::arguments_with_ids(limit, request, now, limit.part_ids())?
-        } else {
-            script::arguments(limit, request, now)?
-        };
-
-        if limit.name() != 0 {
-            arguments[0] += 10 * (self.prefix.len() as u64 + 1);
-        }
-        Ok(arguments)
-    }
-
-    /// The name under which the state of `key` is stored.
-    fn name(&self, key: &[u8], limit: &Limit) -> Vec<u8> {
-        let mut name = Vec::with_capacity(2 * self.prefix.len() + key.len() + 19);
-        self.write_name(&mut name, key, limit);
-        name
-    }
-
-    /// Writes `rl:{rl:alice}`, followed by the name of the limit in hexadecimal digits, and by `+` if it has
-    /// slots. Without a name it writes `rl:alice`, which is the format of releases without named limits. All
-    /// are in the same slot of a cluster.
-    fn write_name(&self, name: &mut Vec<u8>, key: &[u8], limit: &Limit) {
-        name.clear();
-        name.extend_from_slice(&self.prefix);
-
-        if limit.name() == 0 {
-            name.extend_from_slice(key);
-            return;
-        }
-
-        name.push(b'{');
-        name.extend_from_slice(&self.prefix);
-        name.extend_from_slice(key);
-        name.push(b'}');
-
-        let digits = (0..16)
-            .rev()
-            .map(|place| b"0123456789abcdef"[(limit.name() >> (4 * place) & 15) as usize]);
-        name.extend(digits);
-
-        if limit.has_slots() {
-            name.push(b'+');
-        }
-    }
-
-    async fn run<T>(
-        &self,
-        op: &'static str,
         key: &[u8],
         limit: &Limit,
         request: Request,
-        read: fn(&[i64]) -> Result<T>,
-    ) -> Result<T> {
-        let script = self.scripts.for_one(limit);
-        let arguments = self.arguments(limit, request)?;
-        let connection = self.redis.connection()?;
-        let key = self.name(key, limit);
-
-        let send = async |command: KeyedCommand| {
-            let mut batch = Batch::with_capacity(1);
-            batch.push_keyed(&command, &key);
-            connection.send(op, &batch).await.pop().ok_or_else(unlike)?
-        };
-
-        let reply = match send(call("EVALSHA", &script.hash, &arguments)).await {
-            Err(error) if is_unknown_script(&error) => send(call("EVAL", script.text, &arguments)).await,
-            reply => reply,
-        };
-        parse(&reply?, read)
+        replicas: u32,
+        timeout: Duration,
+    ) -> Result<Acknowledged> {
+        self.decide_and_wait(key, limit, request, Wait::for_replicas(replicas, timeout))
+            .await
     }
-}
-
-fn call(name: &str, script: &str, arguments: &[u64]) -> KeyedCommand {
-    let mut command = KeyedCommand::new([name, script, "1"]);
-    for argument in arguments {
-        command.number(*argument);
-    }
-    command
-}
-
-fn parse<T>(reply: &Reply, read: fn(&[i64]) -> Result<T>) -> Result<T> {
-    match reply {
-        Reply::Integers(integers) => read(integers),
-        // No script replies with more integers than those variants hold.
-        _ => Err(unlike()),
-    }
-}
-
-/// The integers of a list, as a script replies them.
-fn integers(value: &Value) -> Result<Vec<i64>> {
-    let Value::Array(items) = value else {
-        return Err(unlike());
-    };
-
-    let integers = items.iter().map(|item| match item {
-        Value::Int(integer) => Some(*integer),
-        _ => None,
-    });
-    integers.collect::<Option<_>>().ok_or_else(unlike)
-}
-
-/// Loads a script on every master. If that fails, the servers still answer that they do not know it.
-async fn load(connection: &RedisConnection, text: &str) {
-    let mut load = ::redis::cmd("SCRIPT");
-    load.arg("LOAD").arg(text);
-    let _ = load.query_async::<Value>(&mut connection.clone()).await;
-}
-
-#[cold]
-fn unlike() -> Error {
-    Error::new(
-        ErrorKind::Corrupt,
-        "redis",
-        "acquire",
-        "the reply of the script is not a list of integers",
-    )
 }
 
 impl Store for RedisStore {
@@ -376,26 +190,39 @@ impl Store for RedisStore {
             .rolling_updates()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
-        let Some((wait, _)) = self.wait else {
-            return self
-                .run("acquire", key, limit, Request::Ask(ask), script::answer)
-                .await;
-        };
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        if let Some((wait, _)) = self.wait {
+            let acknowledged = self.decide_and_wait(key, limit, request, wait).await?;
+            return self.require_replicas(acknowledged.answer, acknowledged.replicas);
+        }
 
-        let Acknowledged { answer, replicas } = self.ask_waiting(key, limit, ask, wait).await?;
-        self.require_replicas(answer, replicas)
+        let connection = self.redis.connection()?;
+
+        // On a cluster, the keys of one call would have to be in one slot.
+        if self.client.is_cluster {
+            return self.client.decide(&connection, key, limit, request).await;
+        }
+
+        let call = self.coalescer.begin_call();
+        if call.should_share(key)
+            && self
+                .probe
+                .is_known_as_one_server(&connection, &self.client.prefix)
+        {
+            self.coalescer
+                .decide(&self.client, connection, key, limit, request)
+                .await
+        } else {
+            self.client.decide(&connection, key, limit, request).await
+        }
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
-        self.run(
-            "refund",
-            key,
-            limit,
-            Request::Refund { cost, taken_at },
-            script::refunded,
-        )
-        .await
+        let connection = self.redis.connection()?;
+        let refund = Operation::Refund { cost, taken_at };
+
+        let reply = self.client.run(&connection, "refund", key, limit, refund).await?;
+        client::parse(&reply, script::parse_refund)
     }
 
     async fn health(&self) -> Result<()> {
@@ -408,130 +235,128 @@ impl Store for RedisStore {
     }
 }
 
-impl AskMany for RedisStore {
-    async fn ask_many(&self, limit: &Limit, asks: &[(&[u8], Ask)]) -> Vec<Result<Answer>> {
+impl BatchStore for RedisStore {
+    async fn ask_many(&self, limit: &Limit, requests: &[(&[u8], Request)]) -> Vec<Result<Response>> {
         let Ok(connection) = self.redis.connection() else {
-            return asks.iter().map(|_| Err(closed(self.redis.backend()))).collect();
+            return requests
+                .iter()
+                .map(|_| Err(closed(self.redis.backend())))
+                .collect();
         };
 
-        let shares_calls =
-            asks.len() > 1 && !self.is_cluster() && self.probe.is_one_server(&connection, &self.prefix).await;
+        let shares_calls = requests.len() > 1
+            && !self.client.is_cluster
+            && self.probe.is_one_server(&connection, &self.client.prefix).await;
 
         match (self.wait, shares_calls) {
-            (None, true) => many::ask(self, &connection, limit, asks).await,
-            (None, false) => self.ask_each(&connection, limit, asks).await,
-            (Some((wait, _)), true) => many::ask_waiting(self, limit, asks, wait).await,
-            (Some(_), false) => self.ask_in_turn(limit, asks).await,
+            (None, true) => many::decide(&self.client, &connection, limit, requests).await,
+            (None, false) => self.client.decide_each(&connection, limit, requests).await,
+            (Some((wait, _)), true) => self.decide_many_and_wait(limit, requests, wait).await,
+            (Some(_), false) => self.decide_in_turn(limit, requests).await,
         }
     }
 }
 
+// Decisions that wait for replicas.
 impl RedisStore {
-    fn is_cluster(&self) -> bool {
-        self.redis.backend() == "redis-cluster"
+    async fn decide_and_wait(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        wait: Wait,
+    ) -> Result<Acknowledged> {
+        let script = self.client.scripts.for_one(limit);
+        let keys = [self.client.redis_key(key, limit)];
+        let arguments = self.client.arguments(limit, Operation::Ask(request))?;
+
+        let (reply, replicas) = client::run_and_wait(&self.redis, script, &keys, &arguments, wait).await?;
+        Ok(Acknowledged {
+            answer: script::parse_response(&reply)?,
+            replicas,
+        })
+    }
+
+    /// Lets equal requests share a call of the script, and its wait for replicas.
+    async fn decide_many_and_wait(
+        &self,
+        limit: &Limit,
+        requests: &[(&[u8], Request)],
+        wait: Wait,
+    ) -> Vec<Result<Response>> {
+        let mut results = Vec::with_capacity(requests.len());
+
+        for call in many::split_into_calls(requests) {
+            let decided = match self.call_and_wait(limit, call, wait).await {
+                Ok(decided) => decided,
+                Err(error) if error.retry() == Retry::Never => Vec::new(),
+                Err(error) => call.iter().map(|_| Err(error.for_another())).collect(),
+            };
+
+            // The server has refused the call, or one of its keys, and has changed nothing for the remaining
+            // keys. They are sent one by one, so that only the faulty ones fail.
+            let remaining = self.decide_in_turn(limit, &call[decided.len()..]).await;
+            results.extend(decided.into_iter().chain(remaining));
+        }
+
+        results
+    }
+
+    /// Makes one call for many keys. Returns the results up to the first key that the server refuses.
+    async fn call_and_wait(
+        &self,
+        limit: &Limit,
+        call: many::Call<'_>,
+        wait: Wait,
+    ) -> Result<Vec<Result<Response>>> {
+        let Some((_, request)) = call.first() else {
+            return Ok(Vec::new());
+        };
+
+        let script = self.client.scripts.for_many(limit);
+        let keys: Vec<_> = call
+            .iter()
+            .map(|(key, _)| self.client.redis_key(key, limit))
+            .collect();
+        let arguments = self.client.arguments(limit, Operation::Ask(*request))?;
+        let (reply, replicas) = client::run_and_wait(&self.redis, script, &keys, &arguments, wait).await?;
+
+        Ok(match script::parse_responses(&reply) {
+            Ok(responses) if responses.len() <= call.len() => responses
+                .into_iter()
+                .map(|response| self.require_replicas(response, replicas))
+                .collect(),
+            _ => call.iter().map(|_| Err(client::unexpected_reply())).collect(),
+        })
     }
 
     /// Makes one round trip per request.
-    async fn ask_in_turn(&self, limit: &Limit, asks: &[(&[u8], Ask)]) -> Vec<Result<Answer>> {
-        let mut answers = Vec::with_capacity(asks.len());
-        for (key, ask) in asks {
-            answers.push(self.ask(key, limit, *ask).await);
+    async fn decide_in_turn(&self, limit: &Limit, requests: &[(&[u8], Request)]) -> Vec<Result<Response>> {
+        let mut results = Vec::with_capacity(requests.len());
+        for (key, request) in requests {
+            results.push(self.ask(key, limit, *request).await);
         }
-        answers
+        results
     }
 
-    /// Makes one call per request, all in one round trip.
-    async fn ask_each(
-        &self,
-        connection: &RedisConnection,
-        limit: &Limit,
-        asks: &[(&[u8], Ask)],
-    ) -> Vec<Result<Answer>> {
-        let hash = &self.scripts.for_one(limit).hash;
-        let mut batch = Batch::with_capacity(asks.len());
-        let mut sent = Vec::with_capacity(asks.len());
-        let mut refused = Vec::new();
+    /// Applies [`Builder::wait`] to a response that `replicas` have acknowledged.
+    fn require_replicas(&self, response: Response, replicas: u32) -> Result<Response> {
+        let Some((wait, on_under_replicated)) = self.wait else {
+            return Ok(response);
+        };
 
-        // Most requests in a batch are alike.
-        let mut last: Option<(Ask, KeyedCommand)> = None;
-        let mut name = Vec::new();
-        for (place, (key, ask)) in asks.iter().enumerate() {
-            let command = match &mut last {
-                Some((last, command)) if last == ask => command,
-                last => match self.arguments(limit, Request::Ask(*ask)) {
-                    Ok(arguments) => &mut last.insert((*ask, call("EVALSHA", hash, &arguments))).1,
-                    Err(error) => {
-                        refused.push((place, error));
-                        continue;
-                    }
-                },
-            };
-
-            self.write_name(&mut name, key, limit);
-            batch.push_keyed(command, &name);
-            sent.push((*key, *ask));
+        if replicas >= wait.replicas() || response.taken == 0 {
+            return Ok(response);
         }
 
-        let replies = self.each(connection, limit, &batch, &sent).await;
-        let mut answers: Vec<Result<Answer>> = replies
-            .into_iter()
-            .map(|reply| parse(&reply?, script::answer))
-            .collect();
-
-        for (place, error) in refused {
-            answers.insert(place, Err(error));
-        }
-        answers
-    }
-
-    /// Sends `batch`, which contains the requests `sent`, and returns the replies. Servers that do not know
-    /// the script receive it.
-    async fn each(
-        &self,
-        connection: &RedisConnection,
-        limit: &Limit,
-        batch: &Batch,
-        sent: &[(&[u8], Ask)],
-    ) -> Vec<Result<Reply>> {
-        let mut replies = connection.send("acquire", batch).await;
-        // One server gets the script with the first request. A proxy may close the connection at
-        // `SCRIPT LOAD`.
-        let mut by_text = usize::from(!self.is_cluster());
-        loop {
-            let unknown: Vec<usize> = (0..replies.len())
-                .filter(|place| replies[*place].as_ref().is_err_and(is_unknown_script))
-                .collect();
-
-            if unknown.is_empty() {
-                return replies;
+        match on_under_replicated {
+            OnUnderReplicated::Allow => Ok(response),
+            OnUnderReplicated::Deny => Ok(Response::denied(wait.timeout(), response.at)),
+            OnUnderReplicated::Fail => {
+                let message = format!("{replicas} replicas of {} have acknowledged", wait.replicas());
+                let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), "acquire", message);
+                Err(error.with_retry(Retry::Ambiguous))
             }
-
-            if by_text == 0 {
-                // Load the script on every master at once, rather than sending the text with each request.
-                load(connection, self.scripts.for_one(limit).text).await;
-            }
-
-            // A node that has just become a master, or is about to, receives the script with a request. The
-            // number of these requests grows, so that the loop ends even if the scripts are flushed
-            // meanwhile.
-            let (first, rest) = unknown.split_at(by_text.min(unknown.len()));
-            let mut texts = Batch::with_capacity(first.len());
-            for (key, ask) in first.iter().map(|place| sent[*place]) {
-                // These arguments were valid the first time.
-                let arguments = self.arguments(limit, Request::Ask(ask)).unwrap_or_default();
-                texts.push_keyed(
-                    &call("EVAL", self.scripts.for_one(limit).text, &arguments),
-                    &self.name(key, limit),
-                );
-            }
-
-            for (places, batch) in [(first, texts), (rest, batch.select(rest))] {
-                for (place, reply) in places.iter().zip(connection.send("acquire", &batch).await) {
-                    replies[*place] = reply;
-                }
-            }
-
-            by_text = (4 * by_text).max(1);
         }
     }
 }

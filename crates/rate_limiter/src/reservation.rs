@@ -1,3 +1,5 @@
+//! Tokens that are taken now, and given back unless the caller commits them.
+
 use std::{borrow::Borrow, error, fmt, hash::Hash};
 
 use backends::Error;
@@ -34,7 +36,7 @@ pub struct Reservation<'a, K: Hash, C: Clock> {
 pub enum Refusal {
     /// The tokens are not available now.
     Denied(
-        /// How long to wait before asking again; see [`Decision::Denied`].
+        /// How long to wait before trying again; see [`Decision::Denied`].
         std::time::Duration,
     ),
     /// The cost exceeds the burst, so the tokens are never available.
@@ -87,25 +89,23 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        let answer = self
+        let response = self
             .store()
-            .try_ask(key, self.limit(), crate::Ask::Take(cost))
+            .try_decide(key, self.limit(), crate::Request::Take(cost))
             .map_err(Refusal::Failed)?;
 
-        match answer.decision {
+        match response.decision {
             Decision::Allowed { .. } => Ok(Reservation {
                 limiter: self,
                 key: key.to_owned(),
-                at: answer.at,
+                at: response.at,
                 cost,
             }),
             Decision::Denied { retry_after } => Err(Refusal::Denied(retry_after)),
             Decision::NeverFits { burst } => Err(Refusal::NeverFits(burst)),
         }
     }
-}
 
-impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     /// Reserves tokens on several keys, all or none: if one is refused, the others are given back.
     ///
     /// This is not one atomic decision ([`Capability::keys_per_decision`](crate::Capability)): until the

@@ -1,14 +1,16 @@
+//! The traits that every algorithm implements: a pure [`Rule`], and the [`State`] of a key under it.
+
 use std::fmt;
 
 use crate::Decision;
 
 /// The latest time that rules support, in microseconds: 1,141 years. A clock with 64 bits of nanoseconds
 /// stays below it.
-pub(crate) const LATEST: u64 = (1 << 55) - 1;
+pub(crate) const MAX_TIME: u64 = (1 << 55) - 1;
 
 /// A time span in microseconds, short enough to be added to any time of a clock.
 #[cfg(any(feature = "lease", feature = "fallback"))]
-pub(crate) fn span(micros: u128) -> u64 {
+pub(crate) fn capped_micros(micros: u128) -> u64 {
     micros.min(u128::from(u64::MAX >> 1)) as u64
 }
 
@@ -40,7 +42,7 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// [`take_packed`](Rule::take_packed) for one token, returning only whether it is allowed.
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
-        outcome(self.take_packed(word, now, 1))
+        into_allowed(self.take_packed(word, now, 1))
     }
 
     /// The decision that [`take`](Rule::take) would make.
@@ -57,6 +59,7 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
 
     /// Corrects a state from before the clock was set back to `now`. Otherwise the state would stay in use
     /// for as long as the clock was set back.
+    #[doc(alias = "repair")]
     fn mend(&self, state: &mut Self::State, now: u64);
 
     /// Whether a [packed](State::pack) state is further ahead than any that could result at `now`. This has
@@ -86,27 +89,28 @@ pub(crate) fn take_unpacked<R: Rule>(rule: &R, word: u64, now: u64, cost: u32) -
 /// [`Rule::allow_packed`] for the states that a fast path does not handle.
 #[inline(never)]
 pub(crate) fn allow_unpacked<R: Rule>(rule: &R, word: u64, now: u64) -> Option<(u64, bool)> {
-    outcome(take_unpacked(rule, word, now, 1))
+    into_allowed(take_unpacked(rule, word, now, 1))
 }
 
 /// [`Rule::allow_packed`], from the result of [`Rule::take_packed`].
 #[inline(always)]
-pub(crate) fn outcome(taken: Option<(u64, Decision)>) -> Option<(u64, bool)> {
+pub(crate) fn into_allowed(taken: Option<(u64, Decision)>) -> Option<(u64, bool)> {
     let (word, decision) = taken?;
     Some((word, decision.is_allowed()))
 }
 
-/// Takes as many tokens as are available, at most `most`. Returns the decision, and how many were requested.
-pub(crate) fn take_up_to<R: Rule>(rule: &R, state: &mut R::State, now: u64, most: u32) -> (Decision, u32) {
-    // Request at least one token, so that a denial tells when to come back.
-    let there = u32::try_from(rule.available(state, now)).unwrap_or(u32::MAX);
-    let cost = there.clamp(1, most);
+/// Takes as many tokens as are available, at most `max`. Returns the decision, and how many were requested.
+pub(crate) fn take_up_to<R: Rule>(rule: &R, state: &mut R::State, now: u64, max: u32) -> (Decision, u32) {
+    // Request at least one token, so that a denial has a `retry_after`.
+    let available = u32::try_from(rule.available(state, now)).unwrap_or(u32::MAX);
+    let cost = available.clamp(1, max);
     (rule.take(state, now, cost), cost)
 }
 
 /// The state of a key under a rule.
 pub trait State: fmt::Debug + Default + Clone + PartialEq + Send + 'static {
     /// The time in microseconds from which the state equals the default, so that the key may be evicted.
+    #[doc(alias = "expires_at")]
     fn fresh_at(&self) -> u64;
 
     /// The state as one word below 2^63 - 1, if it fits. A store can then decide by compare-and-swap.

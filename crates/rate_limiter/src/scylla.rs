@@ -30,11 +30,14 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{Answer, Ask, Capability, Limit, LimitState, Rule, State, Store, encoding, store::no_cost};
+use crate::{
+    Capability, Limit, LimitState, Request, Response, Rule, State, Store, encoding, limit::stored::UNNAMED,
+    store::no_cost,
+};
 
 const BACKEND: &str = "scylla";
 /// How often a decision is retried because a concurrent one came first.
-const ATTEMPTS: usize = 64;
+const MAX_ATTEMPTS: usize = 64;
 /// The number of locks that the keys are spread over.
 const LOCKS: usize = 4096;
 /// How long a decision waits for earlier ones of this process.
@@ -70,9 +73,10 @@ struct KeyLocks {
     locks: Box<[Mutex<()>]>,
 }
 
+/// The prepared statements: a serial read, and the conditional writes for a key without and with a row.
 struct Statements {
     read: PreparedStatement,
-    first: PreparedStatement,
+    create_row: PreparedStatement,
     update: PreparedStatement,
 }
 
@@ -87,8 +91,10 @@ pub struct CqlBuilder {
 struct RowState {
     /// The stored state; `None` if there is no row.
     bytes: Option<Vec<u8>>,
+    /// The column `at`: the time of the last write, in microseconds.
+    written_at: i64,
     state: LimitState,
-    /// Microseconds.
+    /// The time of the decision, in microseconds.
     now: u64,
 }
 
@@ -97,7 +103,8 @@ impl CqlStore {
     ///
     /// # Errors
     ///
-    /// `Invalid` if the name of the table is not valid, otherwise the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the name of the table is not valid, otherwise the errors of
+    /// the connection.
     ///
     /// # Cancel safety
     ///
@@ -151,7 +158,7 @@ impl CqlBuilder {
         Ok(store)
     }
 
-    /// The same, but the table is looked up or created by the first request. This is for services that have
+    /// Uses `table`, which is looked up or created by the first request. This is for services that have
     /// to start while their database is down, with a connection that [is also made
     /// later](Cql::connect_later). Until then, requests fail with the errors of [`create`](Self::create), and
     /// [`Fallback`](crate::fallback) can decide them.
@@ -227,13 +234,14 @@ impl Statements {
         let read = format!("SELECT state, at, toTimestamp(now()) FROM {table} WHERE key = ?");
         // Not INSERT: the row that it creates would outlive its state if the state is rewritten with a
         // shorter TTL.
-        let first = format!("UPDATE {table} USING TTL ? SET state = ?, at = ? WHERE key = ? IF state = null");
+        let create_row =
+            format!("UPDATE {table} USING TTL ? SET state = ?, at = ? WHERE key = ? IF state = null");
         let update =
             format!("UPDATE {table} USING TTL ? SET state = ?, at = ? WHERE key = ? IF state = ? AND at = ?");
 
         Ok(Self {
             read: prepare(read, serial_read).await?,
-            first: prepare(first, quorum).await?,
+            create_row: prepare(create_row, quorum).await?,
             update: prepare(update, quorum).await?,
         })
     }
@@ -241,24 +249,25 @@ impl Statements {
 
 impl CqlStore {
     async fn statements(&self, op: &'static str) -> Result<&Statements> {
-        let make = || Statements::new(&self.cql, &self.table, self.is_local, op);
-        self.statements.get_or_try_init(make).await
+        let prepare = || Statements::new(&self.cql, &self.table, self.is_local, op);
+        self.statements.get_or_try_init(prepare).await
     }
 
-    async fn find(&self, session: &Session, by: &Statements, key: &[u8]) -> Result<(RowState, i64)> {
+    /// Reads the row of `key`, and the time of the coordinator.
+    async fn read_row(&self, session: &Session, statements: &Statements, key: &[u8]) -> Result<RowState> {
         type Columns = (Option<Vec<u8>>, Option<i64>, CqlTimestamp);
 
-        let rows = session.execute_unpaged(&by.read, (key,)).await;
+        let rows = session.execute_unpaged(&statements.read, (key,)).await;
         let rows = rows.map_err(|error| cql_error("acquire", error).of_read())?;
 
         let rows = rows.into_rows_result().map_err(corrupt)?;
         let Some((bytes, at, time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
-            let found = RowState {
+            return Ok(RowState {
                 bytes: None,
+                written_at: 0,
                 state: LimitState::default(),
                 now: self.now(session).await?,
-            };
-            return Ok((found, 0));
+            });
         };
 
         let state = match &bytes {
@@ -266,10 +275,39 @@ impl CqlStore {
             Some(bytes) => encoding::decode(bytes).ok_or_else(|| corrupt("the state of a key is damaged"))?,
         };
 
-        let at = at.unwrap_or_default();
+        // The time never goes back for a key.
+        let written_at = at.unwrap_or_default();
         let now = self.time.as_ref().map_or(micros(time), |now| now());
-        let now = now.max(u64::try_from(at).unwrap_or_default());
-        Ok((RowState { bytes, state, now }, at))
+        let now = now.max(u64::try_from(written_at).unwrap_or_default());
+
+        Ok(RowState {
+            bytes,
+            written_at,
+            state,
+            now,
+        })
+    }
+
+    /// Fills `row`, which does not exist, with the state that an earlier release has stored for `key`.
+    async fn take_over(
+        &self,
+        session: &Session,
+        statements: &Statements,
+        key: &[u8],
+        limit: &Limit,
+        row: &mut RowState,
+    ) -> Result<()> {
+        for name in limit.former_names() {
+            let former = self.read_row(session, statements, &row_key(key, name)).await?;
+            row.now = row.now.max(former.now);
+
+            if former.bytes.is_some() {
+                row.state = former.state;
+                break;
+            }
+        }
+
+        Ok(())
     }
 
     /// The time of a coordinator, for keys without a row.
@@ -290,20 +328,24 @@ impl CqlStore {
     async fn replace(
         &self,
         session: &Session,
-        by: &Statements,
+        statements: &Statements,
         key: &[u8],
-        (found, at): &(RowState, i64),
+        row: &RowState,
         next: &LimitState,
     ) -> Result<bool> {
-        let ttl = ttl(found.now, next.fresh_at());
+        let ttl = ttl(row.now, next.fresh_at());
         let bytes = encoding::encode(next);
-        let now = i64::try_from(found.now).unwrap_or(i64::MAX);
+        let now = i64::try_from(row.now).unwrap_or(i64::MAX);
 
-        let result = match &found.bytes {
-            None => session.execute_unpaged(&by.first, (ttl, bytes, now, key)).await,
+        let result = match &row.bytes {
+            None => {
+                session
+                    .execute_unpaged(&statements.create_row, (ttl, bytes, now, key))
+                    .await
+            }
             Some(before) => {
                 session
-                    .execute_unpaged(&by.update, (ttl, bytes, now, key, before, *at))
+                    .execute_unpaged(&statements.update, (ttl, bytes, now, key, before, row.written_at))
                     .await
             }
         };
@@ -319,39 +361,26 @@ impl CqlStore {
         limit: &Limit,
         change: impl Fn(&mut LimitState, u64) -> T,
     ) -> Result<T> {
-        let by = self.statements("acquire").await?;
+        let statements = self.statements("acquire").await?;
         let session = self.cql.session()?;
         let own_key = row_key(key, limit.stored_name());
 
-        // A limit without a row takes over the state of 0.1.0, or else that of an unnamed limit.
-        let mut former_keys = vec![row_key(key, limit.name()), key.to_vec()];
-        former_keys.dedup();
-        former_keys.retain(|former_key| *former_key != own_key);
-
         let _turn = self.locks.lock(&own_key).await?;
-        for _ in 0..ATTEMPTS {
-            let mut found = self.find(&session, by, &own_key).await?;
-            if found.0.bytes.is_none() {
-                for former_key in &former_keys {
-                    let (former, _) = self.find(&session, by, former_key).await?;
-                    found.0.now = found.0.now.max(former.now);
-                    if former.bytes.is_some() {
-                        found.0.state = former.state;
-                        break;
-                    }
-                }
+        for _ in 0..MAX_ATTEMPTS {
+            let mut row = self.read_row(&session, statements, &own_key).await?;
+            if row.bytes.is_none() {
+                self.take_over(&session, statements, key, limit, &mut row).await?;
             }
 
-            let now = found.0.now;
-            let mut next = found.0.state.clone();
-            let result = limit.change_stored(&mut next, now, |state| change(state, now));
+            let mut next = row.state.clone();
+            let result = limit.change_stored(&mut next, row.now, |state| change(state, row.now));
 
-            if next == found.0.state || self.replace(&session, by, &own_key, &found, &next).await? {
+            if next == row.state || self.replace(&session, statements, &own_key, &row, &next).await? {
                 return Ok(result);
             }
         }
 
-        let message = format!("{ATTEMPTS} other decisions on the key came first");
+        let message = format!("{MAX_ATTEMPTS} other decisions on the key came first");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "acquire", message))
     }
 }
@@ -365,9 +394,9 @@ impl Store for CqlStore {
             .rolling_updates()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
-        check(key, ask.cost())?;
-        self.change(key, limit, |state, at| ask.answer(limit, state, at))
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        check(key, request.cost())?;
+        self.change(key, limit, |state, at| request.apply(limit, state, at))
             .await
     }
 
@@ -387,15 +416,16 @@ impl Store for CqlStore {
     }
 }
 
-/// The primary key of the state of `key` for the limit with this name. The name 0 stands for none.
+/// The primary key of the state of `key` for the limit with this name.
 fn row_key(key: &[u8], name: u64) -> Vec<u8> {
-    if name == 0 {
+    if name == UNNAMED {
         key.to_vec()
     } else {
         [key, &name.to_be_bytes()].concat()
     }
 }
 
+/// Refuses a cost of zero, and keys that cannot be a primary key together with the 8 bytes of a name.
 fn check(key: &[u8], cost: u32) -> Result<()> {
     let invalid = |message| Err(Error::new(ErrorKind::Invalid, BACKEND, "acquire", message));
     match (key.len(), cost) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::{
     Decision, Quota, QuotaError, Rule, State,
-    rule::{LATEST, allow_unpacked},
+    rule::{MAX_TIME, allow_unpacked},
     window::Period,
 };
 
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlidingWindowCounter {
     tokens: u64,
-    /// Ticks.
+    /// The length of a window, in ticks.
     period: u64,
     /// Microseconds per tick, chosen so that `tokens * period` is below 2^53.
     tick: u64,
@@ -55,16 +55,16 @@ impl SlidingWindowCounter {
     /// [`QuotaError::Uncountable`] if no tick counts the quota within 1 ppm.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let (tokens, micros) = quota.window()?;
-        let longest = EXACT / tokens;
-        let tick = if longest == 0 {
+        let max_period = EXACT / tokens;
+        let tick = if max_period == 0 {
             u64::MAX
         } else {
-            micros.div_ceil(longest)
+            micros.div_ceil(max_period)
         };
 
         let period = micros / tick;
-        let exact = u128::from(micros - period * tick) * 1_000_000 <= u128::from(micros);
-        if period == 0 || !exact || u32::try_from(tokens).is_err() {
+        let is_accurate = u128::from(micros - period * tick) * 1_000_000 <= u128::from(micros);
+        if period == 0 || !is_accurate || u32::try_from(tokens).is_err() {
             return Err(QuotaError::Uncountable);
         }
 
@@ -89,16 +89,18 @@ impl SlidingWindowCounter {
     /// The state of the window that contains `now`, and of the previous one.
     #[inline]
     fn current(&self, state: CounterState, now: u64) -> CounterState {
-        debug_assert!(now <= LATEST, "callers check the range");
+        debug_assert!(now <= MAX_TIME, "callers check the range");
         let period = self.period_micros();
         let end = self.window.end(now);
         let period_log2 = (u64::BITS - (period - 1).leading_zeros()) as u8;
 
         let state = CounterState { period_log2, ..state };
         if now < state.end {
-            // As in a fixed window: concurrent threads, or a clock that was set back.
-            let overtaken = state.end > end && state.end - end <= period;
-            let end = if overtaken { state.end } else { end };
+            // The state may be one window ahead, because a thread with a later reading of the clock came
+            // first. If it is further ahead, the clock was set back, and its tokens count for the current
+            // window.
+            let is_next_window = state.end > end && state.end - end <= period;
+            let end = if is_next_window { state.end } else { end };
             return CounterState { end, ..state };
         }
 
@@ -113,12 +115,12 @@ impl SlidingWindowCounter {
 
     /// Ticks until the end of the window, at most a period.
     #[inline]
-    fn left(&self, current: CounterState, now: u64) -> u64 {
-        let left = current.end - now;
+    fn ticks_left(&self, current: CounterState, now: u64) -> u64 {
+        let ticks_left = current.end - now;
         if self.tick == 1 {
-            left
+            ticks_left
         } else {
-            left.div_ceil(self.tick)
+            ticks_left.div_ceil(self.tick)
         }
         .min(self.period)
     }
@@ -129,7 +131,7 @@ impl SlidingWindowCounter {
         // Another quota may have allowed more tokens than this one can multiply.
         let before = match current.before {
             0 => 0,
-            before => u64::from(before).saturating_mul(self.left(current, now)),
+            before => u64::from(before).saturating_mul(self.ticks_left(current, now)),
         };
 
         u64::from(current.taken)
@@ -141,16 +143,17 @@ impl SlidingWindowCounter {
     /// one does.
     fn until_fits(&self, current: CounterState, now: u64, cost: u64) -> Duration {
         // The maximum number of ticks of a window with `taken` tokens that may still be covered.
-        let covered = |room: u64, taken: u32| {
+        let covered = |spare: u64, taken: u32| {
             if taken == 0 {
                 self.period
             } else {
-                room * self.period / u64::from(taken)
+                spare * self.period / u64::from(taken)
             }
         };
 
+        // The cost fits within this window unless the tokens of this window alone leave too few.
         let at = match self.tokens.checked_sub(u64::from(current.taken) + cost) {
-            Some(room) => current.end - covered(room, current.before).min(self.period) * self.tick,
+            Some(spare) => current.end - covered(spare, current.before).min(self.period) * self.tick,
             None => {
                 let next_end = current.end + self.period_micros();
                 next_end - covered(self.tokens - cost, current.taken).min(self.period) * self.tick
@@ -166,7 +169,7 @@ impl Rule for SlidingWindowCounter {
 
     #[inline]
     fn take(&self, state: &mut CounterState, now: u64, cost: u32) -> Decision {
-        let now = now.min(LATEST);
+        let now = now.min(MAX_TIME);
         let wanted = u64::from(cost);
         if wanted > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
@@ -197,7 +200,7 @@ impl Rule for SlidingWindowCounter {
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         let state = CounterState::unpack(word);
-        if now <= LATEST && state.end == self.window.end(now) {
+        if now <= MAX_TIME && state.end == self.window.end(now) {
             let next = CounterState {
                 taken: state.taken + 1,
                 ..state
@@ -216,13 +219,13 @@ impl Rule for SlidingWindowCounter {
     }
 
     fn available(&self, state: &CounterState, now: u64) -> u64 {
-        let now = now.min(LATEST);
+        let now = now.min(MAX_TIME);
         let weighted = self.weighted(self.current(*state, now), now);
         (self.tokens * self.period).saturating_sub(weighted) / self.period
     }
 
     fn refund(&self, state: &mut CounterState, now: u64, taken_at: u64, cost: u32) {
-        let mut current = self.current(*state, now.min(LATEST));
+        let mut current = self.current(*state, now.min(MAX_TIME));
         let start = current.end - self.period_micros();
         if taken_at >= start {
             current.taken = current.taken.saturating_sub(cost);
@@ -234,11 +237,12 @@ impl Rule for SlidingWindowCounter {
     }
 
     fn mend(&self, state: &mut CounterState, now: u64) {
-        let current = self.current(*state, now.min(LATEST));
+        let current = self.current(*state, now.min(MAX_TIME));
         if current.end < state.end {
             *state = current;
         }
     }
+
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         CounterState::unpack(word).end.saturating_sub(now) > self.period_micros()
@@ -262,7 +266,8 @@ impl State for CounterState {
         }
     }
 
-    /// 60 bits, of which at least one is zero.
+    /// From the highest bits: the end in seconds, `period_log2` above that of a second, `before` and `taken`.
+    /// These are 60 bits, of which at least one is zero.
     #[inline]
     fn pack(&self) -> Option<u64> {
         let seconds = self.end / 1_000_000;
@@ -282,7 +287,7 @@ impl State for CounterState {
 
     #[inline]
     fn unpack(word: u64) -> Self {
-        let count = |place: u32| (word >> (place * COUNT_BITS)) as u32 & ((1 << COUNT_BITS) - 1);
+        let count = |index: u32| (word >> (index * COUNT_BITS)) as u32 & ((1 << COUNT_BITS) - 1);
         let times = word >> (2 * COUNT_BITS);
 
         Self {

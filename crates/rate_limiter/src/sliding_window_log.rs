@@ -8,7 +8,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use crate::{Decision, Quota, QuotaError, Rule, State, rule::LATEST};
+use crate::{Decision, Quota, QuotaError, Rule, State, rule::MAX_TIME};
 
 /// A [`Quota`] enforced by a sliding window log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +43,9 @@ struct Entry(u64);
 impl Entry {
     const COST_BITS: u32 = 9;
     /// The maximum number of tokens in one entry. Larger costs take several entries.
-    const MOST: u32 = 1 << Self::COST_BITS;
+    const MAX_COST: u32 = 1 << Self::COST_BITS;
 
-    /// `cost` is from 1 to `MOST`. Microseconds from a clock with 64 bits of nanoseconds leave nine bits
+    /// `cost` is from 1 to `MAX_COST`. Microseconds from a clock with 64 bits of nanoseconds leave nine bits
     /// unused.
     const fn new(at: u64, cost: u32) -> Self {
         Self(at << Self::COST_BITS | (cost - 1) as u64)
@@ -56,7 +56,7 @@ impl Entry {
     }
 
     const fn cost(self) -> u32 {
-        (self.0 & (Self::MOST as u64 - 1)) as u32 + 1
+        (self.0 & (Self::MAX_COST as u64 - 1)) as u32 + 1
     }
 }
 
@@ -83,7 +83,7 @@ impl SlidingWindowLog {
         at + self.period > now
     }
 
-    fn forget_old(&self, state: &mut LogState, now: u64) {
+    fn remove_expired(&self, state: &mut LogState, now: u64) {
         while let Some(entry) = state.entries.front() {
             if self.covers(entry.at(), now) {
                 break;
@@ -101,7 +101,7 @@ impl SlidingWindowLog {
     }
 
     /// After the clock was set back, counts all entries from `now` on.
-    fn set_back(&self, state: &mut LogState, now: u64) {
+    fn repair(&self, state: &mut LogState, now: u64) {
         if self.is_set_back(state, now) {
             for entry in &mut state.entries {
                 *entry = Entry::new(entry.at().min(now), entry.cost());
@@ -119,19 +119,20 @@ impl SlidingWindowLog {
         state.taken - old.map(|entry| u64::from(entry.cost())).sum::<u64>()
     }
 
-    fn refuse(&self, state: &LogState, covered: u64, now: u64, cost: u64) -> Decision {
+    /// A denial that lasts until enough of the `covered` tokens have left the window for `cost` to fit.
+    fn deny(&self, state: &LogState, covered: u64, now: u64, cost: u64) -> Decision {
         let mut excess = (covered + cost).saturating_sub(self.tokens);
-        let mut leaves = now;
+        let mut fits_at = now;
         for entry in state.entries.iter().filter(|entry| self.covers(entry.at(), now)) {
             if excess == 0 {
                 break;
             }
-            leaves = entry.at() + self.period;
+            fits_at = entry.at() + self.period;
             excess = excess.saturating_sub(u64::from(entry.cost()));
         }
 
         Decision::Denied {
-            retry_after: Duration::from_micros(leaves - now),
+            retry_after: Duration::from_micros(fits_at - now),
         }
     }
 }
@@ -141,11 +142,11 @@ impl LogState {
     /// A log with these entries, oldest first. `None` if they are not valid.
     pub(crate) fn from_entries(fresh_at: u64, entries: Vec<(u64, u32)>) -> Option<Self> {
         let is_in_order = entries.is_sorted_by_key(|(at, _)| *at);
-        let is_sane = entries
+        let is_in_range = entries
             .iter()
-            .all(|(at, cost)| *at <= LATEST && (1..=Entry::MOST).contains(cost));
+            .all(|(at, cost)| *at <= MAX_TIME && (1..=Entry::MAX_COST).contains(cost));
 
-        if !is_in_order || !is_sane {
+        if !is_in_order || !is_in_range {
             return None;
         }
 
@@ -170,16 +171,16 @@ impl LogState {
         self.entries.iter().map(|entry| (entry.at(), entry.cost()))
     }
 
-    /// Adds tokens to the last entry if it has the same time and room for them, and new entries for the rest.
+    /// Adds tokens to the last entry if it has the same time and is not full, and new entries for the rest.
     fn push(&mut self, at: u64, mut cost: u32) {
         if let Some(last) = self.entries.back_mut().filter(|last| last.at() == at) {
-            let more = cost.min(Entry::MOST - last.cost());
+            let more = cost.min(Entry::MAX_COST - last.cost());
             *last = Entry::new(at, last.cost() + more);
             cost -= more;
         }
 
         while cost > 0 {
-            let part = cost.min(Entry::MOST);
+            let part = cost.min(Entry::MAX_COST);
             self.entries.push_back(Entry::new(at, part));
             cost -= part;
         }
@@ -190,17 +191,17 @@ impl Rule for SlidingWindowLog {
     type State = LogState;
 
     fn take(&self, state: &mut LogState, now: u64, cost: u32) -> Decision {
-        let now = now.min(LATEST);
+        let now = now.min(MAX_TIME);
         let wanted = u64::from(cost);
         if wanted > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
 
-        self.set_back(state, now);
-        self.forget_old(state, now);
+        self.repair(state, now);
+        self.remove_expired(state, now);
 
         if state.taken + wanted > self.tokens {
-            return self.refuse(state, state.taken, now, wanted);
+            return self.deny(state, state.taken, now, wanted);
         }
 
         state.taken += wanted;
@@ -216,7 +217,7 @@ impl Rule for SlidingWindowLog {
     }
 
     fn peek(&self, state: &LogState, now: u64, cost: u32) -> Decision {
-        let now = now.min(LATEST);
+        let now = now.min(MAX_TIME);
         let wanted = u64::from(cost);
         if wanted > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
@@ -228,7 +229,7 @@ impl Rule for SlidingWindowLog {
 
         let covered = self.covered(state, now);
         if covered + wanted > self.tokens {
-            return self.refuse(state, covered, now, wanted);
+            return self.deny(state, covered, now, wanted);
         }
 
         let at = state.entries.back().map_or(now, |last| now.max(last.at()));
@@ -239,19 +240,19 @@ impl Rule for SlidingWindowLog {
     }
 
     fn available(&self, state: &LogState, now: u64) -> u64 {
-        self.tokens.saturating_sub(self.covered(state, now.min(LATEST)))
+        self.tokens.saturating_sub(self.covered(state, now.min(MAX_TIME)))
     }
 
     fn refund(&self, state: &mut LogState, now: u64, taken_at: u64, cost: u32) {
         // Tokens outside of the window have flowed back already.
-        if !self.covers(taken_at.min(LATEST), now.min(LATEST)) {
+        if !self.covers(taken_at.min(MAX_TIME), now.min(MAX_TIME)) {
             return;
         }
 
         // The tokens are in an entry of that time, or in later ones that they were counted with.
         let mut left = cost;
-        let place = state.entries.partition_point(|entry| entry.at() < taken_at);
-        while let Some(entry) = state.entries.get_mut(place).filter(|_| left > 0) {
+        let index = state.entries.partition_point(|entry| entry.at() < taken_at);
+        while let Some(entry) = state.entries.get_mut(index).filter(|_| left > 0) {
             let given = left.min(entry.cost());
             left -= given;
             state.taken -= u64::from(given);
@@ -259,13 +260,13 @@ impl Rule for SlidingWindowLog {
             if given < entry.cost() {
                 *entry = Entry::new(entry.at(), entry.cost() - given);
             } else {
-                state.entries.remove(place);
+                state.entries.remove(index);
             }
         }
     }
 
     fn mend(&self, state: &mut LogState, now: u64) {
-        self.set_back(state, now.min(LATEST));
+        self.repair(state, now.min(MAX_TIME));
     }
 }
 

@@ -1,3 +1,5 @@
+//! The contract between the rate limiter and its backends.
+
 use std::{fmt, pin::Pin, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
@@ -21,25 +23,27 @@ backends::contract! {
         /// Properties that differ between backends.
         fn capability(&self) -> Capability;
 
-        /// Answers `ask` on `key` under `limit`, in one atomic step.
+        /// Decides on `request` for `key` under `limit`, in one atomic step.
         ///
         /// # Errors
         ///
-        /// `Invalid` if the cost is zero, `Closed` after [`close`](Store::close), otherwise the errors of the
-        /// connection.
+        /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed)
+        /// after [`close`](Store::close), otherwise the errors of the connection.
         ///
         /// # Cancel safety
         ///
         /// A dropped call may or may not have taken its cost, never a part of it.
-        fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> impl Future<Output = Result<Answer>> + Send;
+        #[doc(alias = "decide")]
+        fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> impl Future<Output = Result<Response>> + Send;
 
-        /// Gives back `cost` tokens of `key` that were taken at [`Answer::at`].
+        /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
         ///
         /// Tokens that have flowed back meanwhile are not counted twice: a key never has more than its quota.
         ///
         /// # Errors
         ///
-        /// The errors of [`ask`](Store::ask).
+        /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed)
+        /// after the store was closed, and the errors of the connection.
         ///
         /// # Cancel safety
         ///
@@ -59,7 +63,8 @@ backends::contract! {
         /// If it cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the store: later calls return `Closed`. Closing twice is not an error. Cancel safe.
+        /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Closing twice is not an
+        /// error. Cancel safe.
         ///
         /// # Errors
         ///
@@ -82,9 +87,9 @@ impl Store for Arc<dyn DynStore> {
     Store!(forwarded);
 }
 
-/// A store that answers many requests in one round trip.
-pub trait AskMany: Store {
-    /// Answers each of `asks` on its key under `limit`, in their order. Each one is a separate atomic
+/// A store that decides on many requests in one round trip.
+pub trait BatchStore: Store {
+    /// Decides on each of `requests` for its key under `limit`, in their order. Each one is a separate atomic
     /// decision.
     ///
     /// # Errors
@@ -94,43 +99,44 @@ pub trait AskMany: Store {
     /// # Cancel safety
     ///
     /// A dropped call may have taken the cost of any of the requests.
+    #[doc(alias = "decide_many")]
     fn ask_many(
         &self,
         limit: &Limit,
-        asks: &[(&[u8], Ask)],
-    ) -> impl Future<Output = Vec<Result<Answer>>> + Send;
+        requests: &[(&[u8], Request)],
+    ) -> impl Future<Output = Vec<Result<Response>>> + Send;
 }
 
 /// A request on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum Request {
     /// Take this many tokens, or nothing.
     Take(u32),
     /// Take as many tokens as are available, at most this many.
     TakeUpTo(u32),
-    /// Return the answer of `Take`, without taking anything.
+    /// Return the decision of `Take`, without taking anything.
     Peek(u32),
 }
 
-impl Ask {
+impl Request {
     /// The number of tokens in the request.
     pub(crate) const fn cost(self) -> u32 {
         let (Self::Take(cost) | Self::TakeUpTo(cost) | Self::Peek(cost)) = self;
         cost
     }
 
-    /// Answers the request by the rule, for stores that only keep the state.
+    /// Decides on the request by the rule, for stores that only keep the state.
     #[cfg(any(feature = "scylla", feature = "postgres"))]
-    pub(crate) fn answer(self, limit: &Limit, state: &mut crate::LimitState, at: u64) -> Answer {
+    pub(crate) fn apply(self, limit: &Limit, state: &mut crate::LimitState, at: u64) -> Response {
         use crate::{Rule as _, rule::take_up_to};
 
         let (decision, cost) = match self {
             Self::Peek(cost) => (limit.peek(state, at, cost), 0),
             Self::Take(cost) => (limit.take(state, at, cost), cost),
-            Self::TakeUpTo(most) => take_up_to(limit, state, at, most),
+            Self::TakeUpTo(max) => take_up_to(limit, state, at, max),
         };
 
-        Answer {
+        Response {
             decision,
             taken: if decision.is_allowed() { cost } else { 0 },
             at,
@@ -138,15 +144,27 @@ impl Ask {
     }
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Response {
     /// The decision.
     pub decision: Decision,
     /// Tokens that were taken.
     pub taken: u32,
     /// When they were taken, in microseconds on the clock of the store. A [`refund`](Store::refund) needs it.
     pub at: u64,
+}
+
+#[cfg(any(feature = "redis", feature = "lease", feature = "fallback"))]
+impl Response {
+    /// A denial at the time `at`.
+    pub(crate) const fn denied(retry_after: std::time::Duration, at: u64) -> Self {
+        Self {
+            decision: Decision::Denied { retry_after },
+            taken: 0,
+            at,
+        }
+    }
 }
 
 backends::capability! {
@@ -190,6 +208,6 @@ pub(crate) fn no_cost(backend: &'static str) -> Error {
         ErrorKind::Invalid,
         backend,
         "acquire",
-        "a request of cost 0; ask for at least 1",
+        "a request of cost 0; use at least 1",
     )
 }

@@ -2,12 +2,12 @@
 //!
 //! The counter `patterns.rate_limiter.decisions` and the span `patterns.rate_limiter.acquire` have the labels
 //! of [`backends::telemetry`]. A fallback counts `patterns.rate_limiter.store_errors`, and
-//! `patterns.rate_limiter.decided_here` with its policy as an additional label; so does the tower layer the
-//! latter. Without the features, this module compiles to nothing.
+//! `patterns.rate_limiter.decided_here` with its policy as an additional label; the tower layer counts the
+//! latter, too. Without the features, this module compiles to nothing.
 
 use backends::Result;
 
-use crate::{Answer, Decision, Limit};
+use crate::{Decision, Limit, Response};
 
 /// Counts the decisions of a limiter. Its labels are prepared by the first one.
 #[derive(Debug, Default)]
@@ -28,22 +28,22 @@ impl Decisions {
                 .counters
                 .get_or_init(|| ["allowed", "denied", "never_fits"].map(counter));
 
-            let which = match decision {
+            let index = match decision {
                 Decision::Allowed { .. } => 0,
                 Decision::Denied { .. } => 1,
                 Decision::NeverFits { .. } => 2,
             };
 
-            counters[which].add(1);
+            counters[index].add(1);
         }
 
         let _ = (backend, limit, decision);
     }
 
     /// Counts the decision or the error of an asynchronous call.
-    pub(crate) fn answered(&self, backend: &'static str, limit: &Limit, result: &Result<Answer>) {
+    pub(crate) fn count_result(&self, backend: &'static str, limit: &Limit, result: &Result<Response>) {
         match result {
-            Ok(answer) => self.count(backend, limit, answer.decision),
+            Ok(response) => self.count(backend, limit, response.decision),
             #[cfg(feature = "metrics")]
             Err(error) => {
                 backends::telemetry::kit::count(DECISIONS, &labels(backend, limit, error.kind().as_str()), 1);
@@ -85,8 +85,8 @@ pub(crate) fn decided_here(backend: &'static str, policy: &'static str) {
 /// Covers a call of `acquire` on `backend` by a span.
 pub(crate) async fn observe(
     backend: &'static str,
-    acquire: impl Future<Output = Result<Answer>>,
-) -> Result<Answer> {
+    acquire: impl Future<Output = Result<Response>>,
+) -> Result<Response> {
     #[cfg(feature = "tracing")]
     let acquire = {
         use tracing::Instrument as _;
@@ -110,8 +110,8 @@ pub(crate) async fn observe(
 }
 
 #[cfg(feature = "tracing")]
-fn outcome(result: &Result<Answer>) -> &'static str {
-    match result.as_ref().map(|answer| answer.decision) {
+fn outcome(result: &Result<Response>) -> &'static str {
+    match result.as_ref().map(|response| response.decision) {
         Ok(Decision::Allowed { .. }) => "allowed",
         Ok(Decision::Denied { .. }) => "denied",
         Ok(Decision::NeverFits { .. }) => "never_fits",

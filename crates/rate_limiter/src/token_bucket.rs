@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::{
     Decision, Quota, QuotaError, Rule,
     bucket::{Bucket, BucketState},
-    rule::outcome,
+    rule::into_allowed,
 };
 
 /// A [`Quota`] enforced by a token bucket.
@@ -29,24 +29,22 @@ impl TokenBucket {
         Bucket::new(quota).map(Self)
     }
 
-    /// Takes the state by value, so that the fast path keeps it in registers.
+    /// Takes `cost` at any rate. The state is passed by value, so that the fast path keeps it in registers.
     #[inline(never)]
-    fn take_generally(&self, mut state: BucketState, now: u64, cost: u64) -> (BucketState, Decision) {
+    fn take_slow(&self, mut state: BucketState, now: u64, cost: u64) -> (BucketState, Decision) {
         let mut view = self.0.view(&mut state, now);
         if !view.fits(cost) {
             let retry_after = view.until_fits(cost);
             return (state, Decision::Denied { retry_after });
         }
 
-        (
-            view.take(cost),
-            Decision::allowed(view.tokens(), view.until_whole()),
-        )
+        let next = view.take(cost);
+        (next, Decision::allowed(view.tokens(), view.until_full()))
     }
 
     /// The time until the bucket of `state` is full.
-    pub(crate) fn until_whole(&self, state: &BucketState, now: u64) -> Duration {
-        self.0.view(&mut state.clone(), now).until_whole()
+    pub(crate) fn until_full(&self, state: &BucketState, now: u64) -> Duration {
+        self.0.view(&mut state.clone(), now).until_full()
     }
 
     pub(crate) const fn bucket(&self) -> &Bucket {
@@ -64,11 +62,11 @@ impl Rule for TokenBucket {
             return Decision::NeverFits { burst: self.0.burst };
         }
 
-        if let Some(decision) = self.0.take_simply(state, now, cost) {
+        if let Some(decision) = self.0.take_fast(state, now, cost) {
             return decision;
         }
 
-        let (next, decision) = self.take_generally(*state, now, cost);
+        let (next, decision) = self.take_slow(*state, now, cost);
         *state = next;
         decision
     }
@@ -79,8 +77,8 @@ impl Rule for TokenBucket {
             return None;
         }
         self.0
-            .allow_simply(word, now)
-            .or_else(|| outcome(self.take_packed(word, now, 1)))
+            .allow_fast(word, now)
+            .or_else(|| into_allowed(self.take_packed(word, now, 1)))
     }
 
     fn available(&self, state: &BucketState, now: u64) -> u64 {
@@ -88,10 +86,11 @@ impl Rule for TokenBucket {
     }
 
     fn refund(&self, state: &mut BucketState, now: u64, taken_at: u64, cost: u32) {
-        *state = self.0.view(state, now).give(u64::from(cost), taken_at);
+        *state = self.0.view(state, now).refund(u64::from(cost), taken_at);
     }
 
     fn mend(&self, state: &mut BucketState, now: u64) {
+        // Reading the bucket corrects its state.
         self.0.view(state, now);
     }
 
@@ -104,17 +103,17 @@ impl Rule for TokenBucket {
 /// Implements [`Rule`](crate::Rule) for a wrapper of [`TokenBucket`]. Only `take` may be replaced.
 macro_rules! as_token_bucket {
     ($rule:ty) => {
-        crate::token_bucket::as_token_bucket!($rule, |rule, state, now, cost| rule
-            .0
-            .take(state, now, cost));
+        crate::token_bucket::as_token_bucket!($rule, |rule, state, now, cost| {
+            rule.0.take(state, now, cost)
+        });
     };
-    ($rule:ty, |$own:ident, $state:ident, $now:ident, $cost:ident| $take:expr) => {
+    ($rule:ty, |$this:ident, $state:ident, $now:ident, $cost:ident| $take:expr) => {
         impl crate::Rule for $rule {
             type State = crate::BucketState;
 
             #[inline]
             fn take(&self, $state: &mut crate::BucketState, $now: u64, $cost: u32) -> crate::Decision {
-                let $own = self;
+                let $this = self;
                 $take
             }
 

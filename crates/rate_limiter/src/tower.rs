@@ -1,4 +1,4 @@
-//! A [`tower`](https://docs.rs/tower) layer that asks a [`RateLimiter`] about each HTTP request.
+//! A [`tower`](https://docs.rs/tower) layer that applies a [`RateLimiter`] to each HTTP request.
 //!
 //! ```
 //! use http::{Request, Response, StatusCode};
@@ -72,8 +72,8 @@
 //! - **`RateLimit`** describes the strictest part. `r` is the number of remaining tokens. `t` is the number
 //!   of seconds in which that many tokens flow in, rounded up, or the rest of the window if that is longer. A
 //!   client that spreads `r` requests over `t` seconds is never denied, as the draft wants the ratio capped.
-//!   With several limits, each figure is the minimum of all. A store does not tell which part it comes from,
-//!   so the name is that of the part which explains the figures best.
+//!   With several limits, each figure is the minimum of all. A store does not report which part it comes
+//!   from, so the name is that of the part which explains the figures best.
 //! - **413 instead of 429** is sent for a cost that exceeds the burst: clients repeat a request after a 429,
 //!   with or without `Retry-After`.
 //! - [`SendFields`] can restrict the fields to refused requests.
@@ -84,16 +84,16 @@
 //! # Asynchronous behaviour
 //!
 //! In memory, nothing is awaited: the future is that of the service plus two header values, without an
-//! allocation. Over another [`Store`], each request needs one boxed future. A leaky bucket as a queue tells
-//! when an admitted request may go ahead; the service is called after that delay, by a tokio timer, also in a
-//! boxed future.
+//! allocation. Over another [`Store`], each request needs one boxed future. A leaky bucket as a queue
+//! determines when an admitted request may go ahead; the service is called after that delay, by a tokio
+//! timer, also in a boxed future.
 //!
 //! `poll_ready` is that of the service. A token is taken in `call`, never for a service that is not ready. If
 //! a request is refused, the service stays ready for the next one.
 //!
 //! **Cancel safety.** If the future is dropped, its tokens stay taken; over another store they may not have
 //! been taken yet. The service may have done its work already, and clients that disconnect would otherwise
-//! not be limited. A request also keeps its place in a queue.
+//! not be limited. A request also keeps its position in a queue.
 //!
 //! **Upgrades.** A WebSocket counts as one request: messages after the 101 response are not counted. The same
 //! applies to streams, and to bodies of any length. To limit these, let [`cost`](RateLimitBuilder::cost)
@@ -184,6 +184,7 @@ pub(crate) struct Inner<L, F, R> {
     counts: Counters,
 }
 
+/// A class of requests with a limiter of its own, such as the free or the paid ones.
 struct Tier<L> {
     name: Box<str>,
     limiter: Arc<L>,
@@ -201,7 +202,7 @@ impl<K: Hash + Eq + Clone + Send + 'static, C: Clock, F> RateLimitLayer<RateLimi
 }
 
 impl<S: Store, F> RateLimitLayer<OverStore<S>, F> {
-    /// A layer with a limiter on any store, which is asked asynchronously. Keys are bytes or text: for the
+    /// A layer with a limiter on any store, which is called asynchronously. Keys are bytes or text: for the
     /// address of a client, use [`ClientIp::into_text`].
     pub fn over_store(limiter: impl Into<Arc<OverStore<S>>>, key: F) -> RateLimitBuilder<OverStore<S>, F> {
         RateLimitBuilder::new(limiter.into(), key)
@@ -217,6 +218,7 @@ impl<L, F, R> RateLimitLayer<L, F, R> {
 }
 
 impl<L, F, R> Inner<L, F, R> {
+    /// The index of the tier `name`, or of the first one.
     #[inline]
     fn tier(&self, name: Option<&str>) -> usize {
         let Some(name) = name else { return 0 };

@@ -1,4 +1,9 @@
-#![expect(clippy::manual_async_fn, reason = "as in limiter.rs")]
+//! Waiting for tokens. The callers of one key take turns through a semaphore, which is fair.
+
+#![expect(
+    clippy::manual_async_fn,
+    reason = "the signature has to state that the future is `Send`"
+)]
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -9,13 +14,13 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use crate::{Ask, Decision, RateLimiter, Store};
+use crate::{Decision, RateLimiter, Request, Store};
 
 /// A queue for each key with waiting requests: first come, first served.
 #[derive(Debug, Default)]
 pub(crate) struct WaitQueues(Mutex<HashMap<Vec<u8>, Arc<Semaphore>>>);
 
-/// A place in the queue of a key. Dropping the last one removes the queue.
+/// A position in the queue of a key. Dropping the last one removes the queue.
 struct QueueTicket<'a> {
     queues: &'a WaitQueues,
     key: &'a [u8],
@@ -54,33 +59,34 @@ impl Drop for QueueTicket<'_> {
 }
 
 impl<S: Store> RateLimiter<S> {
-    /// Takes `cost` tokens from `key`, waiting for up to `at_most`.
+    /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
     ///
     /// Waiting requests for the same key are served in order within this limiter. Requests that do not wait
-    /// may come in between. If the wait would foreseeably exceed `at_most`, the request is denied at once; if
-    /// the queue turns out to be too long, it is denied after that time. Under a leaky bucket as a queue, the
-    /// call returns when the request may go ahead.
+    /// may come in between. If the wait would foreseeably exceed `max_wait`, the request is denied at once;
+    /// if the queue turns out to be too long, it is denied after that time. Under a leaky bucket as a queue,
+    /// the call returns when the request may go ahead.
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::ask`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// the store was closed, and the errors of the connection.
     ///
     /// # Cancel safety
     ///
     /// A future that is dropped while it waits leaves the queue and has taken nothing. If a leaky bucket as a
-    /// queue has admitted the request already, its place stays taken.
+    /// queue has admitted the request already, its position stays taken.
     pub fn wait(
         &self,
         key: impl AsRef<[u8]> + Send,
         cost: u32,
-        at_most: Duration,
+        max_wait: Duration,
     ) -> impl Future<Output = Result<Decision>> + Send {
         async move {
             let key = key.as_ref();
             let ticket = self.queues().ticket(key);
 
             // `None` if the time is beyond the range of the clock.
-            let deadline = Instant::now().checked_add(at_most);
+            let deadline = Instant::now().checked_add(max_wait);
             let is_in_time = |wait: Duration| match (Instant::now().checked_add(wait), deadline) {
                 (Some(end), Some(deadline)) => end <= deadline,
                 (None, Some(_)) => false,
@@ -93,7 +99,7 @@ impl<S: Store> RateLimiter<S> {
             };
 
             if turn.is_none() {
-                // The answer tells when to come back.
+                // The turn did not come in time. A peek finds out when to try again.
                 return Ok(match self.peek(key, cost).await? {
                     Decision::Allowed { reset_after, .. } => Decision::Denied {
                         retry_after: reset_after,
@@ -103,8 +109,8 @@ impl<S: Store> RateLimiter<S> {
             }
 
             loop {
-                let answer = self.ask(key, Ask::Take(cost)).await?;
-                match self.overlook(answer.decision) {
+                let response = self.decide(key, Request::Take(cost)).await?;
+                match self.apply_shadow(response.decision) {
                     Decision::Denied { retry_after } if is_in_time(retry_after) => sleep(retry_after).await,
                     Decision::Allowed {
                         delay,
@@ -112,7 +118,7 @@ impl<S: Store> RateLimiter<S> {
                         reset_after,
                     } if !delay.is_zero() => {
                         if !is_in_time(delay) {
-                            self.store().refund(key, self.limit(), cost, answer.at).await?;
+                            self.store().refund(key, self.limit(), cost, response.at).await?;
                             return Ok(Decision::Denied { retry_after: delay });
                         }
 

@@ -1,13 +1,13 @@
 //! Windows of the clock, which begin at multiples of their period.
 
-use crate::rule::LATEST;
+use crate::rule::MAX_TIME;
 
 /// The period of a window. It finds the window of a time without a division, which takes longer than a whole
 /// decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Period {
     micros: u64,
-    /// `2^shift / micros`, rounded up. Multiplied by a time up to `LATEST` and shifted back, it gives the
+    /// `2^shift / micros`, rounded up. Multiplied by a time up to `MAX_TIME` and shifted back, it gives the
     /// exact quotient (Granlund and Montgomery, 1994).
     factor: u64,
     shift: u32,
@@ -15,9 +15,9 @@ pub(crate) struct Period {
 
 impl Period {
     /// The number of bits of a time.
-    const BITS: u32 = u64::BITS - LATEST.leading_zeros();
+    const BITS: u32 = u64::BITS - MAX_TIME.leading_zeros();
 
-    /// `micros` must be from 1 to `LATEST`.
+    /// `micros` must be from 1 to `MAX_TIME`.
     pub(crate) const fn new(micros: u64) -> Self {
         let shift = Self::BITS + (u64::BITS - (micros - 1).leading_zeros());
         let factor = (1_u128 << shift).div_ceil(micros as u128) as u64;
@@ -35,7 +35,7 @@ impl Period {
         self.micros
     }
 
-    /// The end of the window that contains `now`, which is at most `LATEST`.
+    /// The end of the window that contains `now`, which is at most `MAX_TIME`.
     #[inline]
     pub(crate) const fn end(self, now: u64) -> u64 {
         let windows = (now as u128 * self.factor as u128) >> self.shift;
@@ -65,7 +65,7 @@ mod tests {
                 let random = next(55);
 
                 let multiple = random - random % micros;
-                for now in [random, multiple, multiple.saturating_sub(1), 0, LATEST] {
+                for now in [random, multiple, multiple.saturating_sub(1), 0, MAX_TIME] {
                     assert_eq!(
                         period.end(now),
                         now - now % micros + micros,

@@ -8,8 +8,8 @@ use clap::Parser;
 use clock::{Clock, PreciseClock};
 use peers::server::{self, in_flight, median, redis_benchmark};
 use rate_limiter::{
-    Algorithm, Ask, Limit, Quota, RateLimiter, RedisStore,
-    redis::script::{self, Request, Script},
+    Algorithm, Limit, Quota, RateLimiter, RedisStore, Request,
+    redis::script::{self, Operation, Script},
 };
 use rustix::time::{ClockId, clock_gettime};
 
@@ -26,7 +26,10 @@ struct Args {
     /// Decisions of each subject in a round
     #[arg(long, default_value = "200k", value_parser = format::parse_count)]
     requests: u64,
-    /// Decisions in a round trip, and requests in flight of the loops that send each alone
+    /// Concurrent tasks of `allow` and of the bare loop
+    #[arg(long, default_value_t = 256)]
+    tasks: u64,
+    /// Decisions in a round trip of `acquire_many` and of redis-benchmark
     #[arg(long, default_value_t = 64)]
     depth: u64,
     /// Interleaved rounds
@@ -39,7 +42,7 @@ struct Args {
 
 const KEYS: u64 = 100_000;
 /// The targets: the throughput relative to the plain loop and to redis-benchmark, and the processor time relative to redis-benchmark.
-const BARE: f64 = 0.9;
+const BARE: f64 = 2.0;
 const BENCHMARK: f64 = 0.8;
 const PROCESSOR: f64 = 1.5;
 
@@ -58,11 +61,11 @@ fn main() -> ExitCode {
 async fn run(args: &Args) -> Result<bool, BoxError> {
     let load = Machine::this().load.unwrap_or(f64::NAN);
     bench::print(&format!(
-        "{} decisions a round, {} rounds, {} at a time; load average {load:.1}\n\
-         bars: single >= {BARE} of a bare loop; acquire_many >= {BENCHMARK} of redis-benchmark, processor <= {PROCESSOR} of its\n\n\
-         | algorithm | single k/s | bare loop k/s | ratio | acquire_many k/s | redis-benchmark k/s | ratio | us a decision: ours | redis-benchmark | ratio | |\n\
+        "{} decisions a round, {} rounds, {} tasks, batches of {}; load average {load:.1}\n\
+         bars: allow >= {BARE} of a bare loop; acquire_many >= {BENCHMARK} of redis-benchmark, processor <= {PROCESSOR} of its\n\n\
+         | algorithm | allow k/s | bare loop k/s | ratio | acquire_many k/s | redis-benchmark k/s | ratio | us a decision: ours | redis-benchmark | ratio | |\n\
          |---|---|---|---|---|---|---|---|---|---|---|\n",
-        args.requests, args.rounds, args.depth
+        args.requests, args.rounds, args.tasks, args.depth
     ))?;
     let mut met = true;
     let algorithms: Vec<Algorithm> = args.algorithm.map_or(Algorithm::ALL.to_vec(), |one| vec![one]);
@@ -81,7 +84,7 @@ async fn compare(args: &Args, algorithm: Algorithm) -> Result<bool, BoxError> {
         RedisStore::builder().prefix(&prefix).build(redis),
         limit.clone(),
     ));
-    let arguments: Vec<String> = script::arguments(&limit, Request::Ask(Ask::Take(1)), None)?
+    let arguments: Vec<String> = script::arguments(&limit, Operation::Ask(Request::Take(1)), None)?
         .iter()
         .map(u64::to_string)
         .collect();
@@ -158,12 +161,13 @@ fn processor_time() -> Duration {
 type Limiter = Arc<RateLimiter<RedisStore>>;
 
 async fn single(args: &Args, limiter: &Limiter) -> Result<Figures, BoxError> {
-    let (each, limiter) = (args.requests / args.depth, Arc::clone(limiter));
+    let each = args.requests / args.tasks;
+    let limiter = Arc::clone(limiter);
     let acquire = move |index| {
         let limiter = Arc::clone(&limiter);
-        async move { limiter.acquire(key(index), 1).await.map(drop) }
+        async move { limiter.allow(key(index)).await.map(drop) }
     };
-    timed(each * args.depth, in_flight(args.depth, each, acquire)).await
+    timed(each * args.tasks, in_flight(args.tasks, each, acquire)).await
 }
 
 async fn bare_loop(
@@ -173,7 +177,7 @@ async fn bare_loop(
     prefix: &str,
     arguments: &[String],
 ) -> Result<Figures, BoxError> {
-    let each = args.requests / args.depth;
+    let each = args.requests / args.tasks;
     let shared = Arc::new((
         connection.clone(),
         hash.to_owned(),
@@ -196,7 +200,7 @@ async fn bare_loop(
                 .map(drop)
         }
     };
-    timed(each * args.depth, in_flight(args.depth, each, call)).await
+    timed(each * args.tasks, in_flight(args.tasks, each, call)).await
 }
 
 /// Sends all batches from one task, so that no switches between threads are measured. `redis_benchmark` also has a single thread.

@@ -1,4 +1,6 @@
 //! Changes to a circuit that follow its fleet. They do not apply to a circuit in a manually set mode.
+//!
+//! A fleet is the group of processes that share a circuit through a store.
 
 use clock::Clock;
 
@@ -9,15 +11,15 @@ use crate::{
 };
 
 impl<C: Clock> AtomicCircuit<C> {
-    /// Holds the circuit open for `rest` microseconds, because it is open for the fleet.
-    pub(crate) fn hold(&self, rest: u64) {
-        self.follow(|circuit, now, _| circuit.hold(now, rest));
+    /// Holds the circuit open for `remaining` microseconds, because it is open for the fleet.
+    pub(crate) fn hold(&self, remaining: u64) {
+        self.follow(|circuit, now, _| circuit.hold(now, remaining));
     }
 
     /// Lets the next call through as the fleet's probe.
-    pub(crate) fn let_one_through(&self) {
+    pub(crate) fn admit_probe(&self) {
         self.follow(|circuit, now, timing| {
-            circuit.let_one_through(now, timing);
+            circuit.admit_probe(now, timing);
             true
         });
     }
@@ -38,7 +40,7 @@ impl<C: Clock> AtomicCircuit<C> {
             let from = locked.state();
             let now = self.clock.now();
             let is_change = change(&mut locked.circuit, now.as_micros(), &self.settings.timing);
-            let event = is_change.then(|| self.note(&mut locked, from, Cause::Fleet, now));
+            let event = is_change.then(|| self.record_change(&mut locked, from, Cause::Fleet, now));
             self.publish(&locked);
             event
         };

@@ -1,21 +1,24 @@
-//! The logic of a fleet member: a pure function of its own circuit, the answers of the fleet, and the time.
+//! The logic of a fleet member: a pure function of its own circuit, the responses of the fleet, and the time.
+//!
+//! A fleet is the group of processes that share a circuit through a store. A probe is the trial call that one
+//! of them makes for all. An epoch identifies a state of the circuit between two changes.
 
 use std::collections::VecDeque;
 
-use crate::{Answer, Ask, Cause, Event, Mode, Outcome, State};
+use crate::{Cause, Event, Mode, Outcome, SharedState, State, SyncRequest};
 
 /// The relation of a process to its fleet. Times are microseconds.
 #[derive(Debug)]
 pub(super) struct MemberState {
-    /// The last answer of the fleet, and how long it is valid.
-    fleet: Answer,
-    until: u64,
+    /// The last response of the fleet, and how long it is valid.
+    fleet: SharedState,
+    valid_until: u64,
     /// The epoch of the fleet's probe, if this process makes it.
     probing: Option<u64>,
     /// The number of the last event of the own circuit that was processed.
-    pub(super) seen: u64,
+    pub(super) last_event: u64,
     /// Requests that have to be sent.
-    requests: VecDeque<Ask>,
+    requests: VecDeque<SyncRequest>,
 }
 
 /// An instruction to the own circuit.
@@ -29,12 +32,12 @@ pub(super) enum Instruction {
     Release,
 }
 
-/// A circuit that is held open continues on its own if there was no answer for this long after its time.
+/// A circuit that is held open continues on its own if there was no response for this long after its time.
 const GRACE: u64 = 500_000;
 
 impl MemberState {
     pub(super) fn new() -> Self {
-        let fleet = Answer {
+        let fleet = SharedState {
             state: State::Closed,
             epoch: 0,
             is_probe: false,
@@ -43,99 +46,106 @@ impl MemberState {
 
         Self {
             fleet,
-            until: 0,
+            valid_until: 0,
             probing: None,
-            seen: 0,
+            last_event: 0,
             requests: VecDeque::new(),
         }
     }
 
     /// Processes changes of the own circuit.
-    pub(super) fn note(&mut self, events: &[Event]) {
+    pub(super) fn apply_events(&mut self, events: &[Event]) {
         for event in events {
-            self.seen = event.number;
+            self.last_event = event.number;
             if event.mode != Mode::Automatic {
                 continue;
             }
 
-            let ended = |epoch, outcome| Some(Ask::Ended { epoch, outcome });
-            let news = match (event.cause, self.probing) {
+            let ended = |epoch, outcome| Some(SyncRequest::Ended { epoch, outcome });
+            let report = match (event.cause, self.probing) {
                 (Cause::Fleet | Cause::ByHand, _) => None,
                 (Cause::ProbesPassed, Some(epoch)) => ended(epoch, Outcome::Success),
                 (Cause::ProbeFailed, Some(epoch)) => ended(epoch, Outcome::Failure),
-                _ if event.to == State::Open => Some(Ask::Open {
+                _ if event.to == State::Open => Some(SyncRequest::Open {
                     epoch: self.fleet.epoch,
                 }),
                 _ => None,
             };
 
-            if let Some(Ask::Ended { .. }) = news {
+            if let Some(SyncRequest::Ended { .. }) = report {
                 self.probing = None;
             }
-            self.requests.extend(news);
+            self.requests.extend(report);
         }
     }
 
-    /// The next request to the fleet. `has_calls` tells whether there were calls since the last one.
-    pub(super) fn next(&self, now: u64, has_calls: bool) -> Option<Ask> {
-        if let Some(news) = self.requests.front() {
-            return Some(*news);
+    /// The next request to the fleet. `has_calls` says whether there were calls since the last one.
+    pub(super) fn next(&self, now: u64, has_calls: bool) -> Option<SyncRequest> {
+        if let Some(report) = self.requests.front() {
+            return Some(*report);
         }
 
         match self.fleet.state {
             // Without calls, the state is not needed.
-            State::Closed => has_calls.then_some(Ask::Look),
-            State::Open if now < self.until => Some(Ask::Look),
+            State::Closed => has_calls.then_some(SyncRequest::Look),
+            State::Open if now < self.valid_until => Some(SyncRequest::Look),
             // Only a process with pending calls can make the probe.
-            _ if has_calls && self.probing.is_none() => Some(Ask::Probe),
-            _ => Some(Ask::Look),
+            _ if has_calls && self.probing.is_none() => Some(SyncRequest::Probe),
+            _ => Some(SyncRequest::Look),
         }
     }
 
-    /// Processes an answer of the fleet.
-    pub(super) fn apply_answer(&mut self, now: u64, asked: Ask, answer: Answer) -> Instruction {
-        if self.requests.front() == Some(&asked) {
+    /// Processes a response of the fleet.
+    pub(super) fn apply_answer(
+        &mut self,
+        now: u64,
+        request: SyncRequest,
+        response: SharedState,
+    ) -> Instruction {
+        if self.requests.front() == Some(&request) {
             self.requests.pop_front();
         }
 
-        if let Ask::Open { epoch } = asked
-            && answer.state == State::Closed
-            && answer.epoch != epoch
+        if let SyncRequest::Open { epoch } = request
+            && response.state == State::Closed
+            && response.epoch != epoch
         {
-            // The fleet's circuit was closed since the last answer, but the service still fails for this
+            // The fleet's circuit was closed since the last response, but the service still fails for this
             // process.
-            self.requests.push_front(Ask::Open { epoch: answer.epoch });
+            self.requests.push_front(SyncRequest::Open {
+                epoch: response.epoch,
+            });
         }
 
-        let before = std::mem::replace(&mut self.fleet, answer);
-        self.until = now.saturating_add(answer.rest);
+        let before = std::mem::replace(&mut self.fleet, response);
+        self.valid_until = now.saturating_add(response.rest);
 
-        if answer.is_probe {
-            self.probing = Some(answer.epoch);
+        if response.is_probe {
+            self.probing = Some(response.epoch);
             return Instruction::Probe;
         }
 
-        if self.probing == Some(answer.epoch) {
+        if self.probing == Some(response.epoch) {
             return Instruction::Nothing;
         }
 
         // Another process makes the probe now.
         self.probing = None;
 
-        match (before.state, answer.state) {
+        match (before.state, response.state) {
             (State::Closed, State::Closed) => Instruction::Nothing,
             (_, State::Closed) => Instruction::Release,
-            _ => Instruction::Hold(answer.rest.saturating_add(GRACE)),
+            _ => Instruction::Hold(response.rest.saturating_add(GRACE)),
         }
     }
 
-    /// Microseconds until the next request, at most `look`.
-    pub(super) fn pause(&self, now: u64, look: u64) -> u64 {
-        let rest = self.until.saturating_sub(now);
+    /// Microseconds until the next request, at most `poll_interval`.
+    pub(super) fn pause(&self, now: u64, poll_interval: u64) -> u64 {
+        let rest = self.valid_until.saturating_sub(now);
         if self.fleet.state == State::Open && rest > 0 {
-            rest.min(look)
+            rest.min(poll_interval)
         } else {
-            look
+            poll_interval
         }
     }
 }
@@ -160,8 +170,8 @@ mod tests {
         }
     }
 
-    fn answer(state: State, epoch: u64, rest: u64) -> Answer {
-        Answer {
+    fn response(state: State, epoch: u64, rest: u64) -> SharedState {
+        SharedState {
             state,
             epoch,
             is_probe: false,
@@ -174,65 +184,69 @@ mod tests {
         let mut member = MemberState::new();
         assert_eq!(
             (member.next(0, false), member.next(0, true)),
-            (None, Some(Ask::Look))
+            (None, Some(SyncRequest::Look))
         );
-        member.note(&[event(1, State::Open, Cause::ConsecutiveFailures(5))]);
+        member.apply_events(&[event(1, State::Open, Cause::ConsecutiveFailures(5))]);
 
-        let open = Ask::Open { epoch: 0 };
+        let open = SyncRequest::Open { epoch: 0 };
         assert_eq!([member.next(0, false), member.next(0, true)], [Some(open); 2]);
 
-        // The fleet's circuit has opened and closed since the last answer.
+        // The fleet's circuit has opened and closed since the last response.
         assert_eq!(
-            member.apply_answer(0, open, answer(State::Closed, 7, 0)),
+            member.apply_answer(0, open, response(State::Closed, 7, 0)),
             Instruction::Nothing
         );
 
-        let open = Ask::Open { epoch: 7 };
+        let open = SyncRequest::Open { epoch: 7 };
         assert_eq!(member.next(0, false), Some(open));
         assert_eq!(
-            member.apply_answer(0, open, answer(State::Open, 8, SECOND)),
+            member.apply_answer(0, open, response(State::Open, 8, SECOND)),
             Instruction::Hold(SECOND + GRACE)
         );
-        assert_eq!(member.next(0, true), Some(Ask::Look));
+        assert_eq!(member.next(0, true), Some(SyncRequest::Look));
         assert_eq!([member.pause(0, 2 * SECOND), member.pause(0, 10)], [SECOND, 10]);
     }
 
     #[test]
-    fn a_probe_is_made_by_leave_alone_and_told() {
+    fn a_probe_needs_permission_and_is_reported() {
         let mut member = MemberState::new();
-        member.apply_answer(0, Ask::Look, answer(State::Open, 1, SECOND));
-        assert_eq!(member.next(SECOND, false), Some(Ask::Look), "there are no calls");
-        assert_eq!(member.next(SECOND, true), Some(Ask::Probe));
+        member.apply_answer(0, SyncRequest::Look, response(State::Open, 1, SECOND));
+        assert_eq!(
+            member.next(SECOND, false),
+            Some(SyncRequest::Look),
+            "there are no calls"
+        );
+        assert_eq!(member.next(SECOND, true), Some(SyncRequest::Probe));
 
-        let granted = Answer {
+        let granted = SharedState {
             is_probe: true,
-            ..answer(State::HalfOpen, 2, SECOND)
+            ..response(State::HalfOpen, 2, SECOND)
         };
         assert_eq!(
-            member.apply_answer(SECOND, Ask::Probe, granted),
+            member.apply_answer(SECOND, SyncRequest::Probe, granted),
             Instruction::Probe
         );
-        assert_eq!(member.next(SECOND, true), Some(Ask::Look));
+        assert_eq!(member.next(SECOND, true), Some(SyncRequest::Look));
         assert_eq!(
-            member.apply_answer(SECOND, Ask::Look, answer(State::HalfOpen, 2, SECOND)),
+            member.apply_answer(SECOND, SyncRequest::Look, response(State::HalfOpen, 2, SECOND)),
             Instruction::Nothing
         );
 
-        member.note(&[event(1, State::Closed, Cause::ProbesPassed)]);
-        let ended = Ask::Ended {
+        member.apply_events(&[event(1, State::Closed, Cause::ProbesPassed)]);
+        let ended = SyncRequest::Ended {
             epoch: 2,
             outcome: Outcome::Success,
         };
 
         assert_eq!(member.next(SECOND, false), Some(ended));
         // Other probes have to succeed, too.
-        let more = answer(State::HalfOpen, 2, SECOND);
+        let more = response(State::HalfOpen, 2, SECOND);
         assert_eq!(
             member.apply_answer(SECOND, ended, more),
             Instruction::Hold(SECOND + GRACE)
         );
         assert_eq!(
-            member.apply_answer(SECOND, Ask::Look, answer(State::Closed, 3, 0)),
+            member.apply_answer(SECOND, SyncRequest::Look, response(State::Closed, 3, 0)),
             Instruction::Release
         );
     }
@@ -240,33 +254,33 @@ mod tests {
     #[test]
     fn a_probe_that_was_not_made_in_time_is_reassigned() {
         let mut member = MemberState::new();
-        member.apply_answer(0, Ask::Look, answer(State::Open, 1, 0));
+        member.apply_answer(0, SyncRequest::Look, response(State::Open, 1, 0));
 
         member.apply_answer(
             0,
-            Ask::Probe,
-            Answer {
+            SyncRequest::Probe,
+            SharedState {
                 is_probe: true,
-                ..answer(State::HalfOpen, 2, SECOND)
+                ..response(State::HalfOpen, 2, SECOND)
             },
         );
 
-        let others = answer(State::HalfOpen, 3, SECOND);
+        let others = response(State::HalfOpen, 3, SECOND);
         assert_eq!(
-            member.apply_answer(SECOND, Ask::Look, others),
+            member.apply_answer(SECOND, SyncRequest::Look, others),
             Instruction::Hold(SECOND + GRACE)
         );
     }
 
     #[test]
-    fn what_a_person_or_the_fleet_did_is_no_news() {
+    fn changes_by_hand_or_by_the_fleet_are_not_reported() {
         let mut member = MemberState::new();
         let by_hand = Event {
             mode: Mode::ForcedOpen,
             ..event(2, State::Open, Cause::ByHand)
         };
 
-        member.note(&[event(1, State::Open, Cause::Fleet), by_hand]);
-        assert_eq!((member.next(0, false), member.seen), (None, 2));
+        member.apply_events(&[event(1, State::Open, Cause::Fleet), by_hand]);
+        assert_eq!((member.next(0, false), member.last_event), (None, 2));
     }
 }

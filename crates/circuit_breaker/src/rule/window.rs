@@ -52,7 +52,7 @@ pub(crate) struct TripThresholds {
 
 impl TripThresholds {
     /// Applies the rules after a call that failed or was slow. Other calls never open a circuit.
-    pub(crate) fn judge(&self, counts: Counts, streak: u32) -> Option<Cause> {
+    pub(crate) fn check(&self, counts: Counts, streak: u32) -> Option<Cause> {
         if self.consecutive > 0 && streak >= self.consecutive {
             return Some(Cause::ConsecutiveFailures(streak));
         }
@@ -127,6 +127,7 @@ impl CountWindow {
         self.slow += u64::from(bad_call.slow);
     }
 
+    /// The calls in the window after this many successes in total. Removes those that have left it.
     pub(crate) fn counts(&mut self, successes: u64) -> Counts {
         let calls = successes + self.count;
         while let Some((number, bad_call)) = self.bad_calls.front()
@@ -180,18 +181,17 @@ impl TimeWindow {
     /// The calls in the window that ends with bucket `number`, in which there were this many successes.
     pub(crate) fn counts(&self, number: u64, successes: u64) -> Counts {
         let is_inside = |bucket: &&Bucket| bucket.number <= number && bucket.number + BUCKETS > number;
-        self.buckets.iter().filter(is_inside).fold(
-            Counts {
-                calls: successes,
-                failures: 0,
-                slow: 0,
-            },
-            |sum, bucket| Counts {
-                calls: sum.calls + bucket.calls,
-                failures: sum.failures + bucket.failures,
-                slow: sum.slow + bucket.slow,
-            },
-        )
+        let mut counts = Counts {
+            calls: successes,
+            ..Counts::default()
+        };
+
+        for bucket in self.buckets.iter().filter(is_inside) {
+            counts.calls += bucket.calls;
+            counts.failures += bucket.failures;
+            counts.slow += bucket.slow;
+        }
+        counts
     }
 }
 

@@ -1,3 +1,5 @@
+//! A budget that limits retries to a share of all calls.
+
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
@@ -17,47 +19,51 @@ pub struct Budget {
 struct Inner {
     /// In hundredths of a retry.
     balance: AtomicU64,
-    most: u64,
-    each: u64,
+    max_balance: u64,
+    per_call: u64,
 }
 
-const WHOLE: u64 = 100;
+const ONE_RETRY: u64 = 100;
 
 impl Budget {
     /// Allows `percent` retries for 100 calls. Up to `reserve` retries can accumulate. They are available
     /// from the start, which helps clients with few calls.
     #[must_use]
     pub fn new(percent: u32, reserve: u32) -> Self {
-        let most = u64::from(reserve) * WHOLE;
+        let max_balance = u64::from(reserve) * ONE_RETRY;
         Self {
             shared: Arc::new(Inner {
-                balance: AtomicU64::new(most),
-                most,
-                each: percent.into(),
+                balance: AtomicU64::new(max_balance),
+                max_balance,
+                per_call: percent.into(),
             }),
         }
     }
 
     /// Number of retries that are available now.
     #[must_use]
-    pub fn left(&self) -> u64 {
-        self.shared.balance.load(Ordering::Relaxed) / WHOLE
+    pub fn remaining(&self) -> u64 {
+        self.shared.balance.load(Ordering::Relaxed) / ONE_RETRY
     }
 
     /// Adds the contribution of a call.
-    pub(super) fn pay_in(&self) {
-        let Inner { balance, most, each } = &*self.shared;
+    pub(super) fn deposit(&self) {
+        let Inner {
+            balance,
+            max_balance,
+            per_call,
+        } = &*self.shared;
         // The balance is usually full, and then not written.
-        let more = |now: u64| (now < *most).then(|| (now + each).min(*most));
-        let _ = balance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let add = |current: u64| (current < *max_balance).then(|| (current + per_call).min(*max_balance));
+        let _ = balance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// Takes a retry from the balance, if there is one.
-    pub(super) fn take(&self) -> bool {
-        let less = |now: u64| now.checked_sub(WHOLE);
+    pub(super) fn withdraw(&self) -> bool {
+        let subtract = |current: u64| current.checked_sub(ONE_RETRY);
         self.shared
             .balance
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract)
             .is_ok()
     }
 }

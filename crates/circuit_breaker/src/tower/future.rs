@@ -1,3 +1,5 @@
+//! The future of a service with a circuit breaker, which records the outcome of its call.
+
 use std::{
     pin::Pin,
     task::{Context, Poll},
@@ -6,7 +8,7 @@ use std::{
 use clock::{Clock, PreciseClock};
 use pin_project_lite::pin_project;
 
-use super::{judge::Judge, open::OnOpen};
+use super::{classify::Classify, open::OnOpen};
 use crate::OwnedPermit;
 
 pin_project! {
@@ -15,13 +17,14 @@ pin_project! {
     where
         C: Clock,
     {
-        Calling { #[pin] future: F, permit: Option<OwnedPermit<C>>, judge: J, on_open: O },
-        Rejected { answer: Option<Result<R, E>> },
+        Calling { #[pin] future: F, permit: Option<OwnedPermit<C>>, classifier: J, on_open: O },
+        Rejected { response: Option<Result<R, E>> },
     }
 }
 
 pin_project! {
-    /// The future of [`Guarded`](super::Guarded). It contains that of the inner service without boxing it.
+    /// The future of [`CircuitBreakerService`](super::CircuitBreakerService). It contains that of the inner
+    /// service without boxing it.
     #[must_use = "futures do nothing unless polled"]
     pub struct ResponseFuture<F, R, J, O, E, C = PreciseClock>
     where
@@ -33,20 +36,22 @@ pin_project! {
 }
 
 impl<F, R, J, O, E, C: Clock> ResponseFuture<F, R, J, O, E, C> {
-    pub(super) const fn calling(future: F, permit: OwnedPermit<C>, judge: J, on_open: O) -> Self {
+    pub(super) const fn calling(future: F, permit: OwnedPermit<C>, classifier: J, on_open: O) -> Self {
         Self {
             state: State::Calling {
                 future,
                 permit: Some(permit),
-                judge,
+                classifier,
                 on_open,
             },
         }
     }
 
-    pub(super) const fn rejected(answer: Result<R, E>) -> Self {
+    pub(super) const fn rejected(response: Result<R, E>) -> Self {
         Self {
-            state: State::Rejected { answer: Some(answer) },
+            state: State::Rejected {
+                response: Some(response),
+            },
         }
     }
 }
@@ -54,7 +59,7 @@ impl<F, R, J, O, E, C: Clock> ResponseFuture<F, R, J, O, E, C> {
 impl<F, R, G, J, O, C> Future for ResponseFuture<F, R, J, O, O::Error, C>
 where
     F: Future<Output = Result<R, G>>,
-    J: Judge<R, G>,
+    J: Classify<R, G>,
     O: OnOpen<R, G>,
     C: Clock,
 {
@@ -65,7 +70,7 @@ where
             StateProjection::Calling {
                 future,
                 permit,
-                judge,
+                classifier,
                 on_open,
             } => {
                 // Moved out, so that it is dropped during the panic if there is one.
@@ -76,12 +81,12 @@ where
                 };
 
                 if let Some(held) = held {
-                    held.record(judge.judge(result.as_ref()));
+                    held.record(classifier.judge(result.as_ref()));
                 }
                 Poll::Ready(result.map_err(|error| on_open.failed(error)))
             }
-            StateProjection::Rejected { answer } => match answer.take() {
-                Some(answer) => Poll::Ready(answer),
+            StateProjection::Rejected { response } => match response.take() {
+                Some(response) => Poll::Ready(response),
                 // Polled again after completion. Any result is allowed, and `Pending` does not panic.
                 None => Poll::Pending,
             },

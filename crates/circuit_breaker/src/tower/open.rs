@@ -1,3 +1,5 @@
+//! What callers get while the circuit is open: an error, a 503, or a response of their choice.
+
 use std::time::Duration;
 
 use http::{Response, StatusCode, header::RETRY_AFTER};

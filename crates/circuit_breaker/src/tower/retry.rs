@@ -1,3 +1,5 @@
+//! A layer that repeats failed calls, with exponential backoff and a budget.
+
 use std::{
     fmt,
     pin::Pin,
@@ -13,12 +15,12 @@ use tower_service::Service;
 
 use super::{
     budget::Budget,
-    judge::{ByResult, Judge, MadeCalls},
+    classify::{ByResult, Classify, IgnoreRejections},
 };
 use crate::{Outcome, atomic_circuit::seed};
 
 /// Repeats failed calls as long as the [`Budget`] allows. Put it outside of a
-/// [`CircuitBreakerLayer`](super::CircuitBreakerLayer): each attempt asks the circuit, and a rejection ends
+/// [`CircuitBreakerLayer`](super::CircuitBreakerLayer): each attempt passes the circuit, and a rejection ends
 /// the call at once.
 ///
 /// ```
@@ -28,24 +30,24 @@ use crate::{Outcome, atomic_circuit::seed};
 ///
 /// # struct Client;
 /// let breaker = CircuitBreakerLayer::new(CircuitBreaker::new(5, Duration::from_secs(30)));
-/// let retry = RetryLayer::new(Budget::default()).attempts(3).pauses(Duration::from_millis(50), Duration::from_secs(1));
+/// let retry = RetryLayer::new(Budget::default()).attempts(3).backoff(Duration::from_millis(50), Duration::from_secs(1));
 /// let service = retry.layer(breaker.layer(Client));
 /// ```
 ///
 /// Requests are cloned before each attempt except the last. A call must be safe to repeat: it may have taken
 /// effect even if it returned an error.
 #[derive(Clone, Debug)]
-pub struct RetryLayer<J = MadeCalls<ByResult>> {
-    plan: Arc<Plan>,
-    judge: J,
+pub struct RetryLayer<J = IgnoreRejections<ByResult>> {
+    policy: Arc<RetryPolicy>,
+    classifier: J,
 }
 
 #[derive(Clone, Debug)]
-struct Plan {
+struct RetryPolicy {
     budget: Budget,
     attempts: u32,
     first_pause: Duration,
-    longest_pause: Duration,
+    max_pause: Duration,
     seed: u64,
 }
 
@@ -55,19 +57,19 @@ impl RetryLayer {
     #[must_use]
     pub fn new(budget: Budget) -> Self {
         let first_pause = Duration::from_millis(100);
-        let longest_pause = Duration::from_secs(5);
+        let max_pause = Duration::from_secs(5);
 
-        let plan = Plan {
+        let policy = RetryPolicy {
             budget,
             attempts: 3,
             first_pause,
-            longest_pause,
+            max_pause,
             seed: seed(),
         };
 
         Self {
-            plan: Arc::new(plan),
-            judge: MadeCalls(ByResult),
+            policy: Arc::new(policy),
+            classifier: IgnoreRejections(ByResult),
         }
     }
 }
@@ -76,27 +78,27 @@ impl<J> RetryLayer<J> {
     /// Sets the maximum number of attempts, including the first one.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
-        Arc::make_mut(&mut self.plan).attempts = attempts;
+        Arc::make_mut(&mut self.policy).attempts = attempts;
         self
     }
 
     /// Sets the pause before the second attempt: a random time between half of `first` and all of it. It
-    /// doubles with each further attempt, up to `longest`.
+    /// doubles with each further attempt, up to `max`.
     #[must_use]
-    pub fn pauses(mut self, first: Duration, longest: Duration) -> Self {
-        let plan = Arc::make_mut(&mut self.plan);
-        plan.first_pause = first;
-        plan.longest_pause = longest;
+    pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
+        let policy = Arc::make_mut(&mut self.policy);
+        policy.first_pause = first;
+        policy.max_pause = max;
         self
     }
 
-    /// Repeats calls whose results `judge` classifies as failures: `MadeCalls(ByStatus)` for HTTP clients
-    /// behind a circuit, `ByResult` for services without one.
+    /// Repeats calls whose results `classifier` classifies as failures: `IgnoreRejections(ByStatus)` for HTTP
+    /// clients behind a circuit, `ByResult` for services without one.
     #[must_use]
-    pub fn judged_by<K>(self, judge: K) -> RetryLayer<K> {
+    pub fn classify_with<K>(self, classifier: K) -> RetryLayer<K> {
         RetryLayer {
-            plan: self.plan,
-            judge,
+            policy: self.policy,
+            classifier,
         }
     }
 }
@@ -107,24 +109,24 @@ impl<S, J: Clone> Layer<S> for RetryLayer<J> {
     fn layer(&self, inner: S) -> Self::Service {
         Retry {
             inner,
-            plan: Arc::clone(&self.plan),
-            judge: self.judge.clone(),
+            policy: Arc::clone(&self.policy),
+            classifier: self.classifier.clone(),
         }
     }
 }
 
 /// A service that repeats failed calls, created by [`RetryLayer`]. Clones share the budget.
 #[derive(Clone)]
-pub struct Retry<S, J = MadeCalls<ByResult>> {
+pub struct Retry<S, J = IgnoreRejections<ByResult>> {
     inner: S,
-    plan: Arc<Plan>,
-    judge: J,
+    policy: Arc<RetryPolicy>,
+    classifier: J,
 }
 
 impl<S, J, Request> Service<Request> for Retry<S, J>
 where
     S: Service<Request> + Clone,
-    J: Judge<S::Response, S::Error> + Clone,
+    J: Classify<S::Response, S::Error> + Clone,
     Request: Clone,
 {
     type Response = S::Response;
@@ -136,23 +138,23 @@ where
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        self.plan.budget.pay_in();
-        let again = (self.plan.attempts > 1).then(|| request.clone());
+        self.policy.budget.deposit();
+        let next_request = (self.policy.attempts > 1).then(|| request.clone());
 
         RetryFuture {
             step: Step::Calling {
                 future: self.inner.call(request),
             },
             service: self.inner.clone(),
-            request: again,
-            made: 1,
-            plan: Arc::clone(&self.plan),
-            judge: self.judge.clone(),
+            request: next_request,
+            attempts_made: 1,
+            policy: Arc::clone(&self.policy),
+            classifier: self.classifier.clone(),
         }
     }
 }
 
-backends::impl_debug!(<S: fmt::Debug, J> Retry { inner, plan });
+backends::impl_debug!(<S: fmt::Debug, J> Retry { inner, policy });
 
 pin_project! {
     #[project = StepProjection]
@@ -176,16 +178,16 @@ pin_project! {
         service: S,
         // Kept while another attempt is possible.
         request: Option<Request>,
-        made: u32,
-        plan: Arc<Plan>,
-        judge: J,
+        attempts_made: u32,
+        policy: Arc<RetryPolicy>,
+        classifier: J,
     }
 }
 
 impl<S, J, Request> Future for RetryFuture<S, J, Request>
 where
     S: Service<Request>,
-    J: Judge<S::Response, S::Error>,
+    J: Classify<S::Response, S::Error>,
     Request: Clone,
 {
     type Output = Result<S::Response, S::Error>;
@@ -196,13 +198,13 @@ where
             let next = match this.step.as_mut().project() {
                 StepProjection::Calling { future } => {
                     let result = ready!(future.poll(context));
-                    let has_failed = this.judge.judge(result.as_ref()) == Outcome::Failure;
-                    if !has_failed || this.request.is_none() || !this.plan.budget.take() {
+                    let has_failed = this.classifier.judge(result.as_ref()) == Outcome::Failure;
+                    if !has_failed || this.request.is_none() || !this.policy.budget.withdraw() {
                         return Poll::Ready(result);
                     }
 
                     Step::Pausing {
-                        pause: sleep(this.plan.pause(*this.made)),
+                        pause: sleep(this.policy.pause(*this.attempts_made)),
                     }
                 }
                 StepProjection::Pausing { pause } => {
@@ -214,8 +216,8 @@ where
                         return Poll::Ready(Err(error));
                     }
 
-                    *this.made += 1;
-                    let is_last = *this.made >= this.plan.attempts;
+                    *this.attempts_made += 1;
+                    let is_last = *this.attempts_made >= this.policy.attempts;
                     let request = if is_last {
                         this.request.take()
                     } else {
@@ -238,18 +240,18 @@ where
     }
 }
 
-backends::impl_debug!(<S: Service<Request>, J, Request> RetryFuture { made });
+backends::impl_debug!(<S: Service<Request>, J, Request> RetryFuture { attempts_made });
 
-impl Plan {
-    /// The pause after `made` attempts.
-    fn pause(&self, made: u32) -> Duration {
+impl RetryPolicy {
+    /// The pause before the next attempt: between half of the current backoff and all of it.
+    fn pause(&self, attempts_made: u32) -> Duration {
         let doubled = self
             .first_pause
-            .saturating_mul(1 << made.saturating_sub(1).min(30));
-        let most = doubled.min(self.longest_pause);
+            .saturating_mul(1 << attempts_made.saturating_sub(1).min(30));
+        let max = doubled.min(self.max_pause);
 
-        // The remaining budget differs from call to call, and so adds randomness.
-        let luck = (self.seed ^ self.budget.left()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54;
-        most / 2 + (most / 2).mul_f64(luck as f64 / 1_024.0)
+        // The remaining budget differs from call to call, and so adds randomness. The result is below 1,024.
+        let random = (self.seed ^ self.budget.remaining()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54;
+        max / 2 + (max / 2).mul_f64(random as f64 / 1_024.0)
     }
 }

@@ -1,3 +1,8 @@
+//! A tower service with a circuit breaker.
+//!
+//! While the circuit is open, `poll_ready` does not poll the inner service, and `call` rejects. A caller that
+//! waits for the inner service registers with the circuit, which wakes it when it opens.
+
 use std::{
     fmt,
     task::{Context, Poll},
@@ -7,8 +12,8 @@ use clock::{Clock, PreciseClock};
 use tower_service::Service;
 
 use super::{
+    classify::{ByResult, Classify},
     future::ResponseFuture,
-    judge::{ByResult, Judge},
     open::{AsError, OnOpen},
     waiting::ReadinessWaiters,
 };
@@ -16,10 +21,10 @@ use crate::{CircuitBreaker, Dropped, Outcome};
 
 /// A service with a circuit breaker, created by [`CircuitBreakerLayer`](super::CircuitBreakerLayer). Clones
 /// share the circuit.
-pub struct Guarded<S, J = ByResult, O = AsError, C: Clock = PreciseClock> {
+pub struct CircuitBreakerService<S, J = ByResult, O = AsError, C: Clock = PreciseClock> {
     inner: S,
     breaker: CircuitBreaker<C>,
-    judge: J,
+    classifier: J,
     on_open: O,
     /// How a dropped call is counted, unless the circuit has a setting for it.
     on_drop: Dropped,
@@ -35,21 +40,21 @@ enum Readiness {
     Awaited(u64),
     Ready,
     /// It was not polled, because the circuit was open.
-    Spared,
+    Skipped,
 }
 
-impl<S, J, O, C: Clock> Guarded<S, J, O, C> {
+impl<S, J, O, C: Clock> CircuitBreakerService<S, J, O, C> {
     pub(super) const fn new(
         inner: S,
         breaker: CircuitBreaker<C>,
-        judge: J,
+        classifier: J,
         on_open: O,
         on_drop: Dropped,
     ) -> Self {
         Self {
             inner,
             breaker,
-            judge,
+            classifier,
             on_open,
             on_drop,
             readiness: Readiness::Unknown,
@@ -70,17 +75,17 @@ impl<S, J, O, C: Clock> Guarded<S, J, O, C> {
     }
 
     /// Counts a call that was not made because the service was not ready.
-    fn count_not_ready(&self, unless_said: Outcome) {
+    fn count_not_ready(&self, default: Outcome) {
         if let Ok(permit) = self.breaker.try_acquire() {
-            permit.record(self.breaker.circuit.settings.on_not_ready.unwrap_or(unless_said));
+            permit.record(self.breaker.circuit.settings.on_not_ready.unwrap_or(default));
         }
     }
 }
 
-impl<S, J, O, C, Request> Service<Request> for Guarded<S, J, O, C>
+impl<S, J, O, C, Request> Service<Request> for CircuitBreakerService<S, J, O, C>
 where
     S: Service<Request>,
-    J: Judge<S::Response, S::Error> + Clone,
+    J: Classify<S::Response, S::Error> + Clone,
     O: OnOpen<S::Response, S::Error> + Clone,
     C: Clock,
 {
@@ -90,7 +95,7 @@ where
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), O::Error>> {
         if self.breaker.circuit.is_open() {
-            self.set_readiness(Readiness::Spared);
+            self.set_readiness(Readiness::Skipped);
             return Poll::Ready(Ok(()));
         }
 
@@ -115,7 +120,7 @@ where
 
                 // The circuit may have opened before this caller was registered for wake-ups.
                 if self.breaker.circuit.is_open() {
-                    self.set_readiness(Readiness::Spared);
+                    self.set_readiness(Readiness::Skipped);
                     return Poll::Ready(Ok(()));
                 }
                 Poll::Pending
@@ -124,13 +129,13 @@ where
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        let was_spared = self.readiness == Readiness::Spared;
+        let was_skipped = self.readiness == Readiness::Skipped;
         self.set_readiness(Readiness::Unknown);
 
-        if was_spared && !self.breaker.circuit.is_open() {
+        if was_skipped && !self.breaker.circuit.is_open() {
             // The open interval has just ended, but a service that was not polled for readiness must not be
             // called.
-            let rejection = self.breaker.circuit.just_open();
+            let rejection = self.breaker.circuit.reject_now();
             return ResponseFuture::rejected(self.on_open.reject(rejection));
         }
 
@@ -138,7 +143,7 @@ where
             Ok(permit) => {
                 let permit = permit.dropped_as(self.on_drop);
                 let future = self.inner.call(request);
-                ResponseFuture::calling(future, permit, self.judge.clone(), self.on_open.clone())
+                ResponseFuture::calling(future, permit, self.classifier.clone(), self.on_open.clone())
             }
             Err(rejection) => ResponseFuture::rejected(self.on_open.reject(rejection)),
         }
@@ -146,22 +151,22 @@ where
 }
 
 /// A clone starts without readiness, which belongs to the instance that was polled.
-impl<S: Clone, J: Clone, O: Clone, C: Clock> Clone for Guarded<S, J, O, C> {
+impl<S: Clone, J: Clone, O: Clone, C: Clock> Clone for CircuitBreakerService<S, J, O, C> {
     fn clone(&self) -> Self {
-        let judge = self.judge.clone();
+        let classifier = self.classifier.clone();
         let on_open = self.on_open.clone();
 
         Self::new(
             self.inner.clone(),
             self.breaker.clone(),
-            judge,
+            classifier,
             on_open,
             self.on_drop,
         )
     }
 }
 
-impl<S, J, O, C: Clock> Drop for Guarded<S, J, O, C> {
+impl<S, J, O, C: Clock> Drop for CircuitBreakerService<S, J, O, C> {
     fn drop(&mut self) {
         if matches!(self.readiness, Readiness::Awaited(_)) {
             self.set_readiness(Readiness::Unknown);
@@ -175,4 +180,4 @@ impl<S, J, O, C: Clock> Drop for Guarded<S, J, O, C> {
     }
 }
 
-backends::impl_debug!(<S: fmt::Debug, J, O, C: Clock> Guarded { inner, breaker });
+backends::impl_debug!(<S: fmt::Debug, J, O, C: Clock> CircuitBreakerService { inner, breaker });

@@ -1,3 +1,5 @@
+//! Wakes the callers that wait for a service when its circuit opens.
+
 use std::{
     collections::HashMap,
     sync::atomic::{AtomicU64, Ordering},
@@ -32,6 +34,8 @@ impl ReadinessWaiters {
     pub(crate) fn wake(&self) {
         // Called without the lock, because a waker may run the woken task.
         let wakers = std::mem::take(&mut *self.wakers.lock());
-        wakers.into_values().for_each(Waker::wake);
+        for waker in wakers.into_values() {
+            waker.wake();
+        }
     }
 }

@@ -9,11 +9,12 @@ use std::{
 };
 
 use circuit_breaker::{
-    Answer, Ask, Capability, Cause, CircuitBreaker, FleetMember, FleetRules, Memory, Result, State, Store,
+    Capability, Cause, CircuitBreaker, FleetMember, FleetRules, Memory, Result, SharedState, State, Store,
+    SyncRequest,
 };
 use testkit::eventually;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const OPEN: Duration = Duration::from_millis(600);
 
 type Process = (CircuitBreaker, FleetMember);
@@ -24,7 +25,7 @@ fn join(store: &Memory, count: usize, rules: FleetRules) -> Vec<Process> {
         let breaker = CircuitBreaker::builder()
             .consecutive_failures(3)
             .open_for(OPEN)
-            .probe_lease(PATIENCE)
+            .probe_lease(TIMEOUT)
             .build()
             .unwrap();
 
@@ -42,11 +43,11 @@ fn fail((breaker, _): &Process) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_enough_processes_have_found_out_others_know() {
-    let processes = join(&Memory::new(), 3, FleetRules::new(2, PATIENCE));
+    let processes = join(&Memory::new(), 3, FleetRules::new(2, TIMEOUT));
     let (third, _) = &processes[2];
     fail(&processes[0]);
     fail(&processes[1]);
-    eventually(PATIENCE, "the third one makes no calls", || {
+    eventually(TIMEOUT, "the third one makes no calls", || {
         third.call(|| Ok::<_, ()>(())).is_err()
     });
 
@@ -60,7 +61,7 @@ async fn what_enough_processes_have_found_out_others_know() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_with_a_bad_network_does_not_stop_others() {
     let store = Memory::new();
-    let rules = FleetRules::new(3, PATIENCE);
+    let rules = FleetRules::new(3, TIMEOUT);
     let processes = join(&store, 2, rules);
     fail(&processes[0]);
 
@@ -68,7 +69,7 @@ async fn a_process_with_a_bad_network_does_not_stop_others() {
     // process has arrived.
     let open = |process| {
         store
-            .ask_now("payments", &rules, process, Ask::Open { epoch: 0 })
+            .sync_now("payments", &rules, process, SyncRequest::Open { epoch: 0 })
             .unwrap()
             .state
     };
@@ -76,7 +77,7 @@ async fn a_process_with_a_bad_network_does_not_stop_others() {
     assert_eq!(open(98), State::Closed);
     let (breaker, _) = &processes[1];
     assert_eq!(breaker.call(|| Ok::<_, ()>(7)), Ok(7));
-    eventually(PATIENCE, "the store knows of the first", || {
+    eventually(TIMEOUT, "the store knows of the first", || {
         open(99) == State::Open
     });
 }
@@ -86,13 +87,13 @@ async fn one_call_of_the_whole_fleet_is_the_probe() {
     let processes = join(
         &Memory::new(),
         8,
-        FleetRules::new(1, Duration::from_secs(4)).probes(1, PATIENCE),
+        FleetRules::new(1, Duration::from_secs(4)).probes(1, TIMEOUT),
     );
 
     fail(&processes[0]);
     let is_open = |(breaker, _): &Process| breaker.call(|| Ok::<_, ()>(())).is_err();
     let open = || processes.iter().filter(|process| is_open(process)).count();
-    eventually(PATIENCE, "all circuits are open", || open() == 8);
+    eventually(TIMEOUT, "all circuits are open", || open() == 8);
 
     // The probe hangs, and no other process may send one.
     let probes = AtomicU32::new(0);
@@ -104,20 +105,20 @@ async fn one_call_of_the_whole_fleet_is_the_probe() {
         granted
     };
 
-    eventually(PATIENCE, "a member probes", || {
+    eventually(TIMEOUT, "a member probes", || {
         permit = processes.iter().filter_map(ask).last();
         permit.is_some()
     });
 
     let rejected = |(breaker, _): &Process| breaker.stats().rejected;
     let before: u64 = processes.iter().map(rejected).sum();
-    eventually(PATIENCE, "all others are refused for a while", || {
+    eventually(TIMEOUT, "all others are refused for a while", || {
         processes.iter().for_each(|process| _ = ask(process));
         processes.iter().map(rejected).sum::<u64>() > before + 800
     });
     assert_eq!(probes.load(Ordering::Relaxed), 1);
     permit.unwrap().record(circuit_breaker::Outcome::Success);
-    eventually(PATIENCE, "all call again", || open() == 0);
+    eventually(TIMEOUT, "all call again", || open() == 0);
 }
 
 /// A store that never answers.
@@ -129,7 +130,7 @@ impl Store for Dead {
         Capability::new("dead")
     }
 
-    async fn ask(&self, _: &str, _: &FleetRules, _: u64, _: Ask) -> Result<Answer> {
+    async fn ask(&self, _: &str, _: &FleetRules, _: u64, _: SyncRequest) -> Result<SharedState> {
         self.health().await.map(|()| unreachable!("it never answers"))
     }
 
@@ -150,15 +151,15 @@ impl Store for Dead {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_store_a_circuit_goes_on_alone() {
     let breaker = Arc::new(CircuitBreaker::new(3, OPEN));
-    let member = FleetMember::join(&breaker, Dead, "payments", FleetRules::new(2, PATIENCE));
+    let member = FleetMember::join(&breaker, Dead, "payments", FleetRules::new(2, TIMEOUT));
 
     for _ in 0..3 {
         let _ = breaker.call(|| Err::<(), _>("refused"));
     }
 
     assert_eq!(breaker.state(), State::Open);
-    eventually(PATIENCE, "it says so", || !member.is_in_touch());
-    eventually(PATIENCE, "it probes and closes", || {
+    eventually(TIMEOUT, "it says so", || !member.is_connected());
+    eventually(TIMEOUT, "it probes and closes", || {
         breaker.call(|| Ok::<_, ()>(())).is_ok()
     });
     assert_eq!(breaker.state(), State::Closed);

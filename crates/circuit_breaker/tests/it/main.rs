@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
+mod deprecated;
 #[cfg(feature = "fleet")]
 mod fleet;
 mod model;

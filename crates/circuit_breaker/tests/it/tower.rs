@@ -13,8 +13,12 @@ use std::{
 
 use axum::{Router, body::Body, extract::State as Shared, http::Request, response::Response, routing::get};
 use circuit_breaker::{
-    Ask, CallError, CircuitBreaker, Dropped, DynStore, FleetRules, Memory, Mode, Outcome, State, Store,
-    tower::{AsError, Budget, ByResult, ByStatus, CircuitBreakerLayer, Guarded, MadeCalls, RetryLayer},
+    CallError, CircuitBreaker, Dropped, DynStore, FleetRules, Memory, Mode, Outcome, State, Store,
+    SyncRequest,
+    tower::{
+        AsError, Budget, ByResult, ByStatus, CircuitBreakerLayer, CircuitBreakerService, IgnoreRejections,
+        RetryLayer,
+    },
 };
 use clock::ManualClock;
 use tower_layer::Layer;
@@ -85,7 +89,7 @@ impl Service<u32> for Mock {
     }
 }
 
-type Service1 = Guarded<Mock, ByResult, AsError, ManualClock>;
+type Service1 = CircuitBreakerService<Mock, ByResult, AsError, ManualClock>;
 
 fn guarded(failures: u32) -> (Service1, Mock, ManualClock) {
     let (breaker, clock) = build(CircuitBreaker::builder().consecutive_failures(failures));
@@ -193,7 +197,7 @@ fn a_client_that_leaves_says_nothing_of_the_server() {
         let (breaker, _) = build(rule);
         let layer = CircuitBreakerLayer::http(breaker.clone());
         let mock = Mock::default();
-        let service = layer.judged_by(ByResult).on_open(AsError).layer(mock.clone());
+        let service = layer.classify_with(ByResult).on_open(AsError).layer(mock.clone());
         mock.shared.hangs.store(true, Ordering::SeqCst);
 
         for _ in 0..5 {
@@ -209,7 +213,7 @@ fn a_client_that_leaves_before_the_server_is_ready_says_nothing_of_it() {
     let (breaker, _) = build(CircuitBreaker::builder().consecutive_failures(1));
     let layer = CircuitBreakerLayer::http(breaker.clone());
     let mock = Mock::default();
-    let service = layer.judged_by(ByResult).on_open(AsError).layer(mock.clone());
+    let service = layer.classify_with(ByResult).on_open(AsError).layer(mock.clone());
     mock.shared.is_busy.store(true, Ordering::SeqCst);
     assert!(poll_once(pin!(ask(&mut service.clone(), 1))).is_pending());
     assert_eq!(breaker.state(), State::Closed);
@@ -229,7 +233,7 @@ async fn retries_end_with_the_budget_and_at_an_open_circuit() {
     let breaker = service.breaker().clone();
     let retry = RetryLayer::new(Budget::new(10, 5))
         .attempts(3)
-        .pauses(SECOND, 10 * SECOND);
+        .backoff(SECOND, 10 * SECOND);
     let mut service = retry.layer(service);
 
     mock.fail_next(2);
@@ -325,9 +329,9 @@ async fn clients_judge_responses_and_retry_them() {
     let (breaker, _) = build(CircuitBreaker::builder().consecutive_failures(4));
     let client = Client(Arc::default());
     let guarded = CircuitBreakerLayer::new(breaker)
-        .judged_by(ByStatus)
+        .classify_with(ByStatus)
         .layer(client.clone());
-    let retry = RetryLayer::new(Budget::default()).judged_by(MadeCalls(ByStatus));
+    let retry = RetryLayer::new(Budget::default()).classify_with(IgnoreRejections(ByStatus));
     let mut service = retry.layer(guarded);
 
     assert_eq!(ask(&mut service, 404).await.unwrap().status(), 404);
@@ -344,7 +348,7 @@ async fn a_store_works_in_a_handler_and_in_a_task() {
     async fn look<S: Store>(store: &S) -> String {
         let rules = FleetRules::new(1, SECOND);
         store
-            .ask("payments", &rules, 1, Ask::Look)
+            .ask("payments", &rules, 1, SyncRequest::Look)
             .await
             .unwrap()
             .state

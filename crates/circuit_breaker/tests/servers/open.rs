@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Backend, Storage, conformance::names_separate};
-use circuit_breaker::{Ask, CircuitBreaker, FleetMember, FleetRules, State, Store};
+use circuit_breaker::{CircuitBreaker, FleetMember, FleetRules, State, Store, SyncRequest};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -32,7 +32,7 @@ async fn opens(text: &str) -> Result<(), Failed> {
 
     let is_open = async |name: &str| {
         let store = circuit_breaker::open(&backend, name).await?;
-        Ok::<_, Failed>(store.ask("payments", &rules, 1, Ask::Look).await?.state == State::Open)
+        Ok::<_, Failed>(store.ask("payments", &rules, 1, SyncRequest::Look).await?.state == State::Open)
     };
 
     let breaker = CircuitBreaker::new(1, Duration::from_secs(2));
@@ -70,9 +70,9 @@ async fn names(text: &str) -> Result<(), Failed> {
 
     let visit = async |name: &str| {
         let store = circuit_breaker::open(&backend, name).await?;
-        let found = store.ask("payments", &rules, 1, Ask::Look).await?;
+        let found = store.ask("payments", &rules, 1, SyncRequest::Look).await?;
         store
-            .ask("payments", &rules, 1, Ask::Open { epoch: found.epoch })
+            .ask("payments", &rules, 1, SyncRequest::Open { epoch: found.epoch })
             .await?;
         Ok(u64::from(found.state == State::Open))
     };

@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use backends::{Config, Redis};
-use circuit_breaker::{Answer, Ask, FleetRules, Memory, Outcome, RedisStore, State, Store};
+use circuit_breaker::{FleetRules, Memory, Outcome, RedisStore, SharedState, State, Store, SyncRequest};
 use clock::{ManualClock, Time};
 use testkit::{Backend, Failed, RedisServer, Setup, SplitMix64, Suite, Trials};
 
 const RIGHTS: &str = "on >secret resetchannels ~shop:breaker1:* +ping +hello +eval +evalsha +time +hgetall +hset +hdel +del +pexpire";
 const STEPS: usize = 1_500;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn trials() -> Trials {
     let shared = || {
         Setup::asynchronous(async |seed: &u64, url: &str| {
-            let redis = Redis::connect(&Config::parse(url)?.request_timeout(PATIENCE)).await?;
+            let redis = Redis::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?;
             compare(*seed, redis, &testkit::unique("fleet")).await
         })
     };
@@ -38,7 +38,7 @@ pub(crate) fn trials() -> Trials {
 
             server.ask(&words)?;
             let url = format!("redis://app:secret@{}", server.addr());
-            let redis = Redis::connect(&Config::parse(&url)?.request_timeout(PATIENCE)).await?;
+            let redis = Redis::connect(&Config::parse(&url)?.request_timeout(TIMEOUT)).await?;
             compare(*seed, redis, "shop").await
         })
     })
@@ -53,7 +53,7 @@ async fn compare(seed: u64, redis: Redis, name: &str) -> Result<(), Failed> {
     let mut random = SplitMix64(seed);
     let interval = Duration::from_secs(1 + random.below(10));
     let rules = FleetRules::new(1 + random.below(3) as u32, interval)
-        .remember(interval * random.of(&[1, 3]))
+        .vote_ttl(interval * random.of(&[1, 3]))
         .open_at_most(interval * random.of(&[1, 2, 9]))
         .probes(1 + random.below(3) as u32, interval / 2);
 
@@ -72,10 +72,10 @@ async fn compare(seed: u64, redis: Redis, name: &str) -> Result<(), Failed> {
 
         // Each has its own epochs, because they delete circuits at different times.
         let ask = |epoch| match choice {
-            0..3 => Ask::Open { epoch },
-            3..6 => Ask::Probe,
-            6..9 => Ask::Ended { epoch, outcome },
-            _ => Ask::Look,
+            0..3 => SyncRequest::Open { epoch },
+            3..6 => SyncRequest::Probe,
+            6..9 => SyncRequest::Ended { epoch, outcome },
+            _ => SyncRequest::Look,
         };
 
         let model = answer(&memory, &rules, process, ask).await?;
@@ -92,18 +92,21 @@ async fn answer(
     store: &impl Store,
     rules: &FleetRules,
     process: u64,
-    ask: impl Fn(u64) -> Ask,
+    ask: impl Fn(u64) -> SyncRequest,
 ) -> Result<(State, bool, u64), Failed> {
-    let before = store.ask("payments", rules, process, Ask::Look).await?.epoch;
+    let before = store
+        .ask("payments", rules, process, SyncRequest::Look)
+        .await?
+        .epoch;
     let mut answer = store.ask("payments", rules, process, ask(before)).await?;
-    if let Ask::Open { .. } = ask(before)
+    if let SyncRequest::Open { .. } = ask(before)
         && (answer.state, answer.epoch == before) == (State::Closed, false)
     {
         // The circuit was deleted between the two requests.
         answer = store.ask("payments", rules, process, ask(answer.epoch)).await?;
     }
 
-    let Answer {
+    let SharedState {
         state,
         is_probe,
         rest,

@@ -1,9 +1,12 @@
 //! The guarantees of every algorithm.
+//!
+//! Each case gets a `Fixture`: a store with unused keys and a manual clock. `drain` takes tokens one by one
+//! until it is denied, and returns their number. `size` chooses a smaller figure for a slow store.
 
 use std::time::Duration;
 
 use super::{Case, Fixture, done, retry_after};
-use crate::{Algorithm, Answer, Ask, Decision};
+use crate::{Algorithm, Decision, Request, Response};
 
 /// Makes a case of each function for each algorithm.
 macro_rules! for_every_algorithm {
@@ -103,9 +106,12 @@ async fn retry_after_is_exact(f: Fixture) {
             f.drain(quota, &limit).await;
             let wait = retry_after(f.take(quota, &limit, 1).await);
             f.advance(wait - Duration::from_micros(1)).await;
-            assert!(!f.allows(quota, &limit, 1).await, "{quota}: earlier than told");
+            assert!(
+                !f.allows(quota, &limit, 1).await,
+                "{quota}: earlier than announced"
+            );
             f.advance(Duration::from_micros(1)).await;
-            assert!(f.allows(quota, &limit, 1).await, "{quota}: later than told");
+            assert!(f.allows(quota, &limit, 1).await, "{quota}: later than announced");
         }
     }
 }
@@ -121,10 +127,13 @@ async fn retry_after_covers_the_cost_that_was_asked(f: Fixture) {
         f.advance(wait - Duration::from_micros(1)).await;
         assert!(
             !f.allows("k", &limit, cost).await,
-            "cost {cost}: earlier than told"
+            "cost {cost}: earlier than announced"
         );
         f.advance(Duration::from_micros(1)).await;
-        assert!(f.allows("k", &limit, cost).await, "cost {cost}: later than told");
+        assert!(
+            f.allows("k", &limit, cost).await,
+            "cost {cost}: later than announced"
+        );
     }
 }
 
@@ -158,15 +167,15 @@ async fn an_idle_key_has_its_whole_quota_and_no_more(f: Fixture) {
 async fn peeking_takes_nothing_and_foretells(f: Fixture) {
     let limit = f.limit("6/s");
     for cost in [1, 2, 3, 4, 6, 7, 1, 1] {
-        let foretold = f.ask("k", &limit, Ask::Peek(cost)).await;
-        assert_eq!(foretold.taken, 0);
+        let peeked = f.decide("k", &limit, Request::Peek(cost)).await;
+        assert_eq!(peeked.taken, 0);
         assert_eq!(
-            f.ask("k", &limit, Ask::Peek(cost)).await.decision,
-            foretold.decision
+            f.decide("k", &limit, Request::Peek(cost)).await.decision,
+            peeked.decision
         );
 
-        let told = f.take("k", &limit, cost).await;
-        match (foretold.decision, told) {
+        let decision = f.take("k", &limit, cost).await;
+        match (peeked.decision, decision) {
             (Decision::Allowed { remaining: a, .. }, Decision::Allowed { remaining: b, .. }) => {
                 assert_eq!(a, b);
             }
@@ -179,33 +188,33 @@ async fn peeking_takes_nothing_and_foretells(f: Fixture) {
 
 async fn up_to_takes_what_is_there(f: Fixture) {
     let limit = f.limit("10/h");
-    assert_eq!(f.ask("k", &limit, Ask::TakeUpTo(4)).await.taken, 4);
-    assert_eq!(f.ask("k", &limit, Ask::TakeUpTo(u32::MAX)).await.taken, 6);
+    assert_eq!(f.decide("k", &limit, Request::TakeUpTo(4)).await.taken, 4);
+    assert_eq!(f.decide("k", &limit, Request::TakeUpTo(u32::MAX)).await.taken, 6);
 
-    let Answer { decision, taken, .. } = f.ask("k", &limit, Ask::TakeUpTo(5)).await;
+    let Response { decision, taken, .. } = f.decide("k", &limit, Request::TakeUpTo(5)).await;
     assert_eq!(taken, 0);
     f.advance(retry_after(decision)).await;
-    assert!(f.ask("k", &limit, Ask::TakeUpTo(5)).await.taken >= 1);
+    assert!(f.decide("k", &limit, Request::TakeUpTo(5)).await.taken >= 1);
 }
 
 async fn a_refund_is_given_back_once(f: Fixture) {
     let limit = f.limit("10/h");
     assert!(f.allows("k", &limit, 4).await);
-    let answer = f.ask("k", &limit, Ask::Take(6)).await;
+    let response = f.decide("k", &limit, Request::Take(6)).await;
     assert_eq!(f.drain("k", &limit).await, 0);
-    f.refund("k", &limit, 5, answer.at).await;
+    f.refund("k", &limit, 5, response.at).await;
     assert_eq!(f.drain("k", &limit).await, 5);
 }
 
 async fn a_refund_is_no_more_than_the_quota(f: Fixture) {
     let limit = f.limit("10/s");
-    let answer = f.ask("k", &limit, Ask::Take(6)).await;
+    let response = f.decide("k", &limit, Request::Take(6)).await;
 
     // By then, all tokens have flowed back.
     f.advance(Duration::from_secs(3_600)).await;
-    f.refund("k", &limit, 6, answer.at).await;
+    f.refund("k", &limit, 6, response.at).await;
     assert_eq!(f.drain("k", &limit).await, 10);
-    f.refund("never asked for", &limit, 6, answer.at).await;
+    f.refund("never asked for", &limit, 6, response.at).await;
     assert_eq!(f.drain("never asked for", &limit).await, 10);
 }
 
@@ -260,7 +269,7 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
             .sum()
     };
 
-    let most = admitted.iter().map(|(at, _)| within(*at)).max().unwrap_or(0);
+    let max_admitted = admitted.iter().map(|(at, _)| within(*at)).max().unwrap_or(0);
     let bound = if f.algorithm == Algorithm::SlidingWindowLog {
         TOKENS
     } else {
@@ -268,10 +277,13 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
     };
 
     assert!(
-        most <= bound,
-        "{most} admitted in a trailing window, at most {bound}"
+        max_admitted <= bound,
+        "{max_admitted} admitted in a trailing window, at most {bound}"
     );
-    assert!(most >= TOKENS, "the demand was not enough to test the bound");
+    assert!(
+        max_admitted >= TOKENS,
+        "the demand was not enough to test the bound"
+    );
 }
 
 async fn greedy_demand_gets_its_due(f: Fixture) {
@@ -286,13 +298,13 @@ async fn greedy_demand_gets_its_due(f: Fixture) {
 
     // For one second. The sliding counter treats requests from the start of a window as if they were spread
     // over it.
-    let due = if f.algorithm == Algorithm::SlidingWindowCounter {
+    let minimum = if f.algorithm == Algorithm::SlidingWindowCounter {
         80
     } else {
         99
     };
 
-    assert!((due..=110).contains(&admitted), "{admitted} admitted");
+    assert!((minimum..=110).contains(&admitted), "{admitted} admitted");
 }
 
 async fn concurrent_callers_share_one_quota_exactly(f: Fixture) {

@@ -1,9 +1,12 @@
 //! Releases with different limits of one name, during a rolling deployment.
+//!
+//! Each case gets a `Fixture`: a store with unused keys and a manual clock. `drain` takes tokens one by one
+//! until it is denied, and returns their number. `size` chooses a smaller figure for a slow store.
 
 use std::time::Duration;
 
 use super::{Case, Fixture, done};
-use crate::{Ask, Capability, Limit, RateLimiter};
+use crate::{Capability, Limit, RateLimiter, Request};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -149,7 +152,10 @@ async fn a_named_limit_decides_as_an_unnamed_one(f: Fixture) {
     assert!(f.allows(logs, &other, 900).await);
     f.advance(Duration::from_secs(10)).await;
     compare(&f, logs, 400).await;
-    assert_eq!(f.ask(logs, &other, Ask::TakeUpTo(u32::MAX)).await.taken, 100);
+    assert_eq!(
+        f.decide(logs, &other, Request::TakeUpTo(u32::MAX)).await.taken,
+        100
+    );
 }
 
 /// Makes the same random requests with a name and without one. The text of the limit is the key.
@@ -166,19 +172,23 @@ async fn compare(f: &Fixture, text: &str, steps: u32) {
             .wrapping_add(1_442_695_040_888_963_407);
         f.advance(Duration::from_micros((random >> 40) % 12_000)).await;
 
-        let ask = match (random >> 32) % 32 {
+        let request = match (random >> 32) % 32 {
             0 => {
                 f.refund(&unnamed_key, &unnamed, 1, taken_at).await;
                 f.refund(text, &named, 1, taken_at).await;
                 continue;
             }
-            1..=2 => Ask::TakeUpTo(5),
-            3..=4 => Ask::Peek(2),
-            _ => Ask::Take(1),
+            1..=2 => Request::TakeUpTo(5),
+            3..=4 => Request::Peek(2),
+            _ => Request::Take(1),
         };
 
-        let answer = f.ask(&unnamed_key, &unnamed, ask).await;
-        assert_eq!(f.ask(text, &named, ask).await, answer, "{text}: step {step}");
-        taken_at = answer.at;
+        let response = f.decide(&unnamed_key, &unnamed, request).await;
+        assert_eq!(
+            f.decide(text, &named, request).await,
+            response,
+            "{text}: step {step}"
+        );
+        taken_at = response.at;
     }
 }

@@ -1,9 +1,12 @@
 //! The guarantees of one algorithm, or of the store regardless of the algorithm.
+//!
+//! Each case gets a `Fixture`: a store with unused keys and a manual clock. `drain` takes tokens one by one
+//! until it is denied, and returns their number. `size` chooses a smaller figure for a slow store.
 
 use std::time::Duration;
 
 use super::{Case, Fixture, done, kind_of, retry_after};
-use crate::{Algorithm, Ask, Decision, ErrorKind, Limit};
+use crate::{Algorithm, Decision, ErrorKind, Limit, Request};
 
 /// Makes a case of each function.
 macro_rules! cases {
@@ -55,7 +58,7 @@ async fn a_burst_may_exceed_the_tokens_of_a_period(f: Fixture) {
 }
 
 async fn fractions_of_a_token_are_not_lost(f: Fixture) {
-    // Room for two tokens, so that the bucket is never full and no inflow is lost.
+    // A burst of two tokens, so that the bucket is never full and no inflow is lost.
     let limit = f.limit("1/h burst 2");
     f.drain("k", &limit).await;
     let mut granted = 0;
@@ -102,11 +105,11 @@ async fn a_fast_quota_is_counted_exactly(f: Fixture) {
 
 async fn a_queue_spaces_a_burst_evenly(f: Fixture) {
     let limit = f.limit("10/s");
-    for place in 0..10 {
+    for position in 0..10 {
         let Decision::Allowed { delay, .. } = f.take("k", &limit, 1).await else {
             panic!("expected a grant")
         };
-        assert_eq!(delay, place * Duration::from_millis(100));
+        assert_eq!(delay, position * Duration::from_millis(100));
     }
 
     assert_eq!(
@@ -205,8 +208,8 @@ async fn several_quotas_take_from_all_or_none(f: Fixture) {
 
 async fn several_quotas_refund_to_all(f: Fixture) {
     let limit = several(&f);
-    let answer = f.ask("k", &limit, Ask::Take(3)).await;
-    f.refund("k", &limit, 3, answer.at).await;
+    let response = f.decide("k", &limit, Request::Take(3)).await;
+    f.refund("k", &limit, 3, response.at).await;
 
     for expected in [3, 3, 1, 0] {
         assert_eq!(f.drain("k", &limit).await, expected);
@@ -216,7 +219,7 @@ async fn several_quotas_refund_to_all(f: Fixture) {
 
 async fn what_has_flowed_back_is_not_given_back(f: Fixture) {
     let limit = f.limit("1/s burst 10");
-    let early = f.ask("k", &limit, Ask::Take(6)).await;
+    let early = f.decide("k", &limit, Request::Take(6)).await;
     f.advance(Duration::from_secs(4)).await;
     assert!(f.allows("k", &limit, 8).await, "four of the six have flowed back");
     f.refund("k", &limit, 6, early.at).await;
@@ -225,8 +228,11 @@ async fn what_has_flowed_back_is_not_given_back(f: Fixture) {
 
 async fn a_cost_of_zero_is_invalid(f: Fixture) {
     let limit = f.limit("1/s");
-    for ask in [Ask::Take(0), Ask::TakeUpTo(0), Ask::Peek(0)] {
-        assert_eq!(kind_of(f.try_ask("k", &limit, ask).await), ErrorKind::Invalid);
+    for request in [Request::Take(0), Request::TakeUpTo(0), Request::Peek(0)] {
+        assert_eq!(
+            kind_of(f.try_decide("k", &limit, request).await),
+            ErrorKind::Invalid
+        );
     }
 }
 
@@ -278,7 +284,7 @@ async fn a_closed_store_says_so(f: Fixture) {
     }
 
     assert_eq!(
-        kind_of(f.try_ask("k", &limit, Ask::Take(1)).await),
+        kind_of(f.try_decide("k", &limit, Request::Take(1)).await),
         ErrorKind::Closed
     );
     assert_eq!(

@@ -1,4 +1,8 @@
 //! The leases of all keys.
+//!
+//! A lease is a batch of permits that this process has taken from a remote store, the source, and grants
+//! locally. At most one request for the next batch of a key is in progress; callers that find too few permits
+//! wait for it.
 
 use std::{
     collections::HashMap,
@@ -12,22 +16,22 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{BACKEND, LeaseStats};
-use crate::{Answer, Ask, Decision, Limit, rule::span, store::closed};
+use crate::{Decision, Limit, Request, Response, rule::capped_micros, store::closed};
 
-/// How many trips a request waits for before it asks the source itself.
-pub(super) const PATIENCE: usize = 3;
+/// How many batches a caller waits for before it calls the source itself.
+pub(super) const MAX_BATCH_WAITS: usize = 3;
 const SHARDS: usize = 64;
 /// The intended duration of a batch in microseconds. One that is used up sooner is too small, one that lasts
 /// four times as long is too large.
-const AIM: u64 = 10_000;
+const TARGET_BATCH_MICROS: u64 = 10_000;
 
 /// The leases of all keys.
 pub(super) struct Leases {
     shards: Box<[Shard]>,
     hasher: hashbrown::DefaultHashBuilder,
-    most_per_shard: usize,
+    shard_capacity: usize,
     closed: AtomicBool,
-    /// Number of trips in progress. It is changed under the lock of a shard.
+    /// Number of requests in progress. It is changed under the lock of a shard.
     in_progress: watch::Sender<usize>,
     trips: AtomicU64,
     leased: AtomicU64,
@@ -49,7 +53,9 @@ struct Lease {
     ends_at: u64,
     /// The source has no permits before this time.
     denied_until: u64,
+    /// The number of permits in a batch, which adapts to the demand.
     size: u32,
+    /// When the last batch arrived.
     leased_at: u64,
     /// Set while a request is in progress.
     request: Option<RequestNotifier>,
@@ -62,7 +68,7 @@ pub(super) struct RequestNotifier(watch::Sender<Outcome>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     InProgress,
-    Over,
+    Finished,
     Failed(ErrorKind),
 }
 
@@ -71,11 +77,11 @@ pub(super) struct RequestWaiter(watch::Receiver<Outcome>);
 
 /// The result of a look-up.
 pub(super) enum Lookup {
-    Here(Answer),
+    Decided(Response),
     /// Look again after this request.
     InProgress(RequestWaiter),
-    /// The source has to be asked.
-    Nothing,
+    /// The source has to be called.
+    Miss,
 }
 
 /// The remaining permits of a key when its lease ends.
@@ -87,10 +93,10 @@ pub(super) struct UnusedPermits {
 }
 
 impl RequestWaiter {
-    pub(super) async fn over(mut self) -> Result<()> {
+    pub(super) async fn finished(mut self) -> Result<()> {
         let outcome = self.0.wait_for(|outcome| *outcome != Outcome::InProgress).await;
         match outcome.map(|outcome| *outcome) {
-            Ok(Outcome::Over | Outcome::InProgress) => Ok(()),
+            Ok(Outcome::Finished | Outcome::InProgress) => Ok(()),
             Ok(Outcome::Failed(kind)) => Err(no_lease(kind)),
             // The runtime was shut down.
             Err(_) => Err(no_lease(ErrorKind::Unavailable)),
@@ -103,7 +109,7 @@ fn no_lease(kind: ErrorKind) -> Error {
         kind,
         BACKEND,
         "acquire",
-        "the source of permits could not be asked",
+        "the source of permits could not be reached",
     )
     .with_retry(backends::Retry::Safe)
 }
@@ -128,17 +134,22 @@ impl Lease {
         }
     }
 
-    fn answer(&self, ask: Ask) -> Option<Answer> {
-        let there = self.permits;
-        let taken = match ask {
-            Ask::Take(cost) | Ask::Peek(cost) => (cost <= there).then_some(cost)?,
-            Ask::TakeUpTo(most) => (there > 0).then_some(most.min(there))?,
+    /// Grants `request` from the permits of this lease, if there are enough.
+    fn try_grant(&self, request: Request) -> Option<Response> {
+        let available = self.permits;
+        let taken = match request {
+            Request::Take(cost) | Request::Peek(cost) => (cost <= available).then_some(cost)?,
+            Request::TakeUpTo(max) => (available > 0).then_some(max.min(available))?,
         };
 
-        let decision = Decision::allowed((there - taken).into(), Duration::ZERO);
-        let taken = if matches!(ask, Ask::Peek(_)) { 0 } else { taken };
+        let decision = Decision::allowed((available - taken).into(), Duration::ZERO);
+        let taken = if matches!(request, Request::Peek(_)) {
+            0
+        } else {
+            taken
+        };
 
-        Some(Answer {
+        Some(Response {
             decision,
             taken,
             at: self.at,
@@ -151,7 +162,7 @@ impl Leases {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             hasher: hashbrown::DefaultHashBuilder::default(),
-            most_per_shard: max_keys.div_ceil(SHARDS),
+            shard_capacity: max_keys.div_ceil(SHARDS),
             closed: AtomicBool::new(false),
             in_progress: watch::Sender::new(0),
             trips: AtomicU64::new(0),
@@ -175,9 +186,14 @@ impl Leases {
         &self.shards[self.hasher.hash_one(key) as usize % SHARDS]
     }
 
-    /// Answers from the lease of `key`. Returns a [`RequestNotifier`] if a request has to start.
-    pub(super) fn look(&self, key: &[u8], now: u64, ask: Ask) -> Result<(Lookup, Option<RequestNotifier>)> {
-        let is_peek = matches!(ask, Ask::Peek(_));
+    /// Decides from the lease of `key`. Returns a [`RequestNotifier`] if a request has to start.
+    pub(super) fn lookup(
+        &self,
+        key: &[u8],
+        now: u64,
+        request: Request,
+    ) -> Result<(Lookup, Option<RequestNotifier>)> {
+        let is_peek = matches!(request, Request::Peek(_));
         let mut shard = self.shard(key).lock();
 
         // Checked under the lock: `close` sees everything that is put into a shard after this.
@@ -185,50 +201,42 @@ impl Leases {
 
         let lease = match shard.get_mut(key) {
             Some(lease) => lease,
-            None if is_peek => return Ok((Lookup::Nothing, None)),
+            None if is_peek => return Ok((Lookup::Miss, None)),
             None => {
-                if shard.len() >= self.most_per_shard {
+                if shard.len() >= self.shard_capacity {
+                    // Remove the leases that hold nothing.
                     shard.retain(|_, lease| {
                         lease.request.is_some() || lease.permits > 0 || lease.denied_until > now
                     });
                 }
 
-                if shard.len() >= self.most_per_shard {
-                    return Ok((Lookup::Nothing, None));
+                if shard.len() >= self.shard_capacity {
+                    return Ok((Lookup::Miss, None));
                 }
                 shard.entry(key.into()).or_insert_with(Lease::new)
             }
         };
 
         if now < lease.ends_at
-            && let Some(answer) = lease.answer(ask)
+            && let Some(response) = lease.try_grant(request)
         {
-            lease.permits -= answer.taken;
+            lease.permits -= response.taken;
             // Fetch the next batch before this one is used up.
             let is_low =
                 lease.permits < lease.size / 2 && lease.request.is_none() && lease.denied_until <= now;
             return Ok((
-                Lookup::Here(answer),
+                Lookup::Decided(response),
                 is_low.then(|| lease.start_request(&self.in_progress)),
             ));
         }
 
         if is_peek {
-            return Ok((Lookup::Nothing, None));
+            return Ok((Lookup::Miss, None));
         }
 
         if now < lease.denied_until {
             let retry_after = Duration::from_micros(lease.denied_until - now);
-            let decision = Decision::Denied { retry_after };
-
-            return Ok((
-                Lookup::Here(Answer {
-                    decision,
-                    taken: 0,
-                    at: lease.at,
-                }),
-                None,
-            ));
+            return Ok((Lookup::Decided(Response::denied(retry_after, lease.at)), None));
         }
 
         let (notifier, is_new) = match &lease.request {
@@ -247,7 +255,7 @@ impl Leases {
         key: &[u8],
         now: u64,
         cost: u32,
-        largest: u32,
+        max_batch: u32,
     ) -> (Option<UnusedPermits>, u32) {
         self.trips.fetch_add(1, Ordering::Relaxed);
         let mut shard = self.shard(key).lock();
@@ -255,16 +263,17 @@ impl Leases {
             return (None, cost);
         };
 
+        // Adapt the size to how long the last batch has lasted.
         let age = now.saturating_sub(lease.leased_at);
         lease.size = match age {
-            age if age < AIM => lease.size.saturating_mul(2),
-            age if age > 4 * AIM => lease.size / 2,
+            age if age < TARGET_BATCH_MICROS => lease.size.saturating_mul(2),
+            age if age > 4 * TARGET_BATCH_MICROS => lease.size / 2,
             _ => lease.size,
         }
-        .clamp(1, largest);
+        .clamp(1, max_batch);
 
         let has_ended = now >= lease.ends_at && lease.permits > 0;
-        let held = match &lease.limit {
+        let unused = match &lease.limit {
             Some(limit) if has_ended => Some(UnusedPermits {
                 key: key.into(),
                 limit: limit.clone(),
@@ -277,7 +286,7 @@ impl Leases {
         if has_ended {
             lease.permits = 0;
         }
-        (held, lease.size.max(cost))
+        (unused, lease.size.max(cost))
     }
 
     /// Ends a request with its result. Returns `false` if there is no lease for it any more, because all have
@@ -287,12 +296,12 @@ impl Leases {
         key: &[u8],
         limit: &Limit,
         now: u64,
-        lasts: Duration,
-        result: &Result<Answer>,
-        asked: u32,
+        lease_duration: Duration,
+        result: &Result<Response>,
+        requested: u32,
     ) -> bool {
-        if let Ok(answer) = result {
-            self.leased.fetch_add(answer.taken.into(), Ordering::Relaxed);
+        if let Ok(response) = result {
+            self.leased.fetch_add(response.taken.into(), Ordering::Relaxed);
         }
 
         let mut shard = self.shard(key).lock();
@@ -303,20 +312,21 @@ impl Leases {
 
         let notifier = lease.request.take();
         let outcome = match result {
-            Ok(answer) => {
-                lease.permits = lease.permits.saturating_add(answer.taken);
-                lease.at = answer.at;
+            Ok(response) => {
+                lease.permits = lease.permits.saturating_add(response.taken);
+                lease.at = response.at;
                 lease.limit = Some(limit.clone());
                 lease.leased_at = now;
-                lease.ends_at = now + span(lasts.as_micros());
+                lease.ends_at = now + capped_micros(lease_duration.as_micros());
 
-                if answer.taken < asked {
-                    // The quota is used up. Do not ask again for each token that flows in.
-                    let wait = answer.decision.retry_after().unwrap_or_default();
-                    lease.denied_until = now + span(wait.as_micros()).max(time_for(limit, lease.size));
+                if response.taken < requested {
+                    // The quota is used up. Do not call the source again for each token that flows in.
+                    let wait = response.decision.retry_after().unwrap_or_default();
+                    lease.denied_until =
+                        now + capped_micros(wait.as_micros()).max(time_for(limit, lease.size));
                 }
 
-                Outcome::Over
+                Outcome::Finished
             }
             Err(error) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
@@ -331,7 +341,7 @@ impl Leases {
         true
     }
 
-    /// Ends a request without an answer, because its task was dropped.
+    /// Ends a request without a response, because its task was dropped.
     pub(super) fn abandon_request(&self, key: &[u8]) {
         if let Some(lease) = self.shard(key).lock().get_mut(key) {
             lease.request = None;
@@ -340,13 +350,13 @@ impl Leases {
 
     /// Notes that a request is over, including everything that it had to give back.
     pub(super) fn end_request(&self) {
-        self.in_progress.send_modify(|trips| *trips -= 1);
+        self.in_progress.send_modify(|count| *count -= 1);
     }
 
     /// Waits until no request is in progress.
     pub(super) async fn requests_ended(&self) {
         // The sender lives as long as `self`.
-        let _ = self.in_progress.subscribe().wait_for(|trips| *trips == 0).await;
+        let _ = self.in_progress.subscribe().wait_for(|count| *count == 0).await;
     }
 
     /// Returns `cost` permits to a lease that is still valid.
@@ -362,19 +372,20 @@ impl Leases {
 
         self.check_open("refund")?;
         let mut shard = self.shard(key).lock();
-        let lease = shard.get_mut(key).filter(|lease| now < lease.ends_at);
-        Ok(lease.is_some_and(|lease| {
-            lease.permits = lease.permits.saturating_add(cost);
-            true
-        }))
+        let Some(lease) = shard.get_mut(key).filter(|lease| now < lease.ends_at) else {
+            return Ok(false);
+        };
+
+        lease.permits = lease.permits.saturating_add(cost);
+        Ok(true)
     }
 
     pub(super) fn count_direct(&self, permits: u32) {
         self.direct.fetch_add(permits.into(), Ordering::Relaxed);
     }
 
-    pub(super) fn count_given_back(&self, permits: u32, was_taken: bool) {
-        let counter = if was_taken { &self.given_back } else { &self.lost };
+    pub(super) fn count_given_back(&self, permits: u32, is_accepted: bool) {
+        let counter = if is_accepted { &self.given_back } else { &self.lost };
         counter.fetch_add(permits.into(), Ordering::Relaxed);
     }
 
@@ -417,7 +428,7 @@ impl Leases {
 
 impl Lease {
     fn start_request(&mut self, in_flight: &watch::Sender<usize>) -> RequestNotifier {
-        in_flight.send_modify(|trips| *trips += 1);
+        in_flight.send_modify(|count| *count += 1);
         let notifier = RequestNotifier(watch::Sender::new(Outcome::InProgress));
         self.request = Some(notifier.clone());
         notifier
@@ -429,5 +440,5 @@ fn time_for(limit: &Limit, permits: u32) -> u64 {
     let of_part = |part: &crate::Part| {
         part.quota().period().as_micros() * u128::from(permits) / u128::from(part.quota().tokens())
     };
-    span(limit.parts().map(of_part).max().unwrap_or(0))
+    capped_micros(limit.parts().map(of_part).max().unwrap_or(0))
 }

@@ -7,7 +7,7 @@ use clock::Clock;
 use super::{
     Inner, PermitSource,
     leases::{Outcome, RequestNotifier},
-    with_name,
+    with_lease_key,
 };
 use crate::Limit;
 
@@ -29,7 +29,7 @@ impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
         cost: u32,
         notifier: RequestNotifier,
     ) {
-        let lease = with_name(key, limit, |lease| Box::from(lease));
+        let lease = with_lease_key(key, limit, |lease| Box::from(lease));
         let request = Self {
             shared: Arc::clone(shared),
             key: key.into(),
@@ -38,19 +38,20 @@ impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
         };
 
         match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn(request.make(limit.clone(), cost))),
+            Ok(runtime) => drop(runtime.spawn(request.run(limit.clone(), cost))),
             // Without a runtime, the next request tries again.
             Err(_) => drop(request),
         }
     }
 
-    async fn make(mut self, limit: Limit, cost: u32) {
+    async fn run(mut self, limit: Limit, cost: u32) {
         let shared = Arc::clone(&self.shared);
-        let largest = shared.largest_batch(&limit);
+        let max_batch = shared.batch_limit(&limit);
         let now = || shared.clock.now().as_micros();
-        let (ended, asked) = shared
-            .leases
-            .begin_request(&self.lease, now(), cost.min(largest), largest);
+        let (ended, requested) =
+            shared
+                .leases
+                .begin_request(&self.lease, now(), cost.min(max_batch), max_batch);
 
         if let Some(unused) = ended {
             shared
@@ -58,17 +59,25 @@ impl<S: PermitSource, C: Clock> PermitRequest<S, C> {
                 .await;
         }
 
-        let result = shared.source.lease(&self.key, &limit, asked).await;
+        let result = shared.source.lease(&self.key, &limit, requested).await;
+
+        // From here on, `finish_request` notifies the waiting callers, not `drop`.
         self.notifier = None;
 
-        if !shared
-            .leases
-            .finish_request(&self.lease, &limit, now(), shared.options.lasts, &result, asked)
-            && let Ok(answer) = result
-            && answer.taken > 0
+        let duration = shared.options.lease_duration;
+        let is_stored =
+            shared
+                .leases
+                .finish_request(&self.lease, &limit, now(), duration, &result, requested);
+
+        if !is_stored
+            && let Ok(response) = result
+            && response.taken > 0
         {
             // The lease was closed meanwhile.
-            shared.give_back(&self.key, &limit, answer.taken, answer.at).await;
+            shared
+                .give_back(&self.key, &limit, response.taken, response.at)
+                .await;
         }
     }
 }

@@ -12,34 +12,18 @@
 
 use std::mem;
 
-use super::{AnyState, Limit, LimitState, Name, Part, Parts};
+use super::{AnyState, Limit, LimitState, Name, Part, PartId, Parts, Slot};
 use crate::Rule as _;
+
+/// The stored name of a limit without a name.
+pub(crate) const UNNAMED: u64 = 0;
 
 /// The maximum number of slots that a limit keeps for other releases.
 const MAX_OTHERS: usize = 32;
 
-/// Parts with the same id and the same kind of state can share a state, whatever their tokens.
-///
-/// Others cannot: a rule takes a state that lasts much longer than its own for a clock that was set back, and
-/// shortens it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PartId {
-    /// Microseconds.
-    pub(crate) period: u64,
-    /// The periods in which a burst refills, rounded up, times 2^16; plus the number of earlier parts of the
-    /// limit that are alike.
-    pub(crate) variant: u64,
-}
-
-/// The state of a part.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Slot {
-    pub(crate) id: PartId,
-    pub(crate) state: AnyState,
-}
-
 impl PartId {
     fn of(part: &Part) -> Self {
+        // The burst as a multiple of the tokens of a period.
         let periods = part
             .quota
             .burst()
@@ -52,8 +36,9 @@ impl PartId {
         }
     }
 
-    /// Whether such a part could have left `state` behind.
-    fn explains(self, state: &AnyState, now: u64) -> bool {
+    /// Whether a part with this id could have written `state`: it does not reach further into the future than
+    /// its own would.
+    fn could_have_left(self, state: &AnyState, now: u64) -> bool {
         let horizon = now.saturating_add(self.period.saturating_mul((self.variant >> 16) + 1));
         matches!(state, AnyState::Log(_)) || usage(state) <= horizon
     }
@@ -63,7 +48,7 @@ impl Limit {
     /// Whether a server keeps slots for this limit. That is not needed if its name is derived from its parts.
     pub(crate) const fn has_slots(&self) -> bool {
         matches!(
-            self.1,
+            self.name,
             Some(Name {
                 hash: 1..,
                 is_derived: false
@@ -81,25 +66,34 @@ impl Limit {
         }
     }
 
+    /// The names under which earlier releases stored the state of this limit, newest first: that of release
+    /// 0.1.0, and then [`UNNAMED`]. A key without a state under [`stored_name`](Self::stored_name) takes over
+    /// the first one that exists. That one stays as it is, because the earlier release may still use it.
+    pub(crate) fn former_names(&self) -> impl Iterator<Item = u64> + use<> {
+        let before_slots = self.has_slots().then_some(self.name());
+        let before_names = (self.name() != UNNAMED).then_some(UNNAMED);
+        before_slots.into_iter().chain(before_names)
+    }
+
     /// The ids of the parts, in their order.
     pub(crate) fn part_ids(&self) -> impl Iterator<Item = PartId> {
-        let class = |part: &Part| {
+        let kind = |part: &Part| {
             (
                 PartId::of(part),
-                Some(part.algorithm()).filter(|it| it.is_windowed()),
+                Some(part.algorithm()).filter(|other| other.is_windowed()),
             )
         };
 
         self.parts().enumerate().map(move |(index, part)| {
-            let alike = self
+            let equal_before = self
                 .parts()
                 .take(index)
-                .filter(|other| class(other) == class(part))
+                .filter(|other| kind(other) == kind(part))
                 .count();
 
             let id = PartId::of(part);
             PartId {
-                variant: id.variant + alike.min(u16::MAX.into()) as u64,
+                variant: id.variant + equal_before.min(u16::MAX.into()) as u64,
                 ..id
             }
         })
@@ -120,7 +114,8 @@ impl Limit {
         }
 
         let before = self.states_in(&stored.0, now);
-        let mut state = LimitState(match (&self.0, &before[..]) {
+        // Assemble the state that the rule expects from the slots, change it, and put it back.
+        let mut state = LimitState(match (&self.parts, &before[..]) {
             (Parts::One(_), [state]) => state.clone(),
             _ => AnyState::All(before.clone().into()),
         });
@@ -134,7 +129,7 @@ impl Limit {
         };
 
         if after != before {
-            stored.0 = self.put(after, mem::take(&mut stored.0), now);
+            stored.0 = self.merge_slots(after, mem::take(&mut stored.0), now);
         }
         result
     }
@@ -142,12 +137,13 @@ impl Limit {
     /// The state of each part. One without a slot begins with a copy of the most used state that it could
     /// have left itself.
     fn states_in(&self, stored: &AnyState, now: u64) -> Vec<AnyState> {
-        let (slots, spare): (&[Slot], Vec<&AnyState>) = match stored {
+        // `unowned` are the states that belong to no part of this limit: those of other releases.
+        let (slots, unowned): (&[Slot], Vec<&AnyState>) = match stored {
             AnyState::Slots(slots) => (
                 slots,
                 slots
                     .iter()
-                    .filter(|slot| !self.owns(slot))
+                    .filter(|slot| !self.uses_slot(slot))
                     .map(|slot| &slot.state)
                     .collect(),
             ),
@@ -161,12 +157,12 @@ impl Limit {
             let own = slots
                 .iter()
                 .find(|slot| slot.id == id && slot.state.is_of(&part.rule));
-            let similar = spare
+            let similar = unowned
                 .iter()
-                .filter(|state| state.is_of(&part.rule) && id.explains(state, now));
+                .filter(|state| state.is_of(&part.rule) && id.could_have_left(state, now));
             let state = own
                 .map(|slot| &slot.state)
-                .or_else(|| similar.copied().max_by_key(|it| usage(it)));
+                .or_else(|| similar.copied().max_by_key(|other| usage(other)));
 
             states.push(state.cloned().unwrap_or_default());
         }
@@ -177,26 +173,28 @@ impl Limit {
     /// Whether each of these states of release 0.1.0 fits the part at its index.
     fn has_layout_of(&self, states: &[AnyState], now: u64) -> bool {
         let fits = |(part, state): (&Part, &AnyState)| {
-            *state == AnyState::Fresh || state.is_of(&part.rule) && PartId::of(part).explains(state, now)
+            *state == AnyState::Fresh
+                || state.is_of(&part.rule) && PartId::of(part).could_have_left(state, now)
         };
         states.len() == self.parts().len() && self.parts().zip(states).all(fits)
     }
 
-    fn owns(&self, slot: &Slot) -> bool {
+    /// Whether `slot` belongs to a part of this limit.
+    fn uses_slot(&self, slot: &Slot) -> bool {
         self.parts()
             .zip(self.part_ids())
             .any(|(part, id)| slot.id == id && slot.state.is_of(&part.rule))
     }
 
     /// The slots for `states`, followed by those in `stored` that other releases still need.
-    fn put(&self, states: Vec<AnyState>, stored: AnyState, now: u64) -> AnyState {
+    fn merge_slots(&self, states: Vec<AnyState>, stored: AnyState, now: u64) -> AnyState {
         let own = self.part_ids().zip(states).map(|(id, state)| Slot { id, state });
         let mut slots: Vec<Slot> = own.filter(|slot| slot.state != AnyState::Fresh).collect();
 
         if let AnyState::Slots(stored) = stored {
             let others = stored
                 .into_iter()
-                .filter(|slot| !self.owns(slot) && slot.state.fresh_at() > now);
+                .filter(|slot| !self.uses_slot(slot) && slot.state.fresh_at() > now);
             slots.extend(others.take(MAX_OTHERS));
         }
 

@@ -16,8 +16,8 @@ pub(super) trait Change<R: Rule> {
 
     fn apply(&self, state: &mut R::State, now: u64) -> Self::Result;
 
-    /// The same on a packed state. `None` if the new state cannot be packed, or the old one is
-    /// [ahead](Rule::is_ahead).
+    /// Applies the change to a state that is packed into a word. `None` if the new state cannot be packed, or
+    /// the old one is [ahead](Rule::is_ahead).
     #[inline(always)]
     fn apply_packed(&self, word: u64, now: u64) -> Option<(u64, Self::Result)> {
         if self.rule().is_ahead(word, now) {
@@ -27,7 +27,8 @@ pub(super) trait Change<R: Rule> {
         }
     }
 
-    /// The same without checking whether the state is ahead. `None` if the new state cannot be packed.
+    /// Applies the change to a word, without checking whether its state is ahead. `None` if the new state
+    /// cannot be packed.
     #[inline(always)]
     fn apply_unpacked(&self, word: u64, now: u64) -> Option<(u64, Self::Result)> {
         let mut state = R::State::unpack(word);
@@ -42,6 +43,7 @@ pub(super) trait Change<R: Rule> {
     fn read_clock(&self) -> u64;
 }
 
+/// Takes `cost` tokens, or nothing.
 pub(super) struct Take<'a, R, C> {
     pub(super) rule: &'a R,
     pub(super) clock: &'a C,
@@ -54,20 +56,23 @@ pub(super) struct Allow<'a, R, C> {
     pub(super) clock: &'a C,
 }
 
+/// Takes the available tokens, at most `max`.
 pub(super) struct TakeUpTo<'a, R, C> {
     pub(super) rule: &'a R,
     pub(super) clock: &'a C,
-    pub(super) most: u32,
+    pub(super) max: u32,
     /// The number of tokens that were requested in the end.
     pub(super) taken: &'a Cell<u32>,
 }
 
+/// Returns the decision of a `Take`, and changes nothing.
 pub(super) struct Peek<'a, R, C> {
     pub(super) rule: &'a R,
     pub(super) clock: &'a C,
     pub(super) cost: u32,
 }
 
+/// Gives back `cost` tokens that were taken at `taken_at`.
 pub(super) struct Refund<'a, R, C> {
     pub(super) rule: &'a R,
     pub(super) clock: &'a C,
@@ -81,67 +86,86 @@ pub(super) struct Timed<'a, T> {
     pub(super) at: &'a Cell<u64>,
 }
 
-macro_rules! change {
-    (
-        $change:ident, $result:ty,
-        |$own:ident, $state:ident, $now:ident| $apply:expr
-        $(, |$packed:ident, $word:ident, $packed_now:ident| $apply_packed:expr)?
-    ) => {
-        impl<R: Rule, C: Clock> Change<R> for $change<'_, R, C> {
-            type Result = $result;
+/// Implements the two methods that only read the fields `rule` and `clock`.
+macro_rules! rule_and_clock {
+    () => {
+        fn rule(&self) -> &R {
+            self.rule
+        }
 
-            #[inline(always)]
-            fn apply(&self, $state: &mut R::State, $now: u64) -> $result {
-                let $own = self;
-                $apply
-            }
-
-            $(
-                #[inline(always)]
-                fn apply_packed(&self, $word: u64, $packed_now: u64) -> Option<(u64, $result)> {
-                    let $packed = self;
-                    $apply_packed
-                }
-            )?
-
-            fn rule(&self) -> &R {
-                self.rule
-            }
-
-            #[inline(always)]
-            fn read_clock(&self) -> u64 {
-                self.clock.now().as_micros()
-            }
+        #[inline(always)]
+        fn read_clock(&self) -> u64 {
+            self.clock.now().as_micros()
         }
     };
 }
 
-change!(
-    Take,
-    Decision,
-    |own, state, now| own.rule.take(state, now, own.cost),
-    |own, word, now| own.rule.take_packed(word, now, own.cost)
-);
-change!(
-    Allow,
-    bool,
-    |own, state, now| own.rule.take(state, now, 1).is_allowed(),
-    |own, word, now| own.rule.allow_packed(word, now)
-);
-change!(Peek, Decision, |own, state, now| own
-    .rule
-    .peek(state, now, own.cost));
-change!(Refund, (), |own, state, now| own.rule.refund(
-    state,
-    now,
-    own.taken_at,
-    own.cost
-));
-change!(TakeUpTo, Decision, |own, state, now| {
-    let (decision, cost) = take_up_to(own.rule, state, now, own.most);
-    own.taken.set(cost);
-    decision
-});
+impl<R: Rule, C: Clock> Change<R> for Take<'_, R, C> {
+    type Result = Decision;
+
+    rule_and_clock!();
+
+    #[inline(always)]
+    fn apply(&self, state: &mut R::State, now: u64) -> Decision {
+        self.rule.take(state, now, self.cost)
+    }
+
+    #[inline(always)]
+    fn apply_packed(&self, word: u64, now: u64) -> Option<(u64, Decision)> {
+        self.rule.take_packed(word, now, self.cost)
+    }
+}
+
+impl<R: Rule, C: Clock> Change<R> for Allow<'_, R, C> {
+    type Result = bool;
+
+    rule_and_clock!();
+
+    #[inline(always)]
+    fn apply(&self, state: &mut R::State, now: u64) -> bool {
+        self.rule.take(state, now, 1).is_allowed()
+    }
+
+    #[inline(always)]
+    fn apply_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
+        self.rule.allow_packed(word, now)
+    }
+}
+
+impl<R: Rule, C: Clock> Change<R> for TakeUpTo<'_, R, C> {
+    type Result = Decision;
+
+    rule_and_clock!();
+
+    #[inline(always)]
+    fn apply(&self, state: &mut R::State, now: u64) -> Decision {
+        let (decision, cost) = take_up_to(self.rule, state, now, self.max);
+        self.taken.set(cost);
+        decision
+    }
+}
+
+impl<R: Rule, C: Clock> Change<R> for Peek<'_, R, C> {
+    type Result = Decision;
+
+    rule_and_clock!();
+
+    #[inline(always)]
+    fn apply(&self, state: &mut R::State, now: u64) -> Decision {
+        self.rule.peek(state, now, self.cost)
+    }
+}
+
+impl<R: Rule, C: Clock> Change<R> for Refund<'_, R, C> {
+    type Result = ();
+
+    rule_and_clock!();
+
+    #[inline(always)]
+    fn apply(&self, state: &mut R::State, now: u64) {
+        self.rule.refund(state, now, self.taken_at, self.cost);
+    }
+}
 
 impl<R: Rule, T: Change<R>> Change<R> for Timed<'_, T> {
     type Result = T::Result;

@@ -1,3 +1,9 @@
+//! A shard of the in-memory store: adding keys, evicting them, and states that need a lock.
+//!
+//! A key is identified by its tag, which is its hash. If its state can be packed into a 64-bit word, it is in
+//! the shard's ring, an open-addressing table that other threads use without the lock. Otherwise it is in an
+//! ordinary table. A key expires at `fresh_at`, when its quota is full again; only then may it be evicted.
+
 use hashbrown::HashTable;
 
 use super::{
@@ -10,24 +16,24 @@ use crate::{
 };
 
 /// A shard with this many keys is rebuilt in about 20 us, which is the longest pause of a request.
-const MOST_PER_SHARD: usize = 1_792;
+const MAX_KEYS_PER_SHARD: usize = 1_792;
 /// With fewer keys per shard, the random distribution would fill one shard long before the others.
-const LEAST_PER_SHARD: usize = 1_024;
+const MIN_KEYS_PER_SHARD: usize = 1_024;
 /// More shards do not reduce contention any further.
 const ENOUGH_SHARDS: usize = 256;
 
 /// The number of shards for `max_keys`, which is a power of two.
 pub(super) fn count_for(max_keys: usize) -> usize {
-    let for_cores = (max_keys / LEAST_PER_SHARD).clamp(1, ENOUGH_SHARDS);
-    let for_pauses = max_keys.div_ceil(MOST_PER_SHARD).next_power_of_two();
+    let for_cores = (max_keys / MIN_KEYS_PER_SHARD).clamp(1, ENOUGH_SHARDS);
+    let for_pauses = max_keys.div_ceil(MAX_KEYS_PER_SHARD).next_power_of_two();
     for_pauses.max((for_cores + 1).next_power_of_two() / 2)
 }
 
 /// The part of a shard that needs its lock: new keys, and states that do not fit in a word.
 ///
-/// A key is either in the ring of the shard or in `wide`.
+/// A key is either in the ring of the shard or in `unpacked`.
 pub(super) struct Shard<S> {
-    wide: HashTable<(Tag, S)>,
+    unpacked: HashTable<(Tag, S)>,
     /// Keys in the ring.
     in_ring: usize,
     /// Slots of the ring that are not empty.
@@ -60,11 +66,12 @@ enum Keep<'a, R> {
 pub(super) struct Context<'a> {
     pub(super) slots: &'a Slots,
     pub(super) shard: usize,
-    pub(super) room: usize,
+    /// The maximum number of keys in the shard.
+    pub(super) shard_capacity: usize,
     /// Until this time in microseconds, a rebuild would free nothing.
-    pub(super) none_fresh_until: &'a AtomicU64,
+    pub(super) next_expiry: &'a AtomicU64,
     /// Buffer for keys that are moved.
-    pub(super) moving: &'a Mutex<Vec<(Tag, u64)>>,
+    pub(super) rebuild_buffer: &'a Mutex<Vec<(Tag, u64)>>,
 }
 
 impl Context<'_> {
@@ -72,10 +79,11 @@ impl Context<'_> {
         self.slots.ring(self.shard)
     }
 
-    fn expect_fresh_at(&self, at: u64) {
+    /// Notes that a key expires at the time `at`.
+    fn lower_next_expiry(&self, at: u64) {
         // Read first, because it rarely changes.
-        if at < self.none_fresh_until.load(Ordering::Relaxed) {
-            self.none_fresh_until.fetch_min(at, Ordering::Relaxed);
+        if at < self.next_expiry.load(Ordering::Relaxed) {
+            self.next_expiry.fetch_min(at, Ordering::Relaxed);
         }
     }
 }
@@ -83,7 +91,7 @@ impl Context<'_> {
 impl<S: State> Shard<S> {
     pub(super) const fn new() -> Self {
         Self {
-            wide: HashTable::new(),
+            unpacked: HashTable::new(),
             in_ring: 0,
             filled: 0,
             latest: 0,
@@ -106,7 +114,7 @@ impl<S: State> Shard<S> {
     }
 
     fn keys(&self) -> usize {
-        self.in_ring + self.wide.len()
+        self.in_ring + self.unpacked.len()
     }
 
     /// Changes the state of `tag`, wherever it is. A new key is added unless its quota is full afterwards.
@@ -119,8 +127,8 @@ impl<S: State> Shard<S> {
         let ring = context.ring();
         if let Some(slot) = ring.find(tag) {
             if let Some(changed) = slot.change(tag, change, None) {
-                if changed.is_sooner_fresh {
-                    context.expect_fresh_at(0);
+                if changed.expires_sooner {
+                    context.lower_next_expiry(0);
                 }
                 return Ok(changed.result);
             }
@@ -131,15 +139,15 @@ impl<S: State> Shard<S> {
 
             // Until now, the state could be changed without the lock.
             let result = change.apply(&mut state, change.read_clock());
-            self.put_wide(context, tag, state);
+            self.put_unpacked(context, tag, state);
             return Ok(result);
         }
 
         // From here on, all changes need the lock, so none can come first with a later reading.
         let now = change.read_clock();
-        if let Some((_, state)) = self.wide.find_mut(tag.hash(), |(other, _)| *other == tag) {
+        if let Some((_, state)) = self.unpacked.find_mut(tag.hash(), |(other, _)| *other == tag) {
             let result = change.apply(state, now);
-            context.expect_fresh_at(state.fresh_at());
+            context.lower_next_expiry(state.fresh_at());
             return Ok(result);
         }
 
@@ -155,14 +163,14 @@ impl<S: State> Shard<S> {
             now,
         };
 
-        let is_in = match state.pack() {
+        let is_inserted = match state.pack() {
             Some(word) => self.insert(context, &at, tag, word),
-            None => self.insert_wide(context, &at, tag, state),
+            None => self.insert_unpacked(context, &at, tag, state),
         };
 
         self.latest = now;
 
-        if is_in {
+        if is_inserted {
             Ok(result)
         } else {
             self.crowded_out += 1;
@@ -170,7 +178,7 @@ impl<S: State> Shard<S> {
         }
     }
 
-    /// Adds a key that is not there, and returns whether there was room.
+    /// Adds a key that is not there, and returns whether that was possible.
     fn insert<R: Rule<State = S>>(
         &mut self,
         context: &Context<'_>,
@@ -178,30 +186,31 @@ impl<S: State> Shard<S> {
         tag: Tag,
         word: u64,
     ) -> bool {
-        if self.keys() < context.room && !context.ring().has_room(self.filled) {
+        if self.keys() < context.shard_capacity && !context.ring().has_capacity(self.filled) {
             self.rebuild(context, &Keep::All::<R>);
         }
 
         if !self.put(context, at.now, tag, word) {
-            self.forget(context, at);
+            self.evict_expired(context, at);
             return self.put(context, at.now, tag, word);
         }
         true
     }
 
+    /// Puts a key into the ring. In a full shard, it can only replace an expired key on its probe sequence.
     fn put(&mut self, context: &Context<'_>, now: u64, tag: Tag, word: u64) -> bool {
         let ring = context.ring();
-        let has_room = self.keys() < context.room;
-        let slot = match ring.place::<S>(tag, if has_room { None } else { Some(now) }) {
+        let has_capacity = self.keys() < context.shard_capacity;
+        let slot = match ring.find_free::<S>(tag, if has_capacity { None } else { Some(now) }) {
             FreeSlot::Evicted(slot) => {
                 self.evicted += 1;
                 slot
             }
-            FreeSlot::Dead(slot) if has_room => {
+            FreeSlot::Tombstone(slot) if has_capacity => {
                 self.in_ring += 1;
                 slot
             }
-            FreeSlot::Empty(slot) if has_room => {
+            FreeSlot::Empty(slot) if has_capacity => {
                 self.in_ring += 1;
                 self.filled += 1;
                 slot
@@ -210,47 +219,49 @@ impl<S: State> Shard<S> {
         };
 
         ring.put(slot, tag, word);
-        context.expect_fresh_at(S::unpack(word).fresh_at());
+        context.lower_next_expiry(S::unpack(word).fresh_at());
         true
     }
 
-    fn insert_wide<R: Rule<State = S>>(
+    /// Adds a key whose state does not fit in a word, and returns whether that was possible.
+    fn insert_unpacked<R: Rule<State = S>>(
         &mut self,
         context: &Context<'_>,
         at: &RuleAt<'_, R>,
         tag: Tag,
         state: S,
     ) -> bool {
-        if self.keys() >= context.room {
-            self.forget(context, at);
+        if self.keys() >= context.shard_capacity {
+            self.evict_expired(context, at);
         }
 
-        let has_room = self.keys() < context.room;
-        if has_room {
-            self.put_wide(context, tag, state);
+        let has_capacity = self.keys() < context.shard_capacity;
+        if has_capacity {
+            self.put_unpacked(context, tag, state);
         }
-        has_room
+        has_capacity
     }
 
-    fn put_wide(&mut self, context: &Context<'_>, tag: Tag, state: S) {
-        context.expect_fresh_at(state.fresh_at());
+    fn put_unpacked(&mut self, context: &Context<'_>, tag: Tag, state: S) {
+        context.lower_next_expiry(state.fresh_at());
 
-        if self.wide.len() == self.wide.capacity() {
+        if self.unpacked.len() == self.unpacked.capacity() {
             // By itself, a table full of removed entries would double beyond its limit.
-            let mut larger = HashTable::with_capacity((2 * self.wide.len()).clamp(4, context.room.max(4)));
-            for entry in self.wide.drain() {
+            let mut larger =
+                HashTable::with_capacity((2 * self.unpacked.len()).clamp(4, context.shard_capacity.max(4)));
+            for entry in self.unpacked.drain() {
                 larger.insert_unique(entry.0.hash(), entry, |(tag, _)| tag.hash());
             }
-            self.wide = larger;
+            self.unpacked = larger;
         }
 
-        self.wide
+        self.unpacked
             .insert_unique(tag.hash(), (tag, state), |(tag, _)| tag.hash());
     }
 
     /// Evicts keys whose quota is full again.
-    fn forget<R: Rule<State = S>>(&mut self, context: &Context<'_>, at: &RuleAt<'_, R>) {
-        if at.now >= context.none_fresh_until.load(Ordering::Relaxed) || self.was_set_back(at.now) {
+    fn evict_expired<R: Rule<State = S>>(&mut self, context: &Context<'_>, at: &RuleAt<'_, R>) {
+        if at.now >= context.next_expiry.load(Ordering::Relaxed) || self.was_set_back(at.now) {
             self.rebuild(context, &Keep::InUse(at));
         }
     }
@@ -267,7 +278,9 @@ impl<S: State> Shard<S> {
         let before = self.keys();
         let is_set_back = matches!(keep, Keep::InUse(at) if self.was_set_back(at.now));
 
-        let mut next = u64::MAX;
+        let mut earliest_expiry = u64::MAX;
+
+        // Decides whether a key is kept, and finds the earliest expiry among those that are.
         let mut stays = |state: &mut S| {
             let stays = match keep {
                 Keep::All => true,
@@ -280,27 +293,27 @@ impl<S: State> Shard<S> {
             };
 
             if stays {
-                next = next.min(state.fresh_at());
+                earliest_expiry = earliest_expiry.min(state.fresh_at());
             }
             stays
         };
 
-        self.wide.retain(|(_, state)| stays(state));
-        let mut moving = context.moving.lock();
-        moving.clear();
+        self.unpacked.retain(|(_, state)| stays(state));
+        let mut rebuild_buffer = context.rebuild_buffer.lock();
+        rebuild_buffer.clear();
 
-        context.slots.clear(context.shard, &mut moving, |word| {
+        context.slots.clear(context.shard, &mut rebuild_buffer, |word| {
             let mut state = S::unpack(word);
             // A corrected state needs no more bits than before.
             stays(&mut state).then(|| state.pack().unwrap_or(word))
         });
 
-        self.in_ring = moving.len();
-        self.filled = moving.len();
+        self.in_ring = rebuild_buffer.len();
+        self.filled = rebuild_buffer.len();
         self.evicted += (before - self.keys()) as u64;
 
         // Set before any thread can make a key fresh earlier.
-        context.none_fresh_until.store(next, Ordering::Relaxed);
-        context.slots.fill(context.shard, &moving);
+        context.next_expiry.store(earliest_expiry, Ordering::Relaxed);
+        context.slots.fill(context.shard, &rebuild_buffer);
     }
 }

@@ -8,6 +8,8 @@
 //! A thread without the lock may search a ring that is being rebuilt and miss a key. It then repeats the
 //! search under the lock. A match is always correct: a slot with the tag of the key and a word that is not
 //! `BUSY` is the only one of that key.
+//!
+//! A tag is the hash of a key. A word is its state, packed into 63 bits.
 
 use super::change::Change;
 use crate::{
@@ -18,7 +20,7 @@ use crate::{
 /// The tag of a slot that was not used since the ring was built. A search ends here.
 const EMPTY: u64 = 0;
 /// The tag of a slot whose key was removed. A search continues.
-const DEAD: u64 = 1;
+const TOMBSTONE: u64 = 1;
 /// This bit of the word flips each time the slot gets another key, so that a compare-and-swap with the old
 /// key's word fails even if the words are otherwise equal.
 const GENERATION: u64 = 1 << 63;
@@ -32,7 +34,7 @@ pub(super) struct Tag(u64);
 impl Tag {
     #[inline]
     pub(super) fn of(hash: u64) -> Self {
-        Self(hash.max(DEAD + 1))
+        Self(hash.max(TOMBSTONE + 1))
     }
 
     pub(super) const fn hash(self) -> u64 {
@@ -48,7 +50,7 @@ impl Tag {
 
     /// The slot at which the search begins, from other bits than those that choose the shard.
     #[inline]
-    const fn home(self) -> usize {
+    const fn first_index(self) -> usize {
         (self.0 >> 52) as usize
     }
 }
@@ -66,7 +68,7 @@ pub(super) struct Slot {
 pub(super) struct Changed<T> {
     pub(super) result: T,
     /// The quota of the key will be full earlier than before the change.
-    pub(super) is_sooner_fresh: bool,
+    pub(super) expires_sooner: bool,
 }
 
 impl Slot {
@@ -100,7 +102,7 @@ impl Slot {
             if next == word {
                 return Some(Changed {
                     result,
-                    is_sooner_fresh: false,
+                    expires_sooner: false,
                 });
             }
 
@@ -113,7 +115,7 @@ impl Slot {
                     let fresh_at = |word| R::State::packed_fresh_at(word & !GENERATION);
                     return Some(Changed {
                         result,
-                        is_sooner_fresh: fresh_at(next) < fresh_at(seen),
+                        expires_sooner: fresh_at(next) < fresh_at(seen),
                     });
                 }
                 Err(other) => seen = other,
@@ -132,7 +134,7 @@ impl Slot {
     }
 
     /// Removes the key, and returns its word. Needs the lock.
-    fn seize(&self) -> u64 {
+    fn take_word(&self) -> u64 {
         self.word.fetch_or(BUSY, Ordering::AcqRel) & !GENERATION
     }
 }
@@ -160,7 +162,7 @@ pub(super) enum FreeSlot<'a> {
     /// A slot whose key was just evicted.
     Evicted(&'a Slot),
     /// A slot whose key was removed.
-    Dead(&'a Slot),
+    Tombstone(&'a Slot),
     /// The empty slot at which the search ended.
     Empty(&'a Slot),
     /// The ring has no empty slot.
@@ -182,11 +184,11 @@ const fn start_of(shards: usize, len: usize) -> usize {
 }
 
 impl Slots {
-    /// Slots for `shards` with up to `room` keys each. `None` if there is not enough memory. The system
-    /// allocates the pages as they are used.
-    pub(super) fn new(shards: usize, room: usize) -> Option<Self> {
+    /// Slots for `shards` with up to `shard_capacity` keys each. `None` if there is not enough memory. The
+    /// system allocates the pages as they are used.
+    pub(super) fn new(shards: usize, shard_capacity: usize) -> Option<Self> {
         let mut per_shard = SMALLEST_RING;
-        while !fits(room, per_shard) {
+        while !fits(shard_capacity, per_shard) {
             per_shard *= 2;
         }
 
@@ -227,26 +229,26 @@ impl Slots {
         );
     }
 
-    /// Removes all keys from the ring of `shard`. `sort` decides what is kept of each, which is added to
-    /// `kept`. Needs the lock.
+    /// Removes all keys from the ring of `shard`. `keep` gets the word of each, and returns the word to add
+    /// to `kept`, if any. Needs the lock.
     pub(super) fn clear(
         &self,
         shard: usize,
         kept: &mut Vec<(Tag, u64)>,
-        mut sort: impl FnMut(u64) -> Option<u64>,
+        mut keep: impl FnMut(u64) -> Option<u64>,
     ) {
         let ring = self.ring(shard);
         for slot in &self.all[ring.start..=ring.start + ring.mask] {
             let tag = slot.tag.load(Ordering::Relaxed);
-            if tag > DEAD {
-                let word = slot.seize();
-                kept.extend(sort(word).map(|word| (Tag(tag), word)));
+            if tag > TOMBSTONE {
+                let word = slot.take_word();
+                kept.extend(keep(word).map(|word| (Tag(tag), word)));
             }
             slot.tag.store(EMPTY, Ordering::Release);
         }
     }
 
-    /// Fills the empty ring of `shard` with `keys`, and leaves room for as many again if possible. Needs the
+    /// Fills the empty ring of `shard` with `keys`, and leaves space for as many again if possible. Needs the
     /// lock.
     pub(super) fn fill(&self, shard: usize, keys: &[(Tag, u64)]) {
         let mut len = self.ring(shard).len();
@@ -271,20 +273,20 @@ impl<'a> Ring<'a> {
     }
 
     /// Whether another slot may be filled.
-    pub(super) const fn has_room(self, filled: usize) -> bool {
+    pub(super) const fn has_capacity(self, filled: usize) -> bool {
         fits(filled + 1, self.len())
     }
 
     /// The slots in the order in which `tag` is searched.
     #[inline]
-    fn chain(self, tag: Tag) -> impl Iterator<Item = &'a Slot> {
-        (0..self.len()).map(move |step| &self.all[self.start + ((tag.home() + step) & self.mask)])
+    fn probe_sequence(self, tag: Tag) -> impl Iterator<Item = &'a Slot> {
+        (0..self.len()).map(move |step| &self.all[self.start + ((tag.first_index() + step) & self.mask)])
     }
 
     /// The slot of `tag`. Without the lock, the search may miss it.
     #[inline]
     pub(super) fn find(self, tag: Tag) -> Option<&'a Slot> {
-        for slot in self.chain(tag) {
+        for slot in self.probe_sequence(tag) {
             match slot.tag.load(Ordering::Acquire) {
                 found if found == tag.0 => return Some(slot),
                 EMPTY => return None,
@@ -297,11 +299,11 @@ impl<'a> Ring<'a> {
 
     /// A slot for `tag`, which must not be in the ring. With `evict_at`, a key on the way whose quota is full
     /// at that time is evicted. Needs the lock.
-    pub(super) fn place<S: State>(self, tag: Tag, evict_at: Option<u64>) -> FreeSlot<'a> {
-        for slot in self.chain(tag) {
+    pub(super) fn find_free<S: State>(self, tag: Tag, evict_at: Option<u64>) -> FreeSlot<'a> {
+        for slot in self.probe_sequence(tag) {
             match slot.tag.load(Ordering::Relaxed) {
                 EMPTY => return FreeSlot::Empty(slot),
-                DEAD => return FreeSlot::Dead(slot),
+                TOMBSTONE => return FreeSlot::Tombstone(slot),
                 _ if evict_at.is_some_and(|now| slot.evict::<S>(now)) => return FreeSlot::Evicted(slot),
                 _ => {}
             }
@@ -312,19 +314,21 @@ impl<'a> Ring<'a> {
 
     fn first_free(self, tag: Tag) -> FreeSlot<'a> {
         let empty = self
-            .chain(tag)
+            .probe_sequence(tag)
             .find(|slot| slot.tag.load(Ordering::Relaxed) == EMPTY);
         empty.map_or(FreeSlot::None, FreeSlot::Empty)
     }
 
     /// Gives `slot` to `tag`. No other thread may be able to exchange its word. Needs the lock.
     pub(super) fn put(self, slot: &Slot, tag: Tag, word: u64) {
+        // Flip the generation of the slot.
         let word = word | !slot.word.load(Ordering::Relaxed) & GENERATION;
         if slot.tag.load(Ordering::Relaxed) == EMPTY {
             // Other threads read the word only after the tag is set.
             slot.word.store(word, Ordering::Release);
             slot.tag.store(tag.0, Ordering::Release);
         } else {
+            // The word is `BUSY`, so other threads ignore the slot until the word is set.
             slot.tag.store(tag.0, Ordering::Release);
             slot.word.store(word, Ordering::Release);
         }
@@ -332,8 +336,8 @@ impl<'a> Ring<'a> {
 
     /// Removes the key from `slot`, and returns its word. Needs the lock.
     pub(super) fn remove(self, slot: &Slot) -> u64 {
-        let word = slot.seize();
-        slot.tag.store(DEAD, Ordering::Release);
+        let word = slot.take_word();
+        slot.tag.store(TOMBSTONE, Ordering::Release);
         word
     }
 }

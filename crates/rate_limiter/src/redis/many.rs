@@ -1,177 +1,150 @@
-//! Decisions for many keys in one call of a script, so that the server parses the arguments, reads the clock
-//! and replies once for all of them.
+//! Decisions for many keys in one call of a Lua script, so that the server parses the arguments, reads the
+//! clock and replies once for all of them.
+//!
+//! This needs a single server. On a cluster, the keys of a call would have to be in one slot.
 
 use backends::{
     Result, Retry,
-    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, Wait, is_unknown_script},
+    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, is_unknown_script},
 };
 
 use super::{
-    RedisStore, integers, load,
-    script::{self, Request, Source},
-    unlike,
+    client::{Client, parse, unexpected_reply, unknown_script_indices},
+    script::{self, Operation},
 };
-use crate::{Answer, Ask, Limit};
+use crate::{Limit, Request, Response};
 
-/// The most keys in a call. Other clients of the server wait while it decides on them, which takes about 0.2
-/// ms.
-const KEYS: usize = 64;
+/// The maximum number of keys in a call. Other clients of the server wait while it decides on them, which
+/// takes about 0.2 ms.
+pub(super) const MAX_KEYS: usize = 64;
 
-/// Requests for the same cost, which share a call.
-type Alike<'a> = &'a [(&'a [u8], Ask)];
+/// The keys that share a call of the script. Their requests are equal.
+pub(super) type Call<'a> = &'a [(&'a [u8], Request)];
 
-/// Asks a single server. On a cluster, the keys of a call would have to be in one slot.
-pub(super) async fn ask(
-    store: &RedisStore,
+/// How a call refers to the script.
+#[derive(Clone, Copy)]
+enum SendScript {
+    ByHash,
+    /// The first call of the batch has the text, so that the server knows the hash for the others.
+    TextFirst,
+}
+
+/// Decides on all `requests`, and returns their results in order. A key that the server refuses fails alone.
+pub(super) async fn decide(
+    client: &Client,
     connection: &RedisConnection,
     limit: &Limit,
-    asks: &[(&[u8], Ask)],
-) -> Vec<Result<Answer>> {
-    let calls = calls(asks);
-    let Ok(batch) = encode(store, limit, &calls) else {
+    requests: &[(&[u8], Request)],
+) -> Vec<Result<Response>> {
+    let calls = split_into_calls(requests);
+    let Ok(batch) = encode(client, limit, &calls, SendScript::ByHash) else {
         // Some of the requests are not valid.
-        return store.ask_each(connection, limit, asks).await;
+        return client.decide_each(connection, limit, requests).await;
     };
 
-    let replies = send(connection, store.scripts.for_many(limit), &batch).await;
-    let mut answers = Vec::with_capacity(asks.len());
+    let mut replies = connection.send("acquire", &batch).await;
+    resend_with_script(client, connection, limit, &calls, &mut replies).await;
 
-    let mut unanswered = Vec::new();
-    for (alike, reply) in calls.into_iter().zip(replies) {
-        let end = answers.len() + alike.len();
-        match reply.map(|reply| read(&reply)) {
-            Ok(Ok(first)) if first.len() <= alike.len() => answers.extend(first.into_iter().map(Ok)),
-            Ok(_) => answers.extend(alike.iter().map(|_| Err(unlike()))),
-            Err(error) if error.retry() == Retry::Never || is_unknown_script(&error) => {}
-            Err(error) => answers.extend(alike.iter().map(|_| Err(error.for_another()))),
-        }
+    let mut results = Vec::with_capacity(requests.len());
+    let mut undecided = Vec::new();
+    for (call, reply) in calls.into_iter().zip(replies) {
+        let end = results.len() + call.len();
+        push_results(&mut results, call, reply);
 
-        unanswered.extend(answers.len()..end);
-        answers.resize_with(end, || Err(unlike()));
+        // Placeholders, which are replaced below.
+        undecided.extend(results.len()..end);
+        results.resize_with(end, || Err(unexpected_reply()));
     }
 
-    if !unanswered.is_empty() {
-        // The server has refused the call, or one of its keys, and has changed nothing for these. Each gets a
-        // reply of its own.
-        let alone: Vec<_> = unanswered.iter().map(|place| asks[*place]).collect();
-        for (place, answer) in unanswered
-            .into_iter()
-            .zip(store.ask_each(connection, limit, &alone).await)
-        {
-            answers[place] = answer;
+    if !undecided.is_empty() {
+        // The server has changed nothing for these keys. Each gets a call of its own, so that only the faulty
+        // ones fail.
+        let remaining: Vec<_> = undecided.iter().map(|index| requests[*index]).collect();
+        let own_results = client.decide_each(connection, limit, &remaining).await;
+        for (index, result) in undecided.into_iter().zip(own_results) {
+            results[index] = result;
         }
     }
 
-    answers
+    results
 }
 
-/// The same, but each call waits for replicas.
-pub(super) async fn ask_waiting(
-    store: &RedisStore,
-    limit: &Limit,
-    asks: &[(&[u8], Ask)],
-    wait: Wait,
-) -> Vec<Result<Answer>> {
-    let mut answers = Vec::with_capacity(asks.len());
-    for alike in calls(asks) {
-        let first = match call_waiting(store, limit, alike, wait).await {
-            Ok(first) => first,
-            Err(error) if error.retry() == Retry::Never => Vec::new(),
-            Err(error) => alike.iter().map(|_| Err(error.for_another())).collect(),
-        };
-
-        // As above, what the server has refused gets a reply of its own.
-        let rest = store.ask_in_turn(limit, &alike[first.len()..]).await;
-        answers.extend(first.into_iter().chain(rest));
-    }
-
-    answers
-}
-
-/// Returns the answers up to the first key that the server refuses.
-async fn call_waiting(
-    store: &RedisStore,
-    limit: &Limit,
-    alike: Alike<'_>,
-    wait: Wait,
-) -> Result<Vec<Result<Answer>>> {
-    let Some((_, ask)) = alike.first() else {
-        return Ok(Vec::new());
-    };
-
-    let keys: Vec<_> = alike.iter().map(|(key, _)| store.name(key, limit)).collect();
-    let arguments = store.arguments(limit, Request::Ask(*ask))?;
-
-    let (reply, replicas) = store
-        .run_waiting(store.scripts.for_many(limit), &keys, &arguments, wait)
-        .await?;
-
-    Ok(match script::answers(&reply) {
-        Ok(first) if first.len() <= alike.len() => first
-            .into_iter()
-            .map(|answer| store.require_replicas(answer, replicas))
-            .collect(),
-        _ => alike.iter().map(|_| Err(unlike())).collect(),
-    })
-}
-
-fn calls(asks: Alike<'_>) -> Vec<Alike<'_>> {
-    asks.chunk_by(|(_, ask), (_, next)| ask == next)
-        .flat_map(|alike| alike.chunks(KEYS))
+/// Groups neighbours with equal requests, at most [`MAX_KEYS`] of them.
+pub(super) fn split_into_calls<'a>(requests: &'a [(&'a [u8], Request)]) -> Vec<Call<'a>> {
+    requests
+        .chunk_by(|(_, request), (_, next)| request == next)
+        .flat_map(|equal| equal.chunks(MAX_KEYS))
         .collect()
 }
 
-fn encode(store: &RedisStore, limit: &Limit, calls: &[Alike<'_>]) -> Result<Batch> {
-    let hash = &store.scripts.for_many(limit).hash;
-    let mut batch = Batch::with_capacity(calls.len());
+/// Appends the results of `call`, up to the first key that the server has refused.
+fn push_results(results: &mut Vec<Result<Response>>, call: Call<'_>, reply: Result<Reply>) {
+    match reply {
+        Ok(reply) => match parse(&reply, script::parse_responses) {
+            Ok(responses) if responses.len() <= call.len() => results.extend(responses.into_iter().map(Ok)),
+            _ => results.extend(call.iter().map(|_| Err(unexpected_reply()))),
+        },
+        // The server has refused the whole call, perhaps because of one key.
+        Err(error) if error.retry() == Retry::Never || is_unknown_script(&error) => {}
+        // The call may have been executed, so it must not be repeated.
+        Err(error) => results.extend(call.iter().map(|_| Err(error.for_another()))),
+    }
+}
 
-    let mut name = Vec::new();
-    for alike in calls {
-        let [(first, ask), others @ ..] = alike else {
+/// Repeats the calls for which the server did not know the script, and replaces their `replies`.
+///
+/// It does not use `SCRIPT LOAD`, which needs another permission, and at which a proxy may close the
+/// connection.
+async fn resend_with_script(
+    client: &Client,
+    connection: &RedisConnection,
+    limit: &Limit,
+    calls: &[Call<'_>],
+    replies: &mut [Result<Reply>],
+) {
+    let unknown = unknown_script_indices(replies);
+    if unknown.is_empty() {
+        return;
+    }
+
+    let calls: Vec<_> = unknown.iter().map(|index| calls[*index]).collect();
+    if let Ok(batch) = encode(client, limit, &calls, SendScript::TextFirst) {
+        let new_replies = connection.send("acquire", &batch).await;
+        for (index, reply) in unknown.into_iter().zip(new_replies) {
+            replies[index] = reply;
+        }
+    }
+}
+
+/// Encodes one command for each call.
+fn encode(client: &Client, limit: &Limit, calls: &[Call<'_>], send_script: SendScript) -> Result<Batch> {
+    let script = client.scripts.for_many(limit);
+    let mut batch = Batch::with_capacity(calls.len());
+    let mut redis_key = Vec::new();
+
+    for (index, call) in calls.iter().enumerate() {
+        let [(first_key, request), others @ ..] = call else {
             continue;
         };
 
-        let mut command = KeyedCommand::new(["EVALSHA", hash, &alike.len().to_string()]);
-        for (key, _) in others {
-            store.write_name(&mut name, key, limit);
-            command.arg(&name);
-        }
+        let key_count = call.len().to_string();
+        let mut command = match (send_script, index) {
+            (SendScript::TextFirst, 0) => KeyedCommand::new(["EVAL", script.text, &key_count]),
+            _ => KeyedCommand::new(["EVALSHA", &script.hash, &key_count]),
+        };
 
-        for argument in store.arguments(limit, Request::Ask(*ask))? {
+        for (key, _) in others {
+            client.write_redis_key(&mut redis_key, key, limit);
+            command.arg(&redis_key);
+        }
+        for argument in client.arguments(limit, Operation::Ask(*request))? {
             command.number(argument);
         }
 
-        store.write_name(&mut name, first, limit);
-        batch.push_keyed(&command, &name);
+        // The batch inserts the first key before the others.
+        client.write_redis_key(&mut redis_key, first_key, limit);
+        batch.push_keyed(&command, &redis_key);
     }
 
     Ok(batch)
-}
-
-/// Sends the calls. A server that does not know the script receives it.
-async fn send(connection: &RedisConnection, script: &Source, batch: &Batch) -> Vec<Result<Reply>> {
-    let mut replies = connection.send("acquire", batch).await;
-    let is_unknown = |place: &usize| replies[*place].as_ref().is_err_and(is_unknown_script);
-
-    let unknown: Vec<usize> = (0..replies.len()).filter(is_unknown).collect();
-    if !unknown.is_empty() {
-        load(connection, script.text).await;
-
-        for (place, reply) in unknown
-            .iter()
-            .zip(connection.send("acquire", &batch.select(&unknown)).await)
-        {
-            replies[*place] = reply;
-        }
-    }
-
-    replies
-}
-
-fn read(reply: &Reply) -> Result<Vec<Answer>> {
-    match reply {
-        Reply::Integers(integers) => script::answers(integers),
-        Reply::Value(value) => script::answers(&integers(value)?),
-        _ => Err(unlike()),
-    }
 }

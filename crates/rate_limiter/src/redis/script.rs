@@ -16,7 +16,7 @@
 //! [`DAMAGED`], or `WRONGTYPE` if the key holds another type.
 //!
 //! The [scripts for many keys](Script::text_for_many) receive one or more keys, and the same arguments. They
-//! reply with one list of integers, which [`answers`] parses.
+//! reply with one list of integers, which [`parse_responses`] parses.
 //!
 //! For a [named](Limit::named) limit, [`RedisStore`](super::RedisStore) runs other scripts, which keep a
 //! state for each part. They are not public.
@@ -25,9 +25,12 @@
 
 use std::{iter, time::Duration};
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "the former names stay at their paths")]
+pub use crate::deprecated::script::{Request, answer, answers, refunded};
 use crate::{
-    Algorithm, Answer, Ask, Decision, Error, ErrorKind, Limit, Part, Result, limit::stored::PartId,
-    store::no_cost,
+    Algorithm, Decision, Error, ErrorKind, Limit, Part, Request as TokenRequest, Response, Result,
+    limit::PartId, store::no_cost,
 };
 
 /// The error code of a script if the value of the key was written by a newer release.
@@ -38,9 +41,15 @@ pub const DAMAGED: &str = "RLCORRUPT";
 /// Numbers from here on are not exact in Lua.
 const EXACT: u64 = 1 << 53;
 /// More tokens in a window could exceed that limit when a cost is added.
-const MOST_TOKENS: u64 = 1 << 52;
+const MAX_TOKENS: u64 = 1 << 52;
 /// The state has one byte for the number of parts.
-const MOST_PARTS: usize = 255;
+const MAX_PARTS: usize = 255;
+
+// The first number of a reply.
+const DENIED: i64 = 0;
+const ALLOWED: i64 = 1;
+const NEVER_FITS: i64 = 2;
+const REFUNDED: i64 = 3;
 
 /// A script, as it is sent to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -57,14 +66,15 @@ pub enum Script {
     All,
 }
 
+/// Concatenates files of the directory `lua`.
 macro_rules! lua {
     ($($file:literal)+) => {
         concat!($(include_str!(concat!("lua/", $file, ".lua"))),+)
     };
 }
 
-/// Builds a script for limits of one part, from the first two bytes of the state and the files behind the
-/// prelude.
+/// Builds a script for limits of one part, from the files behind the prelude. `$head` is the first two bytes
+/// of its state as a big-endian number: 12642 is `1b`, 12646 is `1f`, and 12643 is `1c`.
 macro_rules! one {
     ($head:literal $($file:literal)+) => {
         concat!(lua!("prelude"), "local head = ", $head, "\n", lua!($($file)+))
@@ -188,7 +198,7 @@ impl Script {
 
     /// The text of the script that makes the same decision on each of many keys. Its state is the same.
     ///
-    /// After an error, the script answers for the preceding keys, and leaves the remaining ones unchanged.
+    /// After an error, the script replies for the preceding keys, and leaves the remaining ones unchanged.
     #[must_use]
     pub const fn text_for_many(self) -> &'static str {
         match self {
@@ -207,41 +217,43 @@ impl Script {
     }
 }
 
-/// A request to a script.
+/// What a script is to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
-    /// Asks for a decision.
-    Ask(Ask),
+pub enum Operation {
+    /// Requests a decision.
+    Ask(TokenRequest),
     /// Gives back `cost` tokens that were taken at `taken_at`.
     Refund {
         /// Tokens.
         cost: u32,
-        /// The time at which they were taken, from [`Answer::at`].
+        /// The time at which they were taken, from [`Response::at`].
         taken_at: u64,
     },
 }
 
-/// The numbers in `ARGV` for `request` under `limit`. `now` replaces the time of the server in tests.
+/// The numbers in `ARGV` for `operation` under `limit`. `now` replaces the time of the server in tests.
 ///
 /// # Errors
 ///
-/// `Invalid` if the cost is zero, `Config` if the limit cannot be counted exactly in Lua.
-pub fn arguments(limit: &Limit, request: Request, now: Option<u64>) -> Result<Vec<u64>> {
-    arguments_with_ids(limit, request, now, iter::empty())
+/// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Config`](crate::ErrorKind::Config) if the
+/// limit cannot be counted exactly in Lua.
+pub fn arguments(limit: &Limit, operation: Operation, now: Option<u64>) -> Result<Vec<u64>> {
+    arguments_with_ids(limit, operation, now, iter::empty())
 }
 
-/// The same with the id of each part behind its numbers, as the scripts for a limit with slots need them.
+/// The numbers in `ARGV` with the id of each part behind its own, as the scripts for a limit with slots need
+/// them.
 pub(super) fn arguments_with_ids(
     limit: &Limit,
-    request: Request,
+    operation: Operation,
     now: Option<u64>,
     mut ids: impl Iterator<Item = PartId>,
 ) -> Result<Vec<u64>> {
-    let (op, cost, taken_at) = match request {
-        Request::Ask(Ask::Take(cost)) => (1, cost, 0),
-        Request::Ask(Ask::TakeUpTo(cost)) => (2, cost, 0),
-        Request::Ask(Ask::Peek(cost)) => (3, cost, 0),
-        Request::Refund { cost, taken_at } => (4, cost, taken_at.min(MOST_TOKENS)),
+    let (op, cost, taken_at) = match operation {
+        Operation::Ask(TokenRequest::Take(cost)) => (1, cost, 0),
+        Operation::Ask(TokenRequest::TakeUpTo(cost)) => (2, cost, 0),
+        Operation::Ask(TokenRequest::Peek(cost)) => (3, cost, 0),
+        Operation::Refund { cost, taken_at } => (4, cost, taken_at.min(MAX_TOKENS)),
     };
 
     if cost == 0 {
@@ -249,9 +261,9 @@ pub(super) fn arguments_with_ids(
     }
 
     let parts = limit.parts();
-    if parts.len() > MOST_PARTS {
+    if parts.len() > MAX_PARTS {
         return Err(uncountable(format!(
-            "{} quotas on one key: at most {MOST_PARTS}",
+            "{} quotas on one key: at most {MAX_PARTS}",
             parts.len()
         )));
     }
@@ -261,24 +273,24 @@ pub(super) fn arguments_with_ids(
 
     for part in parts {
         let (numbers, count) = part.numbers();
-        let (rule, exact) = match part.algorithm() {
+        let (algorithm_code, is_exact) = match part.algorithm() {
             Algorithm::TokenBucket | Algorithm::Gcra | Algorithm::LeakyBucket => {
                 (1, is_exact_in_lua(numbers))
             }
             Algorithm::LeakyBucketQueue => (2, is_exact_in_lua(numbers)),
-            Algorithm::FixedWindow => (3, numbers[0] <= MOST_TOKENS),
+            Algorithm::FixedWindow => (3, numbers[0] <= MAX_TOKENS),
             Algorithm::SlidingWindowCounter => (4, true),
-            Algorithm::SlidingWindowLog => (5, numbers[0] <= MOST_TOKENS),
+            Algorithm::SlidingWindowLog => (5, numbers[0] <= MAX_TOKENS),
         };
 
-        if !exact {
+        if !is_exact {
             return Err(uncountable(format!(
                 "{} cannot be counted exactly in Lua: use fewer tokens",
                 part.quota()
             )));
         }
 
-        arguments.push(rule);
+        arguments.push(algorithm_code);
         arguments.extend(&numbers[..count]);
 
         if let Some(id) = ids.next() {
@@ -295,81 +307,88 @@ fn is_exact_in_lua([burst, scale, inflow, _, period]: [u64; 5]) -> bool {
     (burst * scale).div_ceil(inflow) + period < EXACT
 }
 
-/// Parses a reply to an [`Ask`].
+/// Parses a reply to an [`Request`](crate::Request).
 ///
 /// # Errors
 ///
-/// `Corrupt` if no script of this release replies like this.
-pub fn answer(reply: &[i64]) -> Result<Answer> {
-    let mut numbers = [0; 6];
-    let count = reply.len();
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
+pub fn parse_response(reply: &[i64]) -> Result<Response> {
+    let unsigned = |number| u64::try_from(number).map_err(|_| unexpected_reply(reply));
+    let micros = |number| unsigned(number).map(Duration::from_micros);
 
-    for (number, replied) in numbers.iter_mut().zip(reply) {
-        *number = u64::try_from(*replied).map_err(|_| unlike(reply))?;
-    }
-
-    let [status, taken, at, a, b, c] = numbers;
-    let decision = match (status, count) {
-        (0, 4) => Decision::Denied {
-            retry_after: Duration::from_micros(a),
-        },
-        (1, 6) => Decision::Allowed {
-            remaining: a,
-            reset_after: Duration::from_micros(b),
-            delay: Duration::from_micros(c),
-        },
-        (2, 4) => Decision::NeverFits { burst: a },
-        _ => return Err(unlike(reply)),
+    let (decision, taken, at) = match *reply {
+        [DENIED, taken, at, retry_after] => {
+            let retry_after = micros(retry_after)?;
+            (Decision::Denied { retry_after }, taken, at)
+        }
+        [ALLOWED, taken, at, remaining, reset_after, delay] => {
+            let decision = Decision::Allowed {
+                remaining: unsigned(remaining)?,
+                reset_after: micros(reset_after)?,
+                delay: micros(delay)?,
+            };
+            (decision, taken, at)
+        }
+        [NEVER_FITS, taken, at, burst] => {
+            let burst = unsigned(burst)?;
+            (Decision::NeverFits { burst }, taken, at)
+        }
+        _ => return Err(unexpected_reply(reply)),
     };
 
-    let taken = u32::try_from(taken).map_err(|_| unlike(reply))?;
-    Ok(Answer { decision, taken, at })
+    Ok(Response {
+        decision,
+        taken: u32::try_from(taken).map_err(|_| unexpected_reply(reply))?,
+        at: unsigned(at)?,
+    })
 }
 
-/// Parses the reply of a [script for many keys](Script::text_for_many): the answers for the first keys, up to
-/// the first error.
+/// Parses the reply of a [script for many keys](Script::text_for_many): the responses for the first keys, up
+/// to the first error.
 ///
 /// # Errors
 ///
-/// `Corrupt` if no script of this release replies like this.
-pub fn answers(reply: &[i64]) -> Result<Vec<Answer>> {
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
+pub fn parse_responses(reply: &[i64]) -> Result<Vec<Response>> {
     let Some((&at, mut rest)) = reply.split_first() else {
-        return Err(unlike(reply));
+        return Err(unexpected_reply(reply));
     };
 
-    let mut answers = Vec::with_capacity(rest.len() / 2);
+    let mut responses = Vec::with_capacity(rest.len() / 2);
     while !rest.is_empty() {
-        let (one, after) = match *rest {
-            [1, taken, remaining, reset, delay, ..] => {
-                (answer(&[1, taken, at, remaining, reset, delay])?, &rest[5..])
-            }
-            [status, left, ..] => (answer(&[status, 0, at, left])?, &rest[2..]),
-            _ => return Err(unlike(reply)),
+        let (response, after) = match *rest {
+            [ALLOWED, taken, remaining, reset, delay, ..] => (
+                parse_response(&[ALLOWED, taken, at, remaining, reset, delay])?,
+                &rest[5..],
+            ),
+            // A denial with its waiting time, or a cost that never fits with the burst.
+            [status, value, ..] => (parse_response(&[status, 0, at, value])?, &rest[2..]),
+            _ => return Err(unexpected_reply(reply)),
         };
 
-        answers.push(one);
+        responses.push(response);
         rest = after;
     }
 
-    Ok(answers)
+    Ok(responses)
 }
 
-/// Parses a reply to a [`Request::Refund`].
+/// Parses a reply to a [`Operation::Refund`].
 ///
 /// # Errors
 ///
-/// `Corrupt` if no script of this release replies like this.
-pub fn refunded(reply: &[i64]) -> Result<()> {
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
+pub fn parse_refund(reply: &[i64]) -> Result<()> {
     match reply {
-        [3, 0, _] => Ok(()),
-        _ => Err(unlike(reply)),
+        [REFUNDED, 0, _] => Ok(()),
+        _ => Err(unexpected_reply(reply)),
     }
 }
 
 const BACKEND: &str = "redis";
 
 #[cold]
-fn unlike(reply: &[i64]) -> Error {
+fn unexpected_reply(reply: &[i64]) -> Error {
     let shown = &reply[..reply.len().min(8)];
     Error::new(
         ErrorKind::Corrupt,
@@ -393,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_an_answer() {
+    fn a_reply_is_parsed() {
         let us = Duration::from_micros;
         let decision = Decision::Allowed {
             remaining: 7,
@@ -402,8 +421,8 @@ mod tests {
         };
 
         assert_eq!(
-            answer(&[1, 3, 5, 7, 8, 9]).unwrap(),
-            Answer {
+            parse_response(&[1, 3, 5, 7, 8, 9]).unwrap(),
+            Response {
                 decision,
                 taken: 3,
                 at: 5
@@ -412,8 +431,8 @@ mod tests {
 
         let decision = Decision::Denied { retry_after: us(7) };
         assert_eq!(
-            answer(&[0, 0, 5, 7]).unwrap(),
-            Answer {
+            parse_response(&[0, 0, 5, 7]).unwrap(),
+            Response {
                 decision,
                 taken: 0,
                 at: 5
@@ -422,19 +441,19 @@ mod tests {
 
         let decision = Decision::NeverFits { burst: 7 };
         assert_eq!(
-            answer(&[2, 0, 5, 7]).unwrap(),
-            Answer {
+            parse_response(&[2, 0, 5, 7]).unwrap(),
+            Response {
                 decision,
                 taken: 0,
                 at: 5
             }
         );
 
-        refunded(&[3, 0, 5]).unwrap();
+        parse_refund(&[3, 0, 5]).unwrap();
     }
 
     #[test]
-    fn a_reply_for_many_keys_is_the_answers_for_each() {
+    fn a_reply_for_many_keys_has_a_response_for_each() {
         let one_by_one = [
             &[1, 3, 5, 7, 8, 9][..],
             &[0, 0, 5, 7],
@@ -442,12 +461,15 @@ mod tests {
             &[1, 1, 5, 0, 1, 0],
         ];
 
-        let expected: Vec<_> = one_by_one.iter().map(|reply| answer(reply).unwrap()).collect();
+        let expected: Vec<_> = one_by_one
+            .iter()
+            .map(|reply| parse_response(reply).unwrap())
+            .collect();
         assert_eq!(
-            answers(&[5, 1, 3, 7, 8, 9, 0, 7, 2, 6, 1, 1, 0, 1, 0]).unwrap(),
+            parse_responses(&[5, 1, 3, 7, 8, 9, 0, 7, 2, 6, 1, 1, 0, 1, 0]).unwrap(),
             expected
         );
-        assert_eq!(answers(&[5]).unwrap(), [], "an error on the first key");
+        assert_eq!(parse_responses(&[5]).unwrap(), [], "an error on the first key");
 
         for reply in [
             &[][..],
@@ -458,7 +480,7 @@ mod tests {
             &[-5, 0, 7],
         ] {
             assert_eq!(
-                answers(reply).unwrap_err().kind(),
+                parse_responses(reply).unwrap_err().kind(),
                 ErrorKind::Corrupt,
                 "{reply:?}"
             );
@@ -480,14 +502,18 @@ mod tests {
         ];
 
         for reply in malformed {
-            assert_eq!(answer(reply).unwrap_err().kind(), ErrorKind::Corrupt, "{reply:?}");
+            assert_eq!(
+                parse_response(reply).unwrap_err().kind(),
+                ErrorKind::Corrupt,
+                "{reply:?}"
+            );
         }
-        assert_eq!(refunded(&[1, 0, 5]).unwrap_err().kind(), ErrorKind::Corrupt);
+        assert_eq!(parse_refund(&[1, 0, 5]).unwrap_err().kind(), ErrorKind::Corrupt);
     }
 
     #[test]
     fn arguments_are_the_request_and_the_numbers_of_each_part() {
-        let take = Request::Ask(Ask::Take(3));
+        let take = Operation::Ask(TokenRequest::Take(3));
         let of = |algorithm, quota| arguments(&limit(algorithm, quota), take, None).unwrap();
         assert_eq!(
             of(Algorithm::Gcra, "10/s burst 20"),
@@ -508,7 +534,7 @@ mod tests {
             limit(Algorithm::SlidingWindowLog, "9/h"),
         ];
         let two = Limit::all_of(two).unwrap();
-        let refund = Request::Refund { cost: 2, taken_at: 5 };
+        let refund = Operation::Refund { cost: 2, taken_at: 5 };
 
         assert_eq!(
             arguments(&two, refund, Some(7)).unwrap(),
@@ -520,7 +546,7 @@ mod tests {
     #[test]
     fn what_lua_cannot_count_is_refused() {
         let refused = |limit: &Limit| {
-            arguments(limit, Request::Ask(Ask::Take(1)), None)
+            arguments(limit, Operation::Ask(TokenRequest::Take(1)), None)
                 .unwrap_err()
                 .kind()
         };
@@ -540,7 +566,11 @@ mod tests {
         let many = Limit::all_of((0..256).map(|_| limit(Algorithm::FixedWindow, "1/s"))).unwrap();
         assert_eq!(refused(&many), ErrorKind::Config);
 
-        let zero = arguments(&limit(Algorithm::Gcra, "1/s"), Request::Ask(Ask::Peek(0)), None);
+        let zero = arguments(
+            &limit(Algorithm::Gcra, "1/s"),
+            Operation::Ask(TokenRequest::Peek(0)),
+            None,
+        );
         assert_eq!(zero.unwrap_err().kind(), ErrorKind::Invalid);
     }
 }

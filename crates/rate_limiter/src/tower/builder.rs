@@ -1,3 +1,5 @@
+//! The settings of the HTTP layer.
+
 use std::{fmt, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
@@ -137,11 +139,12 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
     ///
     /// # Errors
     ///
-    /// `Config` if the name of a policy is not valid, or two tiers have the same name.
+    /// [`Config`](crate::ErrorKind::Config) if the name of a policy is not valid, or two tiers have the same
+    /// name.
     pub fn build(self) -> Result<RateLimitLayer<L, F, R>> {
-        for (at, (name, _)) in self.tiers.iter().enumerate() {
+        for (index, (name, _)) in self.tiers.iter().enumerate() {
             check_name(name)?;
-            if self.tiers[..at].iter().any(|(other, _)| other == name) {
+            if self.tiers[..index].iter().any(|(other, _)| other == name) {
                 let message = format!("two tiers are named {name:?}");
                 return Err(Error::new(ErrorKind::Config, "any", "build", message));
             }
@@ -168,7 +171,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         })
     }
 
-    fn with_key<N>(self, with: impl FnOnce(F) -> N) -> RateLimitBuilder<L, N, R> {
+    /// Replaces the key function by one that wraps it.
+    fn with_key<N>(self, wrap: impl FnOnce(F) -> N) -> RateLimitBuilder<L, N, R> {
         let Self {
             tiers,
             key,
@@ -181,7 +185,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
 
         RateLimitBuilder {
             tiers,
-            key: with(key),
+            key: wrap(key),
             on_denied,
             unit,
             on_no_key,

@@ -1,3 +1,5 @@
+//! Blocks of IP addresses in CIDR notation, for the list of trusted proxies.
+
 use std::net::IpAddr;
 
 /// A block of addresses, such as `10.0.0.0/8` or `2001:db8::/32`, or a single address.

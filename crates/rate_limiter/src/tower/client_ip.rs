@@ -1,3 +1,5 @@
+//! The address of a client as the key of a request, also behind trusted proxies.
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use backends::{Error, ErrorKind, Result};
@@ -54,11 +56,12 @@ impl ClientIp {
     ///
     /// # Errors
     ///
-    /// `Config` if a block cannot be parsed, or has bits set after its prefix.
+    /// [`Config`](crate::ErrorKind::Config) if a block cannot be parsed, or has bits set after its prefix.
     pub fn trusting(proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
         let blocks = proxies.into_iter().map(|text| Cidr::parse(text.as_ref()));
         let trusted = blocks.collect::<Result<_, _>>();
-        let trusted = trusted.map_err(|why| Error::new(ErrorKind::Config, "any", "client_ip", why))?;
+        let trusted =
+            trusted.map_err(|message| Error::new(ErrorKind::Config, "any", "client_ip", message))?;
         Ok(Self {
             trusted,
             ..Self::direct()
@@ -166,12 +169,12 @@ impl ClientIp {
     fn key_of<B>(&self, request: &Request<B>) -> Option<IpAddr> {
         #[cfg(feature = "tracing")]
         {
-            static TOLD: std::sync::Once = std::sync::Once::new();
+            static WARNED: std::sync::Once = std::sync::Once::new();
 
-            if !TOLD.is_completed()
+            if !WARNED.is_completed()
                 && let Some(peer) = self.unlisted(request)
             {
-                TOLD.call_once(|| {
+                WARNED.call_once(|| {
                     tracing::warn!(
                         "{peer} names clients in a header and is not trusted, so they share one limit: if it is a proxy, \
                          list it in ClientIp::trusting"

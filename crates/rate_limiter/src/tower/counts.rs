@@ -1,3 +1,5 @@
+//! Counters of the HTTP layer, and its warning when the store fails.
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use backends::Error;
@@ -58,12 +60,13 @@ impl Counters {
 
         telemetry::decided_here(error.backend(), policy);
 
+        // Only the request that advances `warned_at` logs.
         let now = WallClock.now().as_micros();
-        let if_due = |at: u64| (now.abs_diff(at) >= WARNING_INTERVAL).then_some(now);
+        let advance_if_due = |at: u64| (now.abs_diff(at) >= WARNING_INTERVAL).then_some(now);
 
         if self
             .warned_at
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_due)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance_if_due)
             .is_err()
         {
             return;

@@ -1,3 +1,5 @@
+//! What the HTTP layer needs of a limiter: a decision at once if it is in memory, or else a future.
+
 use std::{future::ready, hash::Hash};
 
 use backends::{Error, ErrorKind, Result};
@@ -17,14 +19,14 @@ pub trait Decide<K>: Limited {
     /// A dropped call may or may not have taken its cost, never a part of it.
     fn decide(&self, key: K, cost: u32) -> impl Future<Output = Result<Decision>> + Send;
 
-    /// The same as [`decide_now`](Decide::decide_now) under the limit of a [`Plan`](super::Plan).
+    /// Decides as [`decide_now`](Decide::decide_now) does, under the limit of a [`Plan`](super::Plan).
     fn decide_now_under(&self, key: &K, limit: &Limit, cost: u32) -> Option<Result<Decision>> {
         let _ = (key, limit, cost);
         None
     }
 
-    /// The same as [`decide`](Decide::decide) under the limit of a [`Plan`](super::Plan). `Unsupported` by
-    /// default.
+    /// Decides as [`decide`](Decide::decide) does, under the limit of a [`Plan`](super::Plan).
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) by default.
     fn decide_under(
         &self,
         key: K,
@@ -47,7 +49,7 @@ pub trait Limited: Send + Sync + 'static {
     fn limit(&self) -> &Limit;
 }
 
-/// A limiter over any [`Store`], which is asked asynchronously with a boxed future for each request.
+/// A limiter over any [`Store`], which is called asynchronously with a boxed future for each request.
 ///
 /// Its keys are bytes: the key type of the [`KeyFn`](super::KeyFn) must implement `AsRef<[u8]>`.
 #[derive(Debug)]

@@ -1,3 +1,5 @@
+//! The responses to refused requests.
+
 use std::{fmt::Write as _, time::Duration};
 
 use backends::Error;
@@ -56,8 +58,8 @@ pub trait OnDenied<B> {
 
     /// The response to a request without a key, if the [`KeyFn`](super::KeyFn) knows a reason. By default it
     /// is the response to [`Denial::NoKey`].
-    fn respond_without_key(&self, why: &str) -> Response<B> {
-        let _ = why;
+    fn respond_without_key(&self, reason: &str) -> Response<B> {
+        let _ = reason;
         self.respond(&Denial::NoKey)
     }
 }
@@ -77,13 +79,13 @@ impl<B: From<String>> OnDenied<B> for ProblemJson {
         respond(denial, "the request does not say whose quota it uses")
     }
 
-    fn respond_without_key(&self, why: &str) -> Response<B> {
-        respond(&Denial::NoKey, why)
+    fn respond_without_key(&self, reason: &str) -> Response<B> {
+        respond(&Denial::NoKey, reason)
     }
 }
 
-fn respond<B: From<String>>(denial: &Denial<'_>, no_key: &str) -> Response<B> {
-    let mut response = Response::new(B::from(problem(denial, no_key)));
+fn respond<B: From<String>>(denial: &Denial<'_>, no_key_detail: &str) -> Response<B> {
+    let mut response = Response::new(B::from(problem(denial, no_key_detail)));
     *response.status_mut() = denial.status();
     response
         .headers_mut()
@@ -91,8 +93,8 @@ fn respond<B: From<String>>(denial: &Denial<'_>, no_key: &str) -> Response<B> {
     response
 }
 
-/// The text contains nothing of the request, nor of the error, which may name hosts.
-fn problem(denial: &Denial<'_>, no_key: &str) -> String {
+/// The JSON body. It contains nothing of the request, nor of the error, which may name hosts.
+fn problem(denial: &Denial<'_>, no_key_detail: &str) -> String {
     let status = denial.status();
     let (policy, detail) = match denial {
         Denial::Denied { policy, retry_after } => (
@@ -103,7 +105,7 @@ fn problem(denial: &Denial<'_>, no_key: &str) -> String {
             Some(policy),
             format!("the request costs {cost}; at most {burst} are allowed at once"),
         ),
-        Denial::NoKey => (None, escape(no_key)),
+        Denial::NoKey => (None, escape(no_key_detail)),
         Denial::StoreFailed(_) => (None, "the rate limit cannot be checked now".to_owned()),
     };
 

@@ -1,3 +1,9 @@
+//! The values of the header fields `RateLimit-Policy` and `RateLimit`.
+//!
+//! Each part of a limit is a policy. `RateLimit-Policy: "api";q=100;w=60` says that the policy `api` allows
+//! 100 tokens in 60 seconds. `RateLimit: "api";r=7;t=5` says that 7 tokens remain for the next 5 seconds.
+//! The first field is prepared once; the second is written for each response.
+
 use std::time::Duration;
 
 use backends::{Error, ErrorKind, Result};
@@ -7,9 +13,9 @@ use crate::{Limit, Quota};
 
 /// The largest integer that a structured field can hold.
 const MAX_INTEGER: u64 = 999_999_999_999_999;
-const MAX_NAME: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 /// Space for a name with every character escaped, a quota, and two integers.
-const MAX_ITEM: usize = 2 * MAX_NAME + 2 * 20 + 2 * 20 + 16;
+const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 2 * 20 + 16;
 
 /// What the quota counts, sent as the parameter `qu`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,11 +32,11 @@ pub enum QuotaUnit {
 #[derive(Clone, Debug)]
 pub(super) struct Policies {
     header: HeaderValue,
-    items: Box<[Item]>,
+    policies: Box<[Policy]>,
 }
 
 #[derive(Clone, Debug)]
-struct Item {
+struct Policy {
     name: Box<str>,
     /// `"name";r=`
     prefix: Box<[u8]>,
@@ -47,40 +53,42 @@ pub(super) struct Exceeded<'a> {
     pub(super) field: HeaderValue,
 }
 
+/// Refuses a name that cannot stand in a header field.
 pub(super) fn check_name(name: &str) -> Result<()> {
     let is_printable = name.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-    if is_printable && (1..=MAX_NAME).contains(&name.len()) {
+    if is_printable && (1..=MAX_NAME_LEN).contains(&name.len()) {
         return Ok(());
     }
-    let message = format!("{name:?} cannot name a policy: 1 to {MAX_NAME} printable ASCII characters can");
+    let message =
+        format!("{name:?} cannot name a policy: 1 to {MAX_NAME_LEN} printable ASCII characters can");
     Err(Error::new(ErrorKind::Config, "any", "build", message))
 }
 
 impl Policies {
     /// `name` must have been checked.
     pub(super) fn new(name: &str, unit: QuotaUnit, limit: &Limit) -> Self {
-        let is_one = limit.parts().len() == 1;
+        let has_one_part = limit.parts().len() == 1;
         let mut header = String::new();
 
-        let mut items = Vec::new();
+        let mut policies = Vec::new();
         for part in limit.parts() {
             let quota = part.quota();
-            let name = if is_one {
+            let name = if has_one_part {
                 name.to_owned()
             } else {
                 format!("{name}-{}", rate(quota))
             };
 
             let prefix = format!("\"{}\"", escape(&name));
-            let (q, w) = per_window(quota);
+            let (tokens_per_window, window_seconds) = per_window(quota);
             let separator = if header.is_empty() { "" } else { ", " };
-            header += &format!("{separator}{prefix};q={q};w={w}");
+            header += &format!("{separator}{prefix};q={tokens_per_window};w={window_seconds}");
 
             if unit == QuotaUnit::ContentBytes {
                 header += ";qu=\"content-bytes\"";
             }
 
-            items.push(Item {
+            policies.push(Policy {
                 name: name.into(),
                 prefix: format!("{prefix};r=").into_bytes().into(),
                 tokens: quota.tokens(),
@@ -91,8 +99,8 @@ impl Policies {
         }
 
         Self {
-            header: value(header.as_bytes()),
-            items: items.into(),
+            header: header_value(header.as_bytes()),
+            policies: policies.into(),
         }
     }
 
@@ -105,66 +113,69 @@ impl Policies {
     /// The field `RateLimit` after an allowed request.
     #[inline]
     pub(super) fn allowed(&self, remaining: u64, reset_after: Duration) -> HeaderValue {
-        let item = match &*self.items {
-            [item] => item,
-            items => strictest(items, remaining, micros(reset_after)),
+        let policy = match &*self.policies {
+            [policy] => policy,
+            policies => strictest(policies, remaining, micros(reset_after)),
         };
-        item.field(remaining, item.window(remaining, micros(reset_after)))
+        policy.field(remaining, policy.window(remaining, micros(reset_after)))
     }
 
     /// The field `RateLimit` after a denied request of this cost.
     pub(super) fn denied(&self, cost: u32, retry_after: Duration) -> Exceeded<'_> {
-        let waited = micros(retry_after);
+        let wait_micros = micros(retry_after);
         // The part with the shortest maximum wait that can explain `retry_after`.
-        let by_wait = |item: &&Item| item.longest_wait(cost);
-        let explains = self.items.iter().filter(|item| item.longest_wait(cost) >= waited);
-        let item = explains
+        let by_wait = |policy: &&Policy| policy.max_wait(cost);
+        let candidates = self
+            .policies
+            .iter()
+            .filter(|policy| policy.max_wait(cost) >= wait_micros);
+        let policy = candidates
             .min_by_key(by_wait)
-            .or_else(|| self.items.iter().max_by_key(by_wait));
+            .or_else(|| self.policies.iter().max_by_key(by_wait));
         let seconds = whole_seconds(retry_after).max(1);
 
-        match item {
-            Some(item) => Exceeded {
-                policy: &item.name,
+        match policy {
+            Some(policy) => Exceeded {
+                policy: &policy.name,
                 seconds,
-                field: item.field(0, seconds),
+                field: policy.field(0, seconds),
             },
             None => Exceeded {
                 policy: "",
                 seconds,
-                field: value(b""),
+                field: header_value(b""),
             },
         }
     }
 
     /// The name of the policy with this burst.
-    pub(super) fn with_burst(&self, burst: u64) -> &str {
-        let item = self
-            .items
+    pub(super) fn name_by_burst(&self, burst: u64) -> &str {
+        let policy = self
+            .policies
             .iter()
-            .find(|item| item.burst == burst)
-            .or_else(|| self.items.first());
-        item.map_or("", |item| &item.name)
+            .find(|policy| policy.burst == burst)
+            .or_else(|| self.policies.first());
+        policy.map_or("", |policy| &policy.name)
     }
 }
 
 /// The slowest part that can have `remaining` tokens. The figures hold for each part, as they are the minimum
-/// of all, and a store does not tell which part they come from.
-fn strictest(items: &[Item], remaining: u64, reset_micros: u64) -> &Item {
-    let may_be = |item: &&Item| {
-        let missing = item.burst.saturating_sub(remaining).saturating_sub(1);
-        let fits = item.is_windowed || item.time_for(missing) <= reset_micros;
-        item.burst >= remaining && fits
+/// of all, and a store does not report which part they come from.
+fn strictest(policies: &[Policy], remaining: u64, reset_micros: u64) -> &Policy {
+    let is_candidate = |policy: &&Policy| {
+        let missing = policy.burst.saturating_sub(remaining).saturating_sub(1);
+        let fits = policy.is_windowed || policy.time_for(missing) <= reset_micros;
+        policy.burst >= remaining && fits
     };
 
-    let slowest = |item: &&Item| item.time_for(1);
-    let found = items.iter().filter(may_be).max_by_key(slowest);
+    let micros_per_token = |policy: &&Policy| policy.time_for(1);
+    let found = policies.iter().filter(is_candidate).max_by_key(micros_per_token);
     found
-        .or_else(|| items.iter().max_by_key(slowest))
-        .unwrap_or(&items[0])
+        .or_else(|| policies.iter().max_by_key(micros_per_token))
+        .unwrap_or(&policies[0])
 }
 
-impl Item {
+impl Policy {
     /// The effective window `t`: the time in which `remaining` tokens flow in. A client that spreads its
     /// requests over this time keeps to the rate.
     #[inline]
@@ -192,7 +203,7 @@ impl Item {
     }
 
     /// The maximum time that a request of this cost may have to wait.
-    fn longest_wait(&self, cost: u32) -> u64 {
+    fn max_wait(&self, cost: u32) -> u64 {
         if self.is_windowed {
             self.period_micros
         } else {
@@ -202,29 +213,29 @@ impl Item {
 
     #[inline]
     fn field(&self, remaining: u64, seconds: u64) -> HeaderValue {
-        let mut line = Line {
-            bytes: [0; MAX_ITEM],
+        let mut buffer = FieldBuffer {
+            bytes: [0; MAX_FIELD_LEN],
             len: 0,
         };
-        line.push(&self.prefix);
-        line.push_integer(remaining.min(MAX_INTEGER));
-        line.push(b";t=");
-        line.push_integer(seconds);
-        value(&line.bytes[..line.len])
+        buffer.push(&self.prefix);
+        buffer.push_integer(remaining.min(MAX_INTEGER));
+        buffer.push(b";t=");
+        buffer.push_integer(seconds);
+        header_value(&buffer.bytes[..buffer.len])
     }
 }
 
 /// A text buffer on the stack. `format!` would take longer than the decision.
-struct Line {
-    bytes: [u8; MAX_ITEM],
+struct FieldBuffer {
+    bytes: [u8; MAX_FIELD_LEN],
     len: usize,
 }
 
-impl Line {
+impl FieldBuffer {
     #[inline]
     fn push(&mut self, bytes: &[u8]) {
-        if let Some(room) = self.bytes.get_mut(self.len..self.len + bytes.len()) {
-            room.copy_from_slice(bytes);
+        if let Some(space) = self.bytes.get_mut(self.len..self.len + bytes.len()) {
+            space.copy_from_slice(bytes);
             self.len += bytes.len();
         }
     }
@@ -269,10 +280,15 @@ fn rate(quota: &Quota) -> String {
 
 /// Whole tokens and seconds of a window. The fields do not support fractions of a second.
 fn per_window(quota: &Quota) -> (u64, u64) {
-    let w = whole_seconds(quota.period());
-    let tokens = u128::from(quota.tokens()) * u128::from(w) * 1_000_000;
-    let q = tokens / u128::from(micros(quota.period()).max(1));
-    (u64::try_from(q).unwrap_or(u64::MAX).min(MAX_INTEGER), w)
+    let window_seconds = whole_seconds(quota.period());
+    let tokens = u128::from(quota.tokens()) * u128::from(window_seconds) * 1_000_000;
+    let tokens_per_window = tokens / u128::from(micros(quota.period()).max(1));
+    (
+        u64::try_from(tokens_per_window)
+            .unwrap_or(u64::MAX)
+            .min(MAX_INTEGER),
+        window_seconds,
+    )
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -281,6 +297,6 @@ fn micros(duration: Duration) -> u64 {
 
 /// The bytes are always ASCII. The fallback is an empty list, which is valid as well.
 #[inline]
-fn value(bytes: &[u8]) -> HeaderValue {
+fn header_value(bytes: &[u8]) -> HeaderValue {
     HeaderValue::from_bytes(bytes).unwrap_or_else(|_| HeaderValue::from_static(""))
 }

@@ -1,3 +1,5 @@
+//! The future of the rate-limited service, which adds the header fields to its response.
+
 use std::{
     mem,
     pin::Pin,
@@ -38,8 +40,10 @@ impl Fields {
 pin_project! {
     #[project = StateProjection]
     enum State<F, B, E> {
+        // The request was allowed at once, and the inner service was called.
         Inner { #[pin] future: F, fields: Fields },
         Refused { response: Option<Response<B>> },
+        // The decision or a delay has to be awaited first.
         Later { future: Later<B, E> },
     }
 }

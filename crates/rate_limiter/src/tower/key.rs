@@ -1,3 +1,5 @@
+//! How the key, the cost, the tier and the plan are taken from an HTTP request.
+
 use http::Request;
 
 use super::Plan;

@@ -1,3 +1,5 @@
+//! Limits that are chosen for each request at run time.
+
 use std::sync::{Arc, OnceLock};
 
 use backends::Result;
@@ -50,7 +52,7 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// `Config` unless the name has 1 to 64 printable ASCII characters.
+    /// [`Config`](crate::ErrorKind::Config) unless the name has 1 to 64 printable ASCII characters.
     pub fn new(name: impl Into<String>, limit: Limit) -> Result<Self> {
         let name = name.into();
         check_name(&name)?;
@@ -64,11 +66,11 @@ impl Plan {
         })))
     }
 
-    /// The same with a limit as text, such as `100/s` or `10/s and 1000/h`.
+    /// A plan with a limit as text, such as `100/s` or `10/s and 1000/h`.
     ///
     /// # Errors
     ///
-    /// `Config` if the name or the limit is not valid.
+    /// [`Config`](crate::ErrorKind::Config) if the name or the limit is not valid.
     pub fn parse(name: impl Into<String>, limit: &str) -> Result<Self> {
         Self::new(name, crate::keyed::parse(limit)?)
     }

@@ -1,3 +1,8 @@
+//! The tower service that decides on each HTTP request, and then calls the inner service or refuses.
+//!
+//! A tier is a class of requests with a limiter of its own. A plan is a limit chosen at run time, which
+//! replaces that of the tier. "Fields" are the headers `RateLimit` and `RateLimit-Policy`.
+
 use std::{
     fmt, mem,
     sync::Arc,
@@ -86,6 +91,7 @@ where
             Some(plan) => limiter.decide_now_under(&key, plan.limit(), cost),
         };
 
+        // The store is not in memory, so the decision has to be awaited.
         let Some(decided) = decided else {
             let shared = Arc::clone(&self.shared);
             return self.later(request, async move {
@@ -94,11 +100,11 @@ where
                     None => limiter.decide(key, cost).await,
                     Some(plan) => limiter.decide_under(key, plan.limit(), cost).await,
                 };
-                shared.judge(shared.policies(tier, plan.as_ref()), cost, decided)
+                shared.verdict(shared.policies(tier, plan.as_ref()), cost, decided)
             });
         };
 
-        match shared.judge(policies, cost, decided) {
+        match shared.verdict(policies, cost, decided) {
             Verdict::Pass {
                 delay: Duration::ZERO,
                 fields,
@@ -152,8 +158,9 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
 }
 
 impl<L, F, R> Inner<L, F, R> {
+    /// Turns a decision into the handling of the request. Only the usual case is inlined.
     #[inline]
-    fn judge<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
+    fn verdict<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
     where
         R: OnDenied<C>,
     {
@@ -163,16 +170,17 @@ impl<L, F, R> Inner<L, F, R> {
                 remaining,
                 reset_after,
             }) => {
-                let told = |policies: &Policies| Some(policies.allowed(remaining, reset_after));
+                let limit_field = |policies: &Policies| Some(policies.allowed(remaining, reset_after));
                 Verdict::Pass {
                     delay,
-                    fields: self.fields_of_pass(policies, told),
+                    fields: self.fields_of_pass(policies, limit_field),
                 }
             }
-            other => self.judge_rare(policies, cost, other),
+            other => self.verdict_slow(policies, cost, other),
         }
     }
 
+    /// The fields for a request that goes ahead. `limit` makes the field `RateLimit`, if it is sent.
     #[inline]
     fn fields_of_pass(
         &self,
@@ -189,7 +197,7 @@ impl<L, F, R> Inner<L, F, R> {
     }
 
     #[cold]
-    fn judge_rare<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
+    fn verdict_slow<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
     where
         R: OnDenied<C>,
     {
@@ -226,7 +234,7 @@ impl<L, F, R> Inner<L, F, R> {
             }
             Ok(Decision::NeverFits { burst }) => {
                 let denial = Denial::NeverFits {
-                    policy: policies.with_burst(burst),
+                    policy: policies.name_by_burst(burst),
                     cost,
                     burst,
                 };
@@ -248,25 +256,25 @@ impl<L, F, R> Inner<L, F, R> {
         })
     }
 
-    /// Refuses a request without a key. `why` is the reason, if known.
+    /// Refuses a request without a key. `reason` is the reason, if known.
     #[cold]
-    fn refuse_without_key<C>(&self, why: Option<&'static str>) -> Response<C>
+    fn refuse_without_key<C>(&self, reason: Option<&'static str>) -> Response<C>
     where
         R: OnDenied<C>,
     {
-        let Some(why) = why else {
+        let Some(reason) = reason else {
             return self.refuse(&Denial::NoKey, Fields::default());
         };
 
-        let before = self.counts.refused(&Denial::NoKey);
+        let earlier_refusals = self.counts.refused(&Denial::NoKey);
         #[cfg(feature = "tracing")]
-        if before == 0 {
-            tracing::warn!("a request without a key is refused: {why}");
+        if earlier_refusals == 0 {
+            tracing::warn!("a request without a key is refused: {reason}");
         }
 
         #[cfg(not(feature = "tracing"))]
-        let _ = before;
-        self.on_denied.respond_without_key(why)
+        let _ = earlier_refusals;
+        self.on_denied.respond_without_key(reason)
     }
 
     fn refuse<C>(&self, denial: &Denial<'_>, fields: Fields) -> Response<C>

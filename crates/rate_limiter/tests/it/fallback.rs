@@ -10,7 +10,7 @@ use std::{
 
 use clock::ManualClock;
 use rate_limiter::{
-    Answer, Ask, Capability, DynStore, Error, ErrorKind, Limit, Memory, Result, Store,
+    Capability, DynStore, Error, ErrorKind, Limit, Memory, Request, Response, Result, Store,
     fallback::{Fallback, OnStoreError},
 };
 
@@ -37,7 +37,7 @@ impl Store for Switch {
         Capability::new("switch")
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
+    async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response> {
         self.check()?;
         DynStore::ask(&*self.store, key, limit, ask).await
     }
@@ -61,7 +61,7 @@ async fn allowed(store: &impl Store, limit: &Limit, times: u32) -> u32 {
     for _ in 0..times {
         allowed += u32::from(
             store
-                .ask(b"k", limit, Ask::Take(1))
+                .ask(b"k", limit, Request::Take(1))
                 .await
                 .unwrap()
                 .decision
@@ -135,7 +135,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
             .build(switch.clone())
             .unwrap();
 
-        Store::ask(&fallback, b"other", &limit, Ask::Take(1))
+        Store::ask(&fallback, b"other", &limit, Request::Take(1))
             .await
             .unwrap();
         assert_eq!(allowed(&fallback, &limit, during).await, during);
@@ -145,7 +145,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
         assert_eq!(allowed(&fallback, &limit, after / 2).await, after / 2);
 
         assert_eq!(
-            Store::ask(&fallback, b"k", &limit, Ask::TakeUpTo(200))
+            Store::ask(&fallback, b"k", &limit, Request::TakeUpTo(200))
                 .await
                 .unwrap()
                 .taken,
@@ -153,7 +153,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
         );
 
         assert_eq!(allowed(&fallback, &limit, 5).await, 0);
-        let left = Store::ask(&switch, b"k", &limit, Ask::TakeUpTo(200))
+        let left = Store::ask(&switch, b"k", &limit, Request::TakeUpTo(200))
             .await
             .unwrap()
             .taken;
@@ -174,7 +174,7 @@ impl Store for Mute {
         Capability::new("mute")
     }
 
-    async fn ask(&self, _: &[u8], _: &Limit, _: Ask) -> Result<Answer> {
+    async fn ask(&self, _: &[u8], _: &Limit, _: Request) -> Result<Response> {
         std::future::pending().await
     }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use clock::ManualClock;
-use rate_limiter::{Algorithm, Ask, Decision, Limit, Memory, Quota, RateLimiter};
+use rate_limiter::{Algorithm, Decision, Limit, Memory, Quota, RateLimiter, Request};
 
 type Limiter = RateLimiter<Memory<String, Limit, ManualClock>>;
 
@@ -74,7 +74,7 @@ fn a_rate_above_the_resolution_of_the_clock_still_limits() {
         let (limiter, _clock) = limiter(algorithm, "5000000/s");
         let answer = limiter
             .store()
-            .try_ask("k", limiter.limit(), Ask::TakeUpTo(u32::MAX))
+            .try_decide("k", limiter.limit(), Request::TakeUpTo(u32::MAX))
             .unwrap();
 
         assert_eq!(answer.taken, 5_000_000, "{algorithm}");

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use clock::ManualClock;
 use rate_limiter::{
-    Answer, Ask, Capability, Decision, ErrorKind, Limit, Memory, Result, Store,
+    Capability, Decision, ErrorKind, Limit, Memory, Request, Response, Result, Store,
     lease::{LeaseBuilder, Leased},
 };
 use tokio::sync::Semaphore;
@@ -39,7 +39,10 @@ fn processes(
 }
 
 async fn left(source: &Source, limit: &Limit) -> u32 {
-    let clock_stands_still = source.ask(b"k", limit, Ask::TakeUpTo(u32::MAX)).await.unwrap();
+    let clock_stands_still = source
+        .ask(b"k", limit, Request::TakeUpTo(u32::MAX))
+        .await
+        .unwrap();
     Store::refund(
         source,
         b"k",
@@ -55,7 +58,7 @@ async fn left(source: &Source, limit: &Limit) -> u32 {
 
 async fn allows(process: &Leased<Source, ManualClock>, limit: &Limit, cost: u32) -> bool {
     process
-        .ask(b"k", limit, Ask::Take(cost))
+        .ask(b"k", limit, Request::Take(cost))
         .await
         .unwrap()
         .decision
@@ -104,7 +107,8 @@ async fn processes_admit_the_quota_together_and_no_more() {
 #[tokio::test]
 async fn a_lot_that_is_not_used_is_given_back_when_its_lease_ends() {
     let limit = limit("1000/s burst 1000");
-    let (source, [process, _], clock) = processes(|builder| builder.lasts(Duration::from_millis(100)));
+    let (source, [process, _], clock) =
+        processes(|builder| builder.lease_duration(Duration::from_millis(100)));
 
     let mut used = 0;
     while process.stats().leased < 50 {
@@ -157,7 +161,7 @@ async fn a_cost_above_a_lot_is_taken_from_the_source() {
     assert_eq!(left(&source, &limit).await, 100);
 
     let never = process
-        .ask(b"k", &limit, Ask::Take(2_000))
+        .ask(b"k", &limit, Request::Take(2_000))
         .await
         .unwrap()
         .decision;
@@ -171,7 +175,7 @@ async fn what_is_refunded_is_given_out_again() {
 
     let mut taken = Vec::new();
     for _ in 0..10 {
-        taken.push(process.ask(b"k", &limit, Ask::Take(1)).await.unwrap());
+        taken.push(process.ask(b"k", &limit, Request::Take(1)).await.unwrap());
     }
 
     assert!(!allows(&process, &limit, 1).await);
@@ -183,12 +187,12 @@ async fn what_is_refunded_is_given_out_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_requests_lose_no_permits() {
     let limit = limit("100000/day burst 100000");
-    let (_, [process, _], _clock) = processes(|builder| builder.most(1_000));
+    let (_, [process, _], _clock) = processes(|builder| builder.max_batch(1_000));
     let process = Arc::new(process);
 
     let mut admitted = 0;
     for turn in 0..10_000_u32 {
-        let mut ask = Box::pin(process.ask(b"k", &limit, Ask::Take(1)));
+        let mut ask = Box::pin(process.ask(b"k", &limit, Request::Take(1)));
         // Polled once, and dropped if it has to wait.
         let polled = std::future::poll_fn(|context| std::task::Poll::Ready(ask.as_mut().poll(context))).await;
         if let std::task::Poll::Ready(answer) = polled {
@@ -221,7 +225,7 @@ impl Store for Slow {
         self.memory.capability()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
+    async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response> {
         let answer = self.memory.ask(key, limit, ask).await;
         self.asked.add_permits(1);
         self.answers.acquire().await.unwrap().forget();
@@ -251,7 +255,7 @@ async fn what_arrives_while_it_closes_is_given_back() {
     };
 
     let process = Leased::builder().build(source).unwrap();
-    let (asked, closed, ()) = tokio::join!(biased; process.ask(b"k", &limit, Ask::Take(1)), process.close(), async {
+    let (asked, closed, ()) = tokio::join!(biased; process.ask(b"k", &limit, Request::Take(1)), process.close(), async {
         process.source().asked.acquire().await.unwrap().forget();
         process.source().answers.add_permits(1);
     });
@@ -267,26 +271,26 @@ async fn what_arrives_while_it_closes_is_given_back() {
 async fn bad_input_is_refused_and_a_closed_lease_says_so() {
     let (_, [process, _], _clock) = processes(|builder| builder);
     let limit = limit("1/s");
-    let kind = |result: Result<_>| result.map(|_: Answer| ()).unwrap_err().kind();
+    let kind = |result: Result<_>| result.map(|_: Response| ()).unwrap_err().kind();
     assert_eq!(
-        kind(process.ask(b"k", &limit, Ask::Take(0)).await),
+        kind(process.ask(b"k", &limit, Request::Take(0)).await),
         ErrorKind::Invalid
     );
     process.close().await.unwrap();
     assert_eq!(
-        kind(process.ask(b"k", &limit, Ask::Take(1)).await),
+        kind(process.ask(b"k", &limit, Request::Take(1)).await),
         ErrorKind::Closed
     );
 
     let source = || Memory::<Vec<u8>>::default();
     assert_eq!(
-        Leased::builder().most(0).build(source()).unwrap_err().kind(),
+        Leased::builder().max_batch(0).build(source()).unwrap_err().kind(),
         ErrorKind::Config
     );
 
     assert_eq!(
         Leased::builder()
-            .lasts(Duration::ZERO)
+            .lease_duration(Duration::ZERO)
             .build(source())
             .unwrap_err()
             .kind(),
@@ -298,7 +302,7 @@ async fn bad_input_is_refused_and_a_closed_lease_says_so() {
 async fn permits_that_were_given_back_are_not_given_out_again() {
     let limit = limit("1000/s burst 1000");
     let lasts = Duration::from_millis(1);
-    let (source, processes, clock) = processes(|builder| builder.lasts(lasts));
+    let (source, processes, clock) = processes(|builder| builder.lease_duration(lasts));
     let mut admitted = 0;
 
     // Each lease expires while most of its permits are left.
@@ -324,13 +328,13 @@ async fn permits_that_were_given_back_are_not_given_out_again() {
 async fn a_late_refund_reaches_the_other_processes() {
     let limit = limit("1/day burst 1");
     let lasts = Duration::from_secs(1);
-    let (_, [process, other], clock) = processes(|builder| builder.lasts(lasts));
-    let taken = process.ask(b"k", &limit, Ask::Take(1)).await.unwrap();
+    let (_, [process, other], clock) = processes(|builder| builder.lease_duration(lasts));
+    let taken = process.ask(b"k", &limit, Request::Take(1)).await.unwrap();
     assert!(taken.decision.is_allowed() && !allows(&other, &limit, 1).await);
     clock.advance(lasts);
     process.refund(b"k", &limit, 1, taken.at).await.unwrap();
 
     // After a denial, the source is not asked again before permits can have flowed in.
-    let answer = other.source().ask(b"k", &limit, Ask::Take(1)).await.unwrap();
+    let answer = other.source().ask(b"k", &limit, Request::Take(1)).await.unwrap();
     assert!(answer.decision.is_allowed());
 }

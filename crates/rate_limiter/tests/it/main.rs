@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod clock_steps;
+mod deprecated;
 mod direct;
 #[cfg(feature = "fallback")]
 mod fallback;

@@ -396,7 +396,7 @@ fn greedy_demand_gets_its_due() {
             }
         }
 
-        let exact = quota.most_within(Duration::from_secs(seconds));
+        let exact = quota.max_within(Duration::from_secs(seconds));
         let due = exact - exact / 1_000_000 - u128::from(chunk);
         assert!(u128::from(admitted) >= due, "{quota}: {admitted} of {exact}");
         assert!(

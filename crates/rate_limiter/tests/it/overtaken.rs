@@ -10,7 +10,7 @@ use std::{
 };
 
 use clock::{Clock, ManualClock, Time};
-use rate_limiter::{Algorithm, Ask, Direct, Limit, Memory, OnFull};
+use rate_limiter::{Algorithm, Direct, Limit, Memory, OnFull, Request};
 
 /// A clock whose next reading is from an earlier time.
 #[derive(Debug, Default)]
@@ -84,13 +84,13 @@ fn limits() -> Vec<(Limit, u32, Duration)> {
 
 /// Every way to request tokens.
 fn ways(limit: &Limit, clock: &Arc<Late>) -> Vec<(&'static str, Way)> {
-    let all_taken = |ask: fn(u32) -> Ask| -> Way {
+    let all_taken = |ask: fn(u32) -> Request| -> Way {
         let store = keyed(clock);
         let limit = limit.clone();
         let clock = Arc::clone(clock);
 
         Box::new(move |cost| {
-            let answer = store.try_ask(&1, &limit, ask(cost)).unwrap();
+            let answer = store.try_decide(&1, &limit, ask(cost)).unwrap();
             assert_eq!(answer.at, clock.clock.now().as_micros(), "the time that was used");
             answer.taken == cost
         })
@@ -110,8 +110,8 @@ fn ways(limit: &Limit, clock: &Arc<Late>) -> Vec<(&'static str, Way)> {
 
     let is_locked = limit.parts().any(|part| is_locked(part.algorithm()));
     let mut ways: Vec<(&'static str, Way)> = vec![
-        ("ask", all_taken(Ask::Take)),
-        ("ask up to", all_taken(Ask::TakeUpTo)),
+        ("ask", all_taken(Request::Take)),
+        ("ask up to", all_taken(Request::TakeUpTo)),
         (
             "acquire",
             Box::new(move |cost| {
@@ -182,7 +182,7 @@ fn a_peek_and_a_refund_read_the_clock_again_too() {
 
             let now = clock.clock.now().as_micros();
             clock.hold_up(behind);
-            let answer = store.try_ask(&1, &limit, Ask::Peek(1)).unwrap();
+            let answer = store.try_decide(&1, &limit, Request::Peek(1)).unwrap();
             assert!(
                 answer.decision.is_allowed() && answer.at == now,
                 "{limit:?}, {behind:?} behind"

@@ -1,7 +1,7 @@
 //! Reserved tokens are returned unless they are used.
 
 use clock::ManualClock;
-use rate_limiter::{Algorithm, Ask, ErrorKind, Limit, Memory, RateLimiter, Refusal, Store};
+use rate_limiter::{Algorithm, ErrorKind, Limit, Memory, RateLimiter, Refusal, Request, Store};
 
 fn limiter(algorithm: Algorithm) -> RateLimiter<Memory<String, Limit, ManualClock>> {
     let store = Memory::builder().clock(ManualClock::new()).build().unwrap();
@@ -11,7 +11,7 @@ fn limiter(algorithm: Algorithm) -> RateLimiter<Memory<String, Limit, ManualCloc
 fn left(limiter: &RateLimiter<Memory<String, Limit, ManualClock>>) -> u32 {
     limiter
         .store()
-        .try_ask("k", limiter.limit(), Ask::TakeUpTo(u32::MAX))
+        .try_decide("k", limiter.limit(), Request::TakeUpTo(u32::MAX))
         .unwrap()
         .taken
 }
@@ -95,7 +95,7 @@ fn several_keys_are_reserved_or_none() {
     for (key, expected) in [("a", 400), ("b", 1_000), ("k", 400)] {
         let answer = limiter
             .store()
-            .try_ask(key, limiter.limit(), Ask::TakeUpTo(u32::MAX))
+            .try_decide(key, limiter.limit(), Request::TakeUpTo(u32::MAX))
             .unwrap();
         assert_eq!(answer.taken, expected, "{key}");
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rate_limiter::{Answer, Ask, Capability, DynStore, Limit, Memory, RateLimiter, Result, Store};
+use rate_limiter::{Capability, DynStore, Limit, Memory, RateLimiter, Request, Response, Result, Store};
 
 fn limiter() -> RateLimiter<Arc<dyn DynStore>> {
     let store: Arc<dyn DynStore> = Arc::new(Memory::builder().build::<Vec<u8>, Limit>().unwrap());
@@ -36,7 +36,7 @@ impl Store for Any {
         DynStore::capability(&*self.0)
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer> {
+    async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response> {
         DynStore::ask(&*self.0, key, limit, ask).await
     }
 

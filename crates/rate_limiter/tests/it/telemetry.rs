@@ -140,7 +140,7 @@ mod without_the_store {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use rate_limiter::{
-        Answer, Ask, Capability, Error, ErrorKind, Store,
+        Capability, Error, ErrorKind, Request, Response, Store,
         fallback::{Fallback, OnStoreError},
     };
 
@@ -158,7 +158,7 @@ mod without_the_store {
             Capability::new("fragile")
         }
 
-        async fn ask(&self, key: &[u8], limit: &Limit, ask: Ask) -> Result<Answer, Error> {
+        async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response, Error> {
             if self.is_down.load(Ordering::Relaxed) {
                 return Err(Error::new(
                     ErrorKind::Unavailable,

@@ -5,7 +5,7 @@ use testkit::{Backend, RedisServer, Setup, Suite, Trials};
 #[cfg(all(feature = "redis", feature = "fallback", feature = "tower"))]
 pub(crate) mod faults;
 
-const CASES: [&str; 20] = [
+const CASES: [&str; 21] = [
     "a_killed_server_comes_back_with_what_it_persisted",
     "a_flushed_script_is_not_noticed",
     "many_decisions_at_once_are_exact",
@@ -25,6 +25,7 @@ const CASES: [&str; 20] = [
     "a_user_with_the_rights_of_a_limiter_needs_no_others",
     "keys_of_the_service_are_left_alone",
     "many_decisions_wait_for_replicas",
+    "concurrent_decisions_share_calls_and_stay_independent",
     "many_decisions_are_exact_behind_a_proxy",
 ];
 

@@ -5,9 +5,9 @@
 use std::{collections::VecDeque, env, io, time::Duration};
 
 use rate_limiter::{
-    Algorithm, Ask, BucketState, Decision, Limit, Quota,
+    Algorithm, BucketState, Decision, Limit, Quota, Request,
     fixed_window::WindowState,
-    redis::script::{self, Request, Script},
+    redis::script::{self, Operation, Script},
 };
 use testkit::SplitMix64;
 
@@ -125,13 +125,13 @@ impl Step {
         match expected {
             None => {
                 outcomes[3] += 1;
-                script::refunded(&replied).unwrap_or_else(|error| panic!("{error}\n{shown}"));
+                script::parse_refund(&replied).unwrap_or_else(|error| panic!("{error}\n{shown}"));
             }
             Some(expected) => {
                 let answers = if is_for_many {
-                    script::answers(&replied)
+                    script::parse_responses(&replied)
                 } else {
-                    script::answer(&replied).map(|answer| vec![answer])
+                    script::parse_response(&replied).map(|answer| vec![answer])
                 };
 
                 let answers = answers.unwrap_or_else(|error| panic!("{error}\n{shown}"));
@@ -203,7 +203,7 @@ fn sequence(
         let arguments = script::arguments(limit, request, Some(now)).unwrap();
 
         // The places in `keys` that the call has. A request may be repeated in it.
-        let is_for_many = matches!(request, Request::Ask(_)) && random.below(4) == 0;
+        let is_for_many = matches!(request, Operation::Ask(_)) && random.below(4) == 0;
         let others = if is_for_many { random.below(4) } else { 0 };
         let asked: Vec<usize> = (0..=others)
             .map(|_| usize::from(is_for_many && random.below(4) == 0))
@@ -321,7 +321,12 @@ fn later(now: u64, limit: &Limit, waits: &[u64], dense: bool, random: &mut Split
     }
 }
 
-fn request(limit: &Limit, taken_at: &VecDeque<(u64, u32)>, dense: bool, random: &mut SplitMix64) -> Request {
+fn request(
+    limit: &Limit,
+    taken_at: &VecDeque<(u64, u32)>,
+    dense: bool,
+    random: &mut SplitMix64,
+) -> Operation {
     let part = random.below(limit.parts().len() as u64) as usize;
     let burst = limit.parts().nth(part).unwrap().quota().burst();
 
@@ -341,9 +346,9 @@ fn request(limit: &Limit, taken_at: &VecDeque<(u64, u32)>, dense: bool, random: 
     // A refund writes a log as a whole, so it does not wrap around then.
     let often = if dense && random.below(16) != 0 { 14 } else { 16 };
     match random.below(often) {
-        0..=9 => Request::Ask(Ask::Take(cost)),
-        10..=11 => Request::Ask(Ask::TakeUpTo(cost)),
-        12..=13 => Request::Ask(Ask::Peek(cost)),
+        0..=9 => Operation::Ask(Request::Take(cost)),
+        10..=11 => Operation::Ask(Request::TakeUpTo(cost)),
+        12..=13 => Operation::Ask(Request::Peek(cost)),
         _ => {
             let (at, taken) = taken_at[random.below(taken_at.len() as u64) as usize];
             let cost = if random.below(2) == 0 { taken } else { cost };
@@ -354,7 +359,7 @@ fn request(limit: &Limit, taken_at: &VecDeque<(u64, u32)>, dense: bool, random: 
                 at
             };
 
-            Request::Refund { cost, taken_at }
+            Operation::Refund { cost, taken_at }
         }
     }
 }
@@ -415,7 +420,7 @@ fn limits(case: &str, random: &mut SplitMix64) -> Vec<Limit> {
             _ => one(case.replace('_', "-").parse().unwrap(), like.as_ref(), 60, random),
         };
 
-        let exact = |limit: &Limit| script::arguments(limit, Request::Ask(Ask::Peek(1)), None).is_ok();
+        let exact = |limit: &Limit| script::arguments(limit, Operation::Ask(Request::Peek(1)), None).is_ok();
         limits.extend(limit.filter(exact));
     }
 

@@ -5,10 +5,10 @@
 use std::{collections::VecDeque, time::Duration};
 
 use rate_limiter::{
-    Algorithm, Answer, Ask, BucketState, Decision, Limit, LimitState, Part, Rule,
+    Algorithm, BucketState, Decision, Limit, LimitState, Part, Request, Response, Rule,
     fixed_window::{FixedWindow, WindowState},
     leaky_bucket::LeakyBucketQueue,
-    redis::script::Request,
+    redis::script::Operation,
     sliding_window_counter::{CounterState, SlidingWindowCounter},
     sliding_window_log::{LogState, SlidingWindowLog},
     token_bucket::TokenBucket,
@@ -288,7 +288,7 @@ pub(crate) struct Key {
 
 /// The expected reply of a call, and how long the key is kept.
 pub(crate) struct Expected {
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<Response>,
     pub(crate) fresh_in: Option<u64>,
 }
 
@@ -300,7 +300,7 @@ impl Key {
         }
     }
 
-    pub(crate) fn call(&mut self, limit: &Limit, request: Request, now: u64) -> Expected {
+    pub(crate) fn call(&mut self, limit: &Limit, request: Operation, now: u64) -> Expected {
         let count = limit.parts().len();
         let before: Vec<Option<State>> = match &self.stored {
             Some(Stored::One(state)) if count == 1 => vec![Some(state.clone())],
@@ -315,8 +315,8 @@ impl Key {
             .unzip();
 
         let ask = match request {
-            Request::Ask(ask) => ask,
-            Request::Refund { cost, taken_at } => {
+            Operation::Ask(ask) => ask,
+            Operation::Refund { cost, taken_at } => {
                 if known.contains(&true) {
                     if known.contains(&false) {
                         // The limit resets states of other algorithms.
@@ -350,8 +350,8 @@ impl Key {
         };
 
         let cost = match ask {
-            Ask::Take(cost) | Ask::Peek(cost) => cost,
-            Ask::TakeUpTo(most) => {
+            Request::Take(cost) | Request::Peek(cost) => cost,
+            Request::TakeUpTo(most) => {
                 let available = own.iter_mut().map(|own| own.available(now)).min().unwrap_or(0);
                 if let Some(state) = &self.limit {
                     assert_eq!(limit.available(state, now), available);
@@ -366,7 +366,7 @@ impl Key {
 
         let mut taken = 0;
         match (ask, decision) {
-            (Ask::Peek(_), _) | (_, Decision::NeverFits { .. }) => {}
+            (Request::Peek(_), _) | (_, Decision::NeverFits { .. }) => {}
             (_, Decision::Allowed { .. }) => {
                 own.iter_mut().for_each(|own| own.take(now, cost));
                 taken = cost;
@@ -400,7 +400,7 @@ impl Key {
         }
 
         Expected {
-            answer: Some(Answer {
+            answer: Some(Response {
                 decision: told(decision),
                 taken,
                 at: now,
@@ -410,11 +410,11 @@ impl Key {
     }
 
     /// Checks that the limit as a whole gives the same result as its parts.
-    fn compare(&mut self, limit: &Limit, ask: Ask, now: u64, cost: u32, decision: Decision) {
+    fn compare(&mut self, limit: &Limit, ask: Request, now: u64, cost: u32, decision: Decision) {
         let Some(state) = &mut self.limit else { return };
         assert_eq!(limit.peek(state, now, cost), decision);
 
-        if let Ask::Peek(_) = ask {
+        if let Request::Peek(_) = ask {
             return;
         }
 

@@ -5,8 +5,8 @@
 use std::io;
 
 use rate_limiter::{
-    Algorithm, Ask, Decision, Limit,
-    redis::script::{self, Request, Script},
+    Algorithm, Decision, Limit, Request,
+    redis::script::{self, Operation, Script},
 };
 
 use crate::lua::server::{Reply, Server};
@@ -34,7 +34,7 @@ fn limits(period: &str) -> Vec<Limit> {
     one.into_iter().chain([all, plain]).collect()
 }
 
-fn eval(limit: &Limit, key: &str, request: Request) -> Vec<String> {
+fn eval(limit: &Limit, key: &str, request: Operation) -> Vec<String> {
     let mut command = vec![
         "EVAL".to_owned(),
         Script::of(limit).text().to_owned(),
@@ -57,14 +57,14 @@ fn eval_many(limit: &Limit, keys: &[&str]) -> Vec<String> {
     let mut command = vec!["EVAL".to_owned(), Script::of(limit).text_for_many().to_owned()];
     command.push(keys.len().to_string());
     command.extend(keys.iter().map(|key| (*key).to_owned()));
-    let arguments = script::arguments(limit, Request::Ask(Ask::Take(1)), None).unwrap();
+    let arguments = script::arguments(limit, Operation::Ask(Request::Take(1)), None).unwrap();
     command.extend(arguments.iter().map(u64::to_string));
     command
 }
 
-fn ask(server: &mut Server, limit: &Limit, key: &str, ask: Ask) -> io::Result<Decision> {
-    let reply = server.call(&eval(limit, key, Request::Ask(ask)))?;
-    Ok(script::answer(&reply.integers()).unwrap().decision)
+fn ask(server: &mut Server, limit: &Limit, key: &str, ask: Request) -> io::Result<Decision> {
+    let reply = server.call(&eval(limit, key, Operation::Ask(ask)))?;
+    Ok(script::parse_response(&reply.integers()).unwrap().decision)
 }
 
 /// Runs `command` and `PTTL` at the same instant.
@@ -90,9 +90,10 @@ fn a_key_is_kept_until_it_is_fresh(server: &mut Server) -> io::Result<()> {
         let key = format!("k{n}");
         let most = limit.parts().map(|part| part.quota().burst()).min().unwrap() as u32;
         for cost in [1, most - 1] {
-            let command = eval(limit, &key, Request::Ask(Ask::Take(cost)));
+            let command = eval(limit, &key, Operation::Ask(Request::Take(cost)));
             let (reply, kept) = with_time_to_live(server, &command, &key)?;
-            let Decision::Allowed { reset_after, .. } = script::answer(&reply).unwrap().decision else {
+            let Decision::Allowed { reset_after, .. } = script::parse_response(&reply).unwrap().decision
+            else {
                 panic!("{reply:?}")
             };
 
@@ -106,7 +107,7 @@ fn a_key_is_kept_until_it_is_fresh(server: &mut Server) -> io::Result<()> {
 
         // A bucket gets back everything that was taken. Other algorithms do not know what was taken before
         // the window.
-        let Decision::Denied { .. } = ask(server, limit, &key, Ask::Take(1))? else {
+        let Decision::Denied { .. } = ask(server, limit, &key, Request::Take(1))? else {
             panic!("{limit:?}")
         };
     }
@@ -116,16 +117,16 @@ fn a_key_is_kept_until_it_is_fresh(server: &mut Server) -> io::Result<()> {
     for algorithm in [Algorithm::TokenBucket, Algorithm::SlidingWindowLog] {
         let limit = Limit::new(algorithm, "3/h".parse().unwrap()).unwrap();
         let reply = server
-            .call(&eval(&limit, "back", Request::Ask(Ask::Take(3))))?
+            .call(&eval(&limit, "back", Operation::Ask(Request::Take(3))))?
             .integers();
-        let taken_at = script::answer(&reply).unwrap().at;
+        let taken_at = script::parse_response(&reply).unwrap().at;
 
         let mut left = 0;
         for cost in [1, 2] {
             assert_eq!(server.call(&["EXISTS", "back"])?.integer(), 1);
-            let refund = Request::Refund { cost, taken_at };
+            let refund = Operation::Refund { cost, taken_at };
             let (reply, kept) = with_time_to_live(server, &eval(&limit, "back", refund), "back")?;
-            script::refunded(&reply).unwrap();
+            script::parse_refund(&reply).unwrap();
 
             // The clock may have been set back since then.
             assert!(kept <= 3_600_000 + SET_BACK, "{kept}");
@@ -147,33 +148,33 @@ fn a_denial_writes_nothing(server: &mut Server) -> io::Result<()> {
     for (n, limit) in limits("h").iter().enumerate() {
         let key = format!("k{n}");
         for _ in 0..3 {
-            assert!(ask(server, limit, &key, Ask::Take(1))?.is_allowed());
+            assert!(ask(server, limit, &key, Request::Take(1))?.is_allowed());
         }
 
         let written = writes(server)?;
         for request in [
-            Ask::Take(1),
-            Ask::TakeUpTo(2),
-            Ask::Peek(1),
-            Ask::Take(3),
-            Ask::Take(4),
-            Ask::Peek(9),
+            Request::Take(1),
+            Request::TakeUpTo(2),
+            Request::Peek(1),
+            Request::Take(3),
+            Request::Take(4),
+            Request::Peek(9),
         ] {
             assert!(!ask(server, limit, &key, request)?.is_allowed());
-            assert!(!ask(server, limit, "never asked for", Ask::Take(4))?.is_allowed());
-            assert!(ask(server, limit, "never asked for", Ask::Peek(3))?.is_allowed());
+            assert!(!ask(server, limit, "never asked for", Request::Take(4))?.is_allowed());
+            assert!(ask(server, limit, "never asked for", Request::Peek(3))?.is_allowed());
         }
 
         let reply = server.call(&eval_many(limit, &[&key, &key]))?;
         assert!(
-            script::answers(&reply.integers())
+            script::parse_responses(&reply.integers())
                 .unwrap()
                 .iter()
                 .all(|answer| answer.taken == 0)
         );
 
-        let refund = Request::Refund { cost: 1, taken_at: 1 };
-        script::refunded(&server.call(&eval(limit, "never asked for", refund))?.integers()).unwrap();
+        let refund = Operation::Refund { cost: 1, taken_at: 1 };
+        script::parse_refund(&server.call(&eval(limit, "never asked for", refund))?.integers()).unwrap();
         assert_eq!(writes(server)?, written, "{limit:?}");
     }
 
@@ -197,7 +198,7 @@ fn what_is_not_ours_is_left_alone(server: &mut Server) -> io::Result<()> {
     let newer: [&[u8]; 4] = [b"2b0123456789abcdef", b"", b"hello, somebody else's", &[0; 100]];
     for (n, limit) in limits("h").iter().enumerate() {
         let key = format!("k{n}");
-        ask(server, limit, &key, Ask::Take(1))?;
+        ask(server, limit, &key, Request::Take(1))?;
 
         let Reply::Bytes(own) = server.call(&["GET", &key])? else {
             panic!("no value")
@@ -220,9 +221,9 @@ fn what_is_not_ours_is_left_alone(server: &mut Server) -> io::Result<()> {
             server.call(&[b"SET", key.as_bytes(), &value])?;
 
             for request in [
-                Request::Ask(Ask::Take(1)),
-                Request::Ask(Ask::Peek(1)),
-                Request::Refund {
+                Operation::Ask(Request::Take(1)),
+                Operation::Ask(Request::Peek(1)),
+                Operation::Refund {
                     cost: 1,
                     taken_at: 1 << 51,
                 },
@@ -240,7 +241,7 @@ fn what_is_not_ours_is_left_alone(server: &mut Server) -> io::Result<()> {
             // The keys before it have their answers, and those after it are untouched.
             let reply = server.call(&eval_many(limit, &["before", "before", &key, "after"]))?;
             assert_eq!(
-                script::answers(&reply.integers()).unwrap().len(),
+                script::parse_responses(&reply.integers()).unwrap().len(),
                 2,
                 "{value:?} {limit:?}"
             );
@@ -252,11 +253,11 @@ fn what_is_not_ours_is_left_alone(server: &mut Server) -> io::Result<()> {
 
         server.call(&["DEL", &key])?;
         server.call(&["RPUSH", &key, "1"])?;
-        let reply = server.call(&eval(limit, &key, Request::Ask(Ask::Take(1))))?;
+        let reply = server.call(&eval(limit, &key, Operation::Ask(Request::Take(1))))?;
         assert!(reply.error().starts_with("WRONGTYPE"), "{reply:?}");
 
         let reply = server.call(&eval_many(limit, &[&key]))?;
-        assert_eq!(script::answers(&reply.integers()).unwrap(), []);
+        assert_eq!(script::parse_responses(&reply.integers()).unwrap(), []);
         assert_eq!(server.call(&["LLEN", &key])?.integer(), 1);
     }
 
@@ -281,8 +282,8 @@ fn the_time_is_the_servers(server: &mut Server) -> io::Result<()> {
 
     for (n, limit) in limits("h").iter().enumerate() {
         let now = time(server)?;
-        let reply = server.call(&eval(limit, &format!("k{n}"), Request::Ask(Ask::Take(1))))?;
-        let answer = script::answer(&reply.integers()).unwrap();
+        let reply = server.call(&eval(limit, &format!("k{n}"), Operation::Ask(Request::Take(1))))?;
+        let answer = script::parse_response(&reply.integers()).unwrap();
         assert!(
             answer.at.abs_diff(now) < 1_000 * SET_BACK.cast_unsigned(),
             "at {now}: {answer:?}"

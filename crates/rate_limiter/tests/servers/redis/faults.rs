@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use rate_limiter::{
-    Ask, AskMany, RateLimiter, Store,
+    BatchStore, RateLimiter, Request, Store,
     fallback::{Fallback, OnStoreError},
 };
 use testkit::{FaultProxy, RedisServer};
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use self::load::{Load, Outcome, Totals, connect, granted, limit, taken};
 
 mod batches;
+mod concurrent;
 mod failover;
 mod layer;
 mod load;
@@ -70,6 +71,7 @@ async fn run_on_one(case: &str, program: &str) -> Outcome {
         "a_user_with_the_rights_of_a_limiter_needs_no_others" => names::narrow(&server).await,
         "keys_of_the_service_are_left_alone" => names::foreign(&server).await,
         "many_decisions_wait_for_replicas" => batches::wait_for_replicas(&server).await,
+        "concurrent_decisions_share_calls_and_stay_independent" => concurrent::run(&server),
         unknown => Err(format!("no case {unknown}").into()),
     }
 }
@@ -109,7 +111,7 @@ async fn flushed(server: &RedisServer) -> Outcome {
             .query_async::<()>(&mut connection)
             .await?;
 
-        let keys = [&b"a"[..], b"b", b"c"].map(|key| (key, Ask::Take(1)));
+        let keys = [&b"a"[..], b"b", b"c"].map(|key| (key, Request::Take(1)));
         for answer in store.ask_many(&limit, &keys).await {
             assert!(answer?.decision.is_allowed());
         }
@@ -154,7 +156,7 @@ async fn many(server: &RedisServer) -> Outcome {
         (b"x", 1),
     ];
 
-    let asks = asks.map(|(key, cost)| (key, Ask::Take(cost)));
+    let asks = asks.map(|(key, cost)| (key, Request::Take(cost)));
     let answers = store.ask_many(&limit("1/day burst 3"), &asks).await;
     let taken: Vec<_> = answers
         .iter()
@@ -185,7 +187,7 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     loop {
         assert!(Instant::now() < deadline, "the server never answered in time");
         let before = store.stats().decided_here;
-        store.ask(b"before", &limit, Ask::Take(1)).await?;
+        store.ask(b"before", &limit, Request::Take(1)).await?;
 
         if store.stats().decided_here == before {
             break;
@@ -200,7 +202,7 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     let mut allowed = 0;
     for _ in 0..2_000 {
         let start = Instant::now();
-        let answer = store.ask(b"during", &limit, Ask::Take(1)).await?;
+        let answer = store.ask(b"during", &limit, Request::Take(1)).await?;
         longest = longest.max(start.elapsed());
         allowed += u64::from(answer.decision.is_allowed());
     }
@@ -238,8 +240,14 @@ async fn no_burst(server: &mut RedisServer) -> Outcome {
     let mut more = 0;
     while store.stats().is_down {
         assert!(Instant::now() < deadline, "the server was not found again");
-        more += u64::from(store.ask(b"k", &limit, Ask::Take(1)).await?.decision.is_allowed());
-        store.ask(b"other", &limit, Ask::Peek(1)).await?;
+        more += u64::from(
+            store
+                .ask(b"k", &limit, Request::Take(1))
+                .await?
+                .decision
+                .is_allowed(),
+        );
+        store.ask(b"other", &limit, Request::Peek(1)).await?;
         tokio::task::yield_now().await;
     }
 

@@ -4,14 +4,16 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
     io,
     net::SocketAddr,
+    sync::Arc,
     time::Duration,
 };
 
-use rate_limiter::{Decision, RateLimiter, RedisStore, redis::TooFew};
+use rate_limiter::{Decision, RateLimiter, RedisStore, redis::OnUnderReplicated};
 use testkit::RedisServer;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
+    task::JoinSet,
 };
 
 use super::load::{Outcome, connect, limit, redis};
@@ -20,9 +22,9 @@ use super::load::{Outcome, connect, limit, redis};
 pub(crate) async fn wait_for_replicas(server: &RedisServer) -> Outcome {
     let keys: Vec<String> = (0..70).map(|number| format!("user{number}")).collect();
     for (too_few, expected) in [
-        (TooFew::Allow, Some(true)),
-        (TooFew::Deny, Some(false)),
-        (TooFew::Fail, None),
+        (OnUnderReplicated::Allow, Some(true)),
+        (OnUnderReplicated::Deny, Some(false)),
+        (OnUnderReplicated::Fail, None),
     ] {
         let store = RedisStore::builder().wait(1, Duration::from_millis(1), too_few);
         let limiter = RateLimiter::new(store.build(redis(&server.url()).await?), limit("9/h"));
@@ -64,8 +66,8 @@ pub(crate) async fn behind_a_proxy(program: &str) -> Outcome {
             .await?;
 
         assert!(
-            commands.contains("cmdstat_evalsha:calls=2,"),
-            "a single server gets one call: {commands}"
+            commands.contains("cmdstat_evalsha:calls=1,") && commands.contains("cmdstat_eval:calls=2,"),
+            "a single server gets the probe, and one call that is repeated with the script: {commands}"
         );
     }
 
@@ -89,6 +91,24 @@ pub(crate) async fn behind_a_proxy(program: &str) -> Outcome {
     }
 
     assert_eq!(allowed, 2 * keys.len());
+
+    // Concurrent single calls must not share a call either, during the probe or after it.
+    let limiter = Arc::new(RateLimiter::new(connect(&url).await?, limit("3/day")));
+    let mut allowed = 0;
+    for _ in 0..10 {
+        keys.rotate_left(1);
+        let mut callers = JoinSet::new();
+        for key in keys.clone() {
+            let limiter = Arc::clone(&limiter);
+            callers.spawn(async move { limiter.allow(key).await });
+        }
+
+        for result in callers.join_all().await {
+            allowed += usize::from(result?);
+        }
+    }
+
+    assert_eq!(allowed, 3 * keys.len());
     Ok(())
 }
 

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use rate_limiter::{
-    Ask, AskMany as _, Limit,
-    redis::{RedisStore, TooFew},
+    BatchStore as _, Limit, Request,
+    redis::{OnUnderReplicated, RedisStore},
 };
 use testkit::{Failed, RedisCluster, RedisServer, eventually};
 use tokio::time::timeout;
@@ -45,7 +45,7 @@ impl Doomed {
 
     /// A store that grants only what a replica has acknowledged.
     async fn waiting(&self) -> Result<Arc<RedisStore>, Failed> {
-        let builder = RedisStore::builder().wait(1, WAIT, TooFew::Deny);
+        let builder = RedisStore::builder().wait(1, WAIT, OnUnderReplicated::Deny);
         Ok(Arc::new(builder.build(redis(&self.cluster.url()).await?)))
     }
 
@@ -112,7 +112,7 @@ impl Doomed {
         let store = RedisStore::new(redis(&self.heir().url()).await?);
         let asks: Vec<_> = keys
             .iter()
-            .map(|key| (key.as_bytes(), Ask::Peek(BURST)))
+            .map(|key| (key.as_bytes(), Request::Peek(BURST)))
             .collect();
 
         let mut known = 0;
@@ -191,7 +191,7 @@ pub(crate) async fn not_acknowledged(program: &str) -> Outcome {
 
     let told = async |patience| {
         let told = waiting
-            .ask_acknowledged(b"{key}first", &limit, Ask::Take(1), 1, patience)
+            .decide_acknowledged(b"{key}first", &limit, Request::Take(1), 1, patience)
             .await?;
         Ok::<_, backends::Error>(told.replicas)
     };
@@ -246,7 +246,7 @@ pub(crate) async fn not_acknowledged(program: &str) -> Outcome {
     protected.until(|load| load.denied() > denied + 20).await;
 
     let told = waiting
-        .ask_acknowledged(b"{key}told", &limit, Ask::Take(7), 1, WAIT)
+        .decide_acknowledged(b"{key}told", &limit, Request::Take(7), 1, WAIT)
         .await?;
     assert!(told.answer.decision.is_allowed() && told.answer.taken == 7);
     assert_eq!(told.replicas, 0, "no replica has it");

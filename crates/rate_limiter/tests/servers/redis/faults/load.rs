@@ -12,7 +12,7 @@ use std::{
 };
 
 use backends::Retry;
-use rate_limiter::{Answer, Ask, Decision, Limit, Store, redis::RedisStore};
+use rate_limiter::{Decision, Limit, Request, Response, Store, redis::RedisStore};
 use tokio::time::Instant;
 
 pub(crate) type Outcome = Result<(), testkit::Failed>;
@@ -37,7 +37,7 @@ pub(crate) async fn connect(url: &str) -> Result<RedisStore, testkit::Failed> {
 pub(crate) async fn granted(store: &impl Store, key: &[u8], limit: &Limit) -> u64 {
     let mut granted = 0;
     while store
-        .ask(key, limit, Ask::Take(1))
+        .ask(key, limit, Request::Take(1))
         .await
         .unwrap()
         .decision
@@ -52,7 +52,7 @@ pub(crate) async fn granted(store: &impl Store, key: &[u8], limit: &Limit) -> u6
 /// The number of taken tokens of a key, if its limit has one part and nothing has flowed in since.
 pub(crate) async fn taken(store: &impl Store, key: &[u8], limit: &Limit) -> Result<u64, testkit::Failed> {
     let burst = limit.parts().next().map_or(0, |part| part.quota().burst());
-    match store.ask(key, limit, Ask::Peek(1)).await?.decision {
+    match store.ask(key, limit, Request::Peek(1)).await?.decision {
         Decision::Allowed { remaining, .. } => Ok(burst - remaining - 1),
         _ => Ok(burst),
     }
@@ -122,7 +122,7 @@ pub(crate) struct Totals {
 }
 
 impl Counts {
-    fn count(&self, answer: &Result<Answer, backends::Error>) -> &AtomicU64 {
+    fn count(&self, answer: &Result<Response, backends::Error>) -> &AtomicU64 {
         match answer {
             Ok(answer) if answer.decision.is_allowed() => &self.granted,
             Ok(_) => &self.denied,
@@ -131,7 +131,7 @@ impl Counts {
         }
     }
 
-    fn tell(&self, key: String, answer: &Result<Answer, backends::Error>) {
+    fn tell(&self, key: String, answer: &Result<Response, backends::Error>) {
         let mut told = self.told.lock().unwrap();
         match answer {
             Ok(answer) if answer.decision.is_allowed() => told.granted.push(key),
@@ -171,7 +171,7 @@ impl Load {
                         Way::Distinct => format!("{key}:{}", counts.asked.fetch_add(1, Ordering::Relaxed)),
                     };
 
-                    let answer = store.ask(key.as_bytes(), &limit, Ask::Take(1)).await;
+                    let answer = store.ask(key.as_bytes(), &limit, Request::Take(1)).await;
                     counts.count(&answer).fetch_add(1, Ordering::Relaxed);
 
                     if way == Way::Distinct {

@@ -1,6 +1,6 @@
 //! Several limits on one server.
 
-use rate_limiter::{Algorithm, Ask, AskMany as _, Limit, RateLimiter, Store};
+use rate_limiter::{Algorithm, BatchStore as _, Limit, RateLimiter, Request, Store};
 use testkit::RedisServer;
 
 use super::load::{Outcome, connect, granted, limit, redis};
@@ -32,7 +32,10 @@ pub(crate) async fn taken_over(server: &RedisServer) -> Outcome {
     for key in ["alice", "a{b}c", "{}", "}{"] {
         let limit = limit("10/day");
         // Without a name, as in that release.
-        assert_eq!(store.ask(key.as_bytes(), &limit, Ask::Take(4)).await?.taken, 4);
+        assert_eq!(
+            store.ask(key.as_bytes(), &limit, Request::Take(4)).await?.taken,
+            4
+        );
 
         let limiter = RateLimiter::new(connect(&server.url()).await?, limit.clone());
         assert_eq!(
@@ -42,7 +45,10 @@ pub(crate) async fn taken_over(server: &RedisServer) -> Outcome {
         );
 
         assert_eq!(
-            store.ask(key.as_bytes(), &limit, Ask::TakeUpTo(10)).await?.taken,
+            store
+                .ask(key.as_bytes(), &limit, Request::TakeUpTo(10))
+                .await?
+                .taken,
             6,
             "its own state"
         );
@@ -106,19 +112,19 @@ pub(crate) async fn narrow(server: &RedisServer) -> Outcome {
     for (place, limit) in limits.into_iter().enumerate() {
         let key = format!("k{place}");
         let other = format!("other{place}");
-        let taken = store.ask(key.as_bytes(), &limit, Ask::TakeUpTo(2)).await?;
+        let taken = store.ask(key.as_bytes(), &limit, Request::TakeUpTo(2)).await?;
         store.refund(key.as_bytes(), &limit, 1, taken.at).await?;
 
         assert!(
             store
-                .ask(key.as_bytes(), &limit, Ask::Peek(1))
+                .ask(key.as_bytes(), &limit, Request::Peek(1))
                 .await?
                 .decision
                 .is_allowed(),
             "{limit:?}"
         );
 
-        let both = [&key, &other].map(|key| (key.as_bytes(), Ask::Take(1)));
+        let both = [&key, &other].map(|key| (key.as_bytes(), Request::Take(1)));
         for answer in store.ask_many(&limit, &both).await {
             assert!(answer?.decision.is_allowed(), "{limit:?}");
         }

@@ -9,8 +9,8 @@ use std::{
 };
 
 use rate_limiter::{
-    Answer, Ask, AskMany, Decision, Limit, Store,
-    redis::{RedisStore, TooFew},
+    BatchStore, Decision, Limit, Request, Response, Store,
+    redis::{OnUnderReplicated, RedisStore},
 };
 use testkit::{RedisCluster, RedisServer, eventually};
 use tokio::task::{JoinSet, block_in_place, spawn_blocking};
@@ -44,7 +44,7 @@ impl Key {
         }
     }
 
-    fn decided(&self, answer: Answer) {
+    fn decided(&self, answer: Response) {
         let Key { name, granted, .. } = self;
         match answer.decision {
             Decision::Allowed { remaining, .. } => {
@@ -85,7 +85,7 @@ async fn ask(
         if task % 3 == 1 {
             let asks: Vec<_> = keys
                 .iter()
-                .map(|key| (key.name.as_bytes(), Ask::Take(1)))
+                .map(|key| (key.name.as_bytes(), Request::Take(1)))
                 .collect();
 
             for (key, answer) in keys.iter().zip(store.ask_many(limit, &asks).await) {
@@ -93,7 +93,7 @@ async fn ask(
             }
         } else {
             for key in keys {
-                key.decided(store.ask(key.name.as_bytes(), limit, Ask::Take(1)).await?);
+                key.decided(store.ask(key.name.as_bytes(), limit, Request::Take(1)).await?);
                 round.fetch_add(1, Ordering::SeqCst);
             }
         }
@@ -114,7 +114,7 @@ pub(crate) async fn moves(program: &str) -> Outcome {
     let plain = Arc::new(RedisStore::new(redis(&cluster.url()).await?));
 
     // Waits for no replica: this tests the dedicated connection.
-    let waiting = RedisStore::builder().wait(0, Duration::from_millis(1), TooFew::Fail);
+    let waiting = RedisStore::builder().wait(0, Duration::from_millis(1), OnUnderReplicated::Fail);
     let waiting = Arc::new(waiting.build(redis(&cluster.url()).await?));
     let keys: Arc<Vec<Key>> = Arc::new((0..KEYS).map(Key::new).collect());
     let mut callers = JoinSet::new();
@@ -202,7 +202,7 @@ pub(crate) async fn moves(program: &str) -> Outcome {
     assert!(asked > 0 && moved > 0);
 
     for key in &*keys {
-        let answer = plain.ask(key.name.as_bytes(), &limit, Ask::Take(1)).await?;
+        let answer = plain.ask(key.name.as_bytes(), &limit, Request::Take(1)).await?;
         assert!(!answer.decision.is_allowed(), "{} has forgotten", key.name);
     }
     Ok(())
@@ -241,7 +241,10 @@ pub(crate) async fn joins(program: &str) -> Outcome {
     let limit = limit("1/day burst 2");
 
     let ask = async |names: &[String]| -> Result<Vec<u32>, backends::Error> {
-        let asks: Vec<_> = names.iter().map(|name| (name.as_bytes(), Ask::Take(1))).collect();
+        let asks: Vec<_> = names
+            .iter()
+            .map(|name| (name.as_bytes(), Request::Take(1)))
+            .collect();
         store
             .ask_many(&limit, &asks)
             .await

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rate_limiter::{Ask, AskMany as _, Limit, redis::RedisStore};
+use rate_limiter::{BatchStore as _, Limit, Request, redis::RedisStore};
 use testkit::{RedisServer, eventually};
 use tokio::{task::JoinSet, time::Instant};
 
@@ -32,7 +32,7 @@ pub(crate) async fn stalled(program: &str) -> Outcome {
     let limit = limit("1/day burst 100000");
     let store = Arc::new(connect(&master.url()).await?);
     let first = store
-        .ask_acknowledged(b"waited for", &limit, Ask::Take(1), 1, LONG)
+        .decide_acknowledged(b"waited for", &limit, Request::Take(1), 1, LONG)
         .await?;
 
     assert_eq!(first.replicas, 1);
@@ -45,7 +45,7 @@ pub(crate) async fn stalled(program: &str) -> Outcome {
 
         waiting.spawn(async move {
             store
-                .ask_acknowledged(b"waited for", &limit, Ask::Take(1), 1, 3 * LONG)
+                .decide_acknowledged(b"waited for", &limit, Request::Take(1), 1, 3 * LONG)
                 .await
         });
     }
@@ -92,7 +92,10 @@ async fn load(store: &Arc<RedisStore>, limit: &Limit) -> Result<[Duration; 2], t
         let keys: Vec<_> = (0..BATCH).map(|n| format!("{task}:{n}")).collect();
 
         tasks.spawn(async move {
-            let asks: Vec<_> = keys.iter().map(|key| (key.as_bytes(), Ask::Take(1))).collect();
+            let asks: Vec<_> = keys
+                .iter()
+                .map(|key| (key.as_bytes(), Request::Take(1)))
+                .collect();
             let mut took = Vec::new();
             for _ in 0..REQUESTS / TASKS / BATCH {
                 let start = Instant::now();

@@ -1,14 +1,17 @@
+//! Classifiers, which decide whether the result of a call counts as a failure.
+
 use http::Response;
 
 use crate::{CallError, Outcome};
 
 /// Classifies the result of a call. Implemented for closures `Fn(Result<&R, &E>) -> Outcome`.
-pub trait Judge<R, E> {
-    /// What `result` shows about the service.
+pub trait Classify<R, E> {
+    /// Classifies `result`: what it shows about the service.
+    #[doc(alias = "classify")]
     fn judge(&self, result: Result<&R, &E>) -> Outcome;
 }
 
-impl<R, E, F: Fn(Result<&R, &E>) -> Outcome> Judge<R, E> for F {
+impl<R, E, F: Fn(Result<&R, &E>) -> Outcome> Classify<R, E> for F {
     fn judge(&self, result: Result<&R, &E>) -> Outcome {
         self(result)
     }
@@ -18,7 +21,7 @@ impl<R, E, F: Fn(Result<&R, &E>) -> Outcome> Judge<R, E> for F {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByResult;
 
-impl<R, E> Judge<R, E> for ByResult {
+impl<R, E> Classify<R, E> for ByResult {
     #[inline]
     fn judge(&self, result: Result<&R, &E>) -> Outcome {
         Outcome::of(&result)
@@ -29,7 +32,7 @@ impl<R, E> Judge<R, E> for ByResult {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByStatus;
 
-impl<B, E> Judge<Response<B>, E> for ByStatus {
+impl<B, E> Classify<Response<B>, E> for ByStatus {
     #[inline]
     fn judge(&self, result: Result<&Response<B>, &E>) -> Outcome {
         match result {
@@ -39,11 +42,11 @@ impl<B, E> Judge<Response<B>, E> for ByStatus {
     }
 }
 
-/// Applies another judge to calls that were made. Rejections are ignored.
+/// Applies another classifier to calls that were made. Rejections are ignored.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct MadeCalls<J>(pub J);
+pub struct IgnoreRejections<J>(pub J);
 
-impl<R, E, J: Judge<R, E>> Judge<R, CallError<E>> for MadeCalls<J> {
+impl<R, E, J: Classify<R, E>> Classify<R, CallError<E>> for IgnoreRejections<J> {
     fn judge(&self, result: Result<&R, &CallError<E>>) -> Outcome {
         match result {
             Ok(response) => self.0.judge(Ok(response)),

@@ -1,0 +1,175 @@
+//! The state of a key under a limit, whose algorithm is known only at run time.
+//!
+//! The state of one bucket, window or counter can be packed into a 64-bit word, whose highest bits say which
+//! of them it is.
+
+use crate::{
+    BucketState, State, bucket, fixed_window::WindowState, sliding_window_counter::CounterState,
+    sliding_window_log::LogState,
+};
+
+/// The state of a key under a [`Limit`].
+///
+/// The state is kept when the quota changes, and reset when the algorithm changes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LimitState(pub(super) AnyState);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) enum AnyState {
+    /// The key has its full quota.
+    #[default]
+    Fresh,
+    Bucket(BucketState),
+    Window(WindowState),
+    Counter(CounterState),
+    Log(Box<LogState>),
+    /// One state for each part of a limit.
+    All(Box<[AnyState]>),
+    /// The state of a named limit on a server.
+    Slots(Box<[Slot]>),
+}
+
+/// Parts with the same id and the same kind of state can share a state, whatever their tokens.
+///
+/// Others cannot: a rule takes a state that lasts much longer than its own for a clock that was set back, and
+/// shortens it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PartId {
+    /// Microseconds.
+    pub(crate) period: u64,
+    /// The periods in which a burst refills, rounded up, times 2^16; plus the number of earlier parts of the
+    /// limit that are alike.
+    pub(crate) variant: u64,
+}
+
+/// The state of one part of a named limit on a server, where releases with different parts meet.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Slot {
+    pub(crate) id: PartId,
+    pub(crate) state: AnyState,
+}
+
+/// Defines the accessor for a kind of state. It resets a state of another kind.
+macro_rules! accessor {
+    ($name:ident, $variant:ident, $state:ty) => {
+        #[inline]
+        pub(super) fn $name(&mut self) -> &mut $state {
+            if !matches!(self, Self::$variant(_)) {
+                *self = Self::$variant(Default::default());
+            }
+            match self {
+                Self::$variant(state) => state,
+                _ => unreachable!("the variant was set above"),
+            }
+        }
+    };
+}
+
+impl AnyState {
+    accessor!(bucket, Bucket, BucketState);
+    accessor!(window, Window, WindowState);
+    accessor!(counter, Counter, CounterState);
+    accessor!(log, Log, LogState);
+
+    /// The states of `count` parts. Any other state is reset.
+    pub(super) fn all(&mut self, count: usize) -> &mut [Self] {
+        if !matches!(self, Self::All(states) if states.len() == count) {
+            *self = Self::All(vec![Self::Fresh; count].into());
+        }
+
+        match self {
+            Self::All(states) => states,
+            _ => unreachable!("the variant was set above"),
+        }
+    }
+
+    pub(super) fn fresh_at(&self) -> u64 {
+        match self {
+            Self::Fresh => 0,
+            Self::Bucket(state) => state.fresh_at(),
+            Self::Window(state) => state.fresh_at(),
+            Self::Counter(state) => state.fresh_at(),
+            Self::Log(state) => state.fresh_at(),
+            Self::All(states) => states.iter().map(Self::fresh_at).max().unwrap_or(0),
+            Self::Slots(slots) => slots.iter().map(|slot| slot.state.fresh_at()).max().unwrap_or(0),
+        }
+    }
+}
+
+#[cfg(any(test, fuzzing, feature = "postgres", feature = "scylla"))]
+impl LimitState {
+    pub(crate) const fn inner(&self) -> &AnyState {
+        &self.0
+    }
+
+    pub(crate) const fn from_inner(state: AnyState) -> Self {
+        Self(state)
+    }
+}
+
+impl State for LimitState {
+    #[inline]
+    fn fresh_at(&self) -> u64 {
+        self.0.fresh_at()
+    }
+
+    #[inline]
+    fn pack(&self) -> Option<u64> {
+        match &self.0 {
+            AnyState::Bucket(state) => state.pack(),
+            AnyState::Window(state) => Some(state.pack()? | WINDOW.0),
+            AnyState::Counter(state) => Some(state.pack()? | COUNTER.0),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn unpack(word: u64) -> Self {
+        Self(if WINDOW.has(word) {
+            AnyState::Window(WindowState::unpack(word & PackedKind::STATE))
+        } else if COUNTER.has(word) {
+            AnyState::Counter(CounterState::unpack(word & PackedKind::STATE))
+        } else {
+            AnyState::Bucket(BucketState::unpack(word))
+        })
+    }
+
+    #[inline]
+    fn packed_fresh_at(word: u64) -> u64 {
+        if word < bucket::PACKED_END {
+            BucketState::packed_fresh_at(word)
+        } else {
+            Self::unpack(word).fresh_at()
+        }
+    }
+}
+
+/// The highest bits of a packed state, which distinguish a window from a bucket. Those of a bucket are below.
+#[derive(Clone, Copy)]
+pub(super) struct PackedKind(u64);
+
+pub(super) const WINDOW: PackedKind = PackedKind(0b110 << 60);
+pub(super) const COUNTER: PackedKind = PackedKind(0b111 << 60);
+
+impl PackedKind {
+    /// The bits of the state itself.
+    pub(super) const STATE: u64 = (1 << 60) - 1;
+
+    #[inline(always)]
+    pub(super) const fn has(self, word: u64) -> bool {
+        word & !Self::STATE == self.0
+    }
+
+    /// Changes the state in a word of this kind.
+    #[inline(always)]
+    pub(super) fn apply<T>(
+        self,
+        word: u64,
+        change: impl FnOnce(u64) -> Option<(u64, T)>,
+    ) -> Option<(u64, T)> {
+        let (next, result) = change(word & Self::STATE)?;
+        Some((next | self.0, result))
+    }
+}
+
+const _: () = assert!(bucket::PACKED_END <= WINDOW.0);

@@ -1,0 +1,312 @@
+//! Calls the Lua script of a limit on one key: the name of the key in Redis, the arguments, and the reply.
+//!
+//! A script is called by its hash (`EVALSHA`). A server that does not know it has executed nothing, and gets
+//! the request again with the text of the script (`EVAL`).
+
+use ::redis::Value;
+use backends::{
+    Error, ErrorKind, Redis, Result,
+    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, Wait, is_unknown_script},
+};
+
+use super::script::{self, Operation, Source, Sources};
+use crate::{Limit, Request, Response};
+
+/// Returns the time in microseconds.
+pub(super) type TimeSource = Box<dyn Fn() -> u64 + Send + Sync>;
+
+/// What is needed to turn requests into commands.
+pub(super) struct Client {
+    /// The beginning of all keys.
+    pub(super) prefix: Box<[u8]>,
+    pub(super) scripts: Sources,
+    pub(super) is_cluster: bool,
+    /// Replaces the server's time, in tests.
+    now: Option<TimeSource>,
+}
+
+impl Client {
+    pub(super) fn new(prefix: Box<[u8]>, now: Option<TimeSource>, is_cluster: bool) -> Self {
+        Self {
+            prefix,
+            scripts: Sources::new(),
+            is_cluster,
+            now,
+        }
+    }
+
+    /// Decides on one request, in a call of its own.
+    pub(super) async fn decide(
+        &self,
+        connection: &RedisConnection,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+    ) -> Result<Response> {
+        let reply = self
+            .run(connection, "acquire", key, limit, Operation::Ask(request))
+            .await?;
+        parse(&reply, script::parse_response)
+    }
+
+    /// Runs the script of `limit` on `key`. `op` is used in errors.
+    pub(super) async fn run(
+        &self,
+        connection: &RedisConnection,
+        op: &'static str,
+        key: &[u8],
+        limit: &Limit,
+        operation: Operation,
+    ) -> Result<Reply> {
+        let script = self.scripts.for_one(limit);
+        let arguments = self.arguments(limit, operation)?;
+        let key = self.redis_key(key, limit);
+
+        let by_hash = command("EVALSHA", &script.hash, &arguments);
+        match send_one(connection, op, &by_hash, &key).await {
+            Err(error) if is_unknown_script(&error) => {
+                let by_text = command("EVAL", script.text, &arguments);
+                send_one(connection, op, &by_text, &key).await
+            }
+            reply => reply,
+        }
+    }
+
+    /// Decides on each request in a call of its own, all in one round trip.
+    pub(super) async fn decide_each(
+        &self,
+        connection: &RedisConnection,
+        limit: &Limit,
+        requests: &[(&[u8], Request)],
+    ) -> Vec<Result<Response>> {
+        let hash = &self.scripts.for_one(limit).hash;
+        let mut batch = Batch::with_capacity(requests.len());
+        let mut sent = Vec::with_capacity(requests.len());
+        let mut invalid = Vec::new();
+
+        // Most requests equal their predecessor, whose command is then used again.
+        let mut previous: Option<(Request, KeyedCommand)> = None;
+        let mut redis_key = Vec::new();
+        for (index, &(key, request)) in requests.iter().enumerate() {
+            let command = match &mut previous {
+                Some((previous, command)) if *previous == request => command,
+                previous => match self.arguments(limit, Operation::Ask(request)) {
+                    Ok(arguments) => {
+                        let (_, command) = previous.insert((request, command("EVALSHA", hash, &arguments)));
+                        command
+                    }
+                    Err(error) => {
+                        invalid.push((index, error));
+                        continue;
+                    }
+                },
+            };
+
+            self.write_redis_key(&mut redis_key, key, limit);
+            batch.push_keyed(command, &redis_key);
+            sent.push((key, request));
+        }
+
+        let replies = self.send_each(connection, limit, &batch, &sent).await;
+        let mut results: Vec<_> = replies
+            .into_iter()
+            .map(|reply| parse(&reply?, script::parse_response))
+            .collect();
+
+        for (index, error) in invalid {
+            results.insert(index, Err(error));
+        }
+        results
+    }
+
+    /// Sends `batch`, which contains the requests `sent`, and returns the replies. Servers that do not know
+    /// the script receive it.
+    async fn send_each(
+        &self,
+        connection: &RedisConnection,
+        limit: &Limit,
+        batch: &Batch,
+        sent: &[(&[u8], Request)],
+    ) -> Vec<Result<Reply>> {
+        let text = self.scripts.for_one(limit).text;
+        let mut replies = connection.send("acquire", batch).await;
+
+        // How many requests carry the text of the script in the next round. A single server gets it with the
+        // first request, because a proxy may close the connection at `SCRIPT LOAD`.
+        let mut with_text = usize::from(!self.is_cluster);
+        loop {
+            let unknown = unknown_script_indices(&replies);
+            if unknown.is_empty() {
+                return replies;
+            }
+
+            if with_text == 0 {
+                // Load the script on every master at once, rather than sending the text with each request.
+                load(connection, text).await;
+            }
+
+            let (first, rest) = unknown.split_at(with_text.min(unknown.len()));
+            let mut by_text = Batch::with_capacity(first.len());
+            for (key, request) in first.iter().map(|index| sent[*index]) {
+                // These arguments were valid the first time.
+                let arguments = self.arguments(limit, Operation::Ask(request)).unwrap_or_default();
+                by_text.push_keyed(&command("EVAL", text, &arguments), &self.redis_key(key, limit));
+            }
+
+            for (indices, batch) in [(first, by_text), (rest, batch.select(rest))] {
+                let new_replies = connection.send("acquire", &batch).await;
+                for (index, reply) in indices.iter().zip(new_replies) {
+                    replies[*index] = reply;
+                }
+            }
+
+            // A node that has just become a master, or is about to, gets the script only with a request. The
+            // number of these grows, so that the loop ends even if the scripts are flushed meanwhile.
+            with_text = (4 * with_text).max(1);
+        }
+    }
+
+    /// The arguments of the script, as [`script`] describes them.
+    pub(super) fn arguments(&self, limit: &Limit, operation: Operation) -> Result<Vec<u64>> {
+        let now = self.now.as_ref().map(|now| now());
+        let mut arguments = if limit.has_slots() {
+            script::arguments_with_ids(limit, operation, now, limit.part_ids())?
+        } else {
+            script::arguments(limit, operation, now)?
+        };
+
+        if limit.name() != 0 {
+            // The tens of the first argument let the script find the key that the limit had without a name.
+            arguments[0] += 10 * (self.prefix.len() as u64 + 1);
+        }
+        Ok(arguments)
+    }
+
+    /// The key in Redis under which the state of `key` is stored.
+    pub(super) fn redis_key(&self, key: &[u8], limit: &Limit) -> Vec<u8> {
+        let mut out = Vec::with_capacity(2 * self.prefix.len() + key.len() + 19);
+        self.write_redis_key(&mut out, key, limit);
+        out
+    }
+
+    /// Writes `rl:{rl:alice}`, followed by the name of the limit in hexadecimal digits, and by `+` if its
+    /// state [has slots](Limit::has_slots). Without a name it writes `rl:alice`, which is the format of
+    /// releases without named limits. The braces keep all of them on one node of a cluster.
+    pub(super) fn write_redis_key(&self, out: &mut Vec<u8>, key: &[u8], limit: &Limit) {
+        out.clear();
+        out.extend_from_slice(&self.prefix);
+
+        if limit.name() == 0 {
+            out.extend_from_slice(key);
+            return;
+        }
+
+        out.push(b'{');
+        out.extend_from_slice(&self.prefix);
+        out.extend_from_slice(key);
+        out.push(b'}');
+
+        let digits = (0..16)
+            .rev()
+            .map(|index| (limit.name() >> (4 * index) & 15) as usize);
+        out.extend(digits.map(|digit| b"0123456789abcdef"[digit]));
+
+        if limit.has_slots() {
+            out.push(b'+');
+        }
+    }
+}
+
+/// Runs a script on a connection of its own, and waits for replicas. Returns its reply, and how many replicas
+/// have received its writes.
+pub(super) async fn run_and_wait(
+    redis: &Redis,
+    script: &Source,
+    keys: &[Vec<u8>],
+    arguments: &[u64],
+    wait: Wait,
+) -> Result<(Vec<i64>, u32)> {
+    let command = |name, script: &str| {
+        let mut command = ::redis::cmd(name);
+        command.arg(script).arg(keys.len()).arg(keys).arg(arguments);
+        command
+    };
+
+    let mut result = redis
+        .durable("acquire", &command("EVALSHA", &script.hash), wait)
+        .await;
+    if result.as_ref().is_err_and(is_unknown_script) {
+        result = redis
+            .durable("acquire", &command("EVAL", script.text), wait)
+            .await;
+    }
+
+    let acknowledged = result?;
+    Ok((integers(&acknowledged.value)?, acknowledged.replicas))
+}
+
+/// Applies `parser` to a reply that is a list of integers.
+pub(super) fn parse<T>(reply: &Reply, parser: fn(&[i64]) -> Result<T>) -> Result<T> {
+    match reply {
+        Reply::Integers(integers) => parser(integers),
+        // A list that is too long for the compact form.
+        Reply::Value(value) => parser(&integers(value)?),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+/// The indices of the replies by which a server says that it does not know the script.
+pub(super) fn unknown_script_indices(replies: &[Result<Reply>]) -> Vec<usize> {
+    (0..replies.len())
+        .filter(|index| replies[*index].as_ref().is_err_and(is_unknown_script))
+        .collect()
+}
+
+#[cold]
+pub(super) fn unexpected_reply() -> Error {
+    let message = "the reply of the script is not a list of integers";
+    Error::new(ErrorKind::Corrupt, "redis", "acquire", message)
+}
+
+/// `EVAL` or `EVALSHA` on one key, which is added later.
+fn command(name: &str, script: &str, arguments: &[u64]) -> KeyedCommand {
+    let mut command = KeyedCommand::new([name, script, "1"]);
+    for argument in arguments {
+        command.number(*argument);
+    }
+    command
+}
+
+async fn send_one(
+    connection: &RedisConnection,
+    op: &'static str,
+    command: &KeyedCommand,
+    key: &[u8],
+) -> Result<Reply> {
+    let mut batch = Batch::with_capacity(1);
+    batch.push_keyed(command, key);
+    connection
+        .send(op, &batch)
+        .await
+        .pop()
+        .ok_or_else(unexpected_reply)?
+}
+
+fn integers(value: &Value) -> Result<Vec<i64>> {
+    let Value::Array(items) = value else {
+        return Err(unexpected_reply());
+    };
+
+    let integers = items.iter().map(|item| match item {
+        Value::Int(integer) => Some(*integer),
+        _ => None,
+    });
+    integers.collect::<Option<_>>().ok_or_else(unexpected_reply)
+}
+
+/// Loads a script on every master. If that fails, the servers still reply that they do not know it.
+async fn load(connection: &RedisConnection, text: &str) {
+    let mut load = ::redis::cmd("SCRIPT");
+    load.arg("LOAD").arg(text);
+    let _ = load.query_async::<Value>(&mut connection.clone()).await;
+}
