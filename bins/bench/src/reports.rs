@@ -7,8 +7,12 @@ use std::{
 
 use anyhow::{Context, bail};
 use bench::{
-    Amount, Config, ExitStatus, Pacing, Progress, Report, SCHEMA_VERSION, Usage, calibrate as calibration,
-    compare::Comparison, format::nanos, html, significance::Criterion,
+    Amount, Config, ExitStatus, ExtendedReport, Pacing, Progress, Report, SCHEMA_VERSION, Usage,
+    calibrate as calibration,
+    compare::{Comparison, in_common_unit},
+    format::nanos,
+    html,
+    significance::Criterion,
 };
 use clock::PreciseClock;
 
@@ -28,23 +32,25 @@ pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Resu
     let reports = paths
         .iter()
         .map(|path| read(path))
-        .collect::<anyhow::Result<Vec<Report>>>()?;
+        .collect::<anyhow::Result<Vec<ExtendedReport>>>()?;
+    let (reports, unit) = in_common_unit(reports);
+
     let side = |odd: usize| -> Vec<Report> { reports.iter().skip(odd).step_by(2).cloned().collect() };
     let a = side(0);
     let b = side(1);
     let comparison = Comparison::new(&a, &b, Criterion { alpha, noise });
 
-    bench::print(&comparison.show(&a, &b).to_string())?;
+    bench::print(&format!("counting {unit}\n{}", comparison.show(&a, &b)))?;
     Ok(comparison.status())
 }
 
 pub(crate) fn render(json: &Path, page: &Path) -> anyhow::Result<ExitStatus> {
     let report = read(json)?;
-    fs::write(page, html::render(&report)).with_context(|| page.display().to_string())?;
+    fs::write(page, html::render_extended(&report)).with_context(|| page.display().to_string())?;
     Ok(ExitStatus::Ok)
 }
 
-fn read(path: &Path) -> anyhow::Result<Report> {
+fn read(path: &Path) -> anyhow::Result<ExtendedReport> {
     let name = || path.display().to_string();
     let text = fs::read_to_string(path).with_context(name)?;
 

@@ -27,6 +27,9 @@ pub(crate) struct FilterArgs {
     /// Bits of the filter per row [default: 10]
     #[arg(long, value_name = "N")]
     pub(crate) bits: Option<f64>,
+    /// Bits of the whole filter, instead of bits per row
+    #[arg(long, value_name = "N", value_parser = binkit::positive, conflicts_with_all = ["bits", "fpr", "memory"])]
+    pub(crate) total_bits: Option<u64>,
     /// Number of hash functions [default: 7, or the best for --bits]
     #[arg(long, value_name = "N")]
     pub(crate) positions: Option<u32>,
@@ -122,7 +125,7 @@ impl crate::Args {
         self.plan(self.planned())?;
 
         if self.filter.hash == HashName::Sip && self.filter_is_kept() {
-            bench::complain(
+            bench::print_error(
                 "cache-filter: --hash sip: the hashes of the standard library may change in its next release, and a stored or shared filter is then rebuilt; xxh3 is stable",
             );
         }
@@ -134,12 +137,11 @@ impl crate::Args {
         let backend = self.backend;
         let db = self.db;
         let entries = &self.cache.entries;
-        let asks_server = !backend.is_memory() || self.filter.filter == FilterName::Hosted;
         let use_server = "use --backend redis or redis-cluster, or --filter hosted";
         let no_capacity = "the server decides how much it holds";
 
         let flags = [
-            ("--url", self.url.is_some() && !asks_server, use_server),
+            ("--url", self.url.is_some() && !self.uses_redis(), use_server),
             (
                 "--capacity",
                 entries.capacity.is_some() && !backend.is_memory(),
@@ -185,6 +187,12 @@ impl crate::Args {
         let flags = [
             ("--bits", args.bits.is_some() && none, use_other),
             ("--positions", args.positions.is_some() && none, use_other),
+            ("--total-bits", args.total_bits.is_some() && none, use_other),
+            (
+                "--total-bits",
+                args.total_bits.is_some() && !args.filter.has_bits(),
+                leave_out,
+            ),
             ("--fpr", args.fpr.is_some() && none, use_other),
             ("--memory", args.memory.is_some() && none, use_other),
             ("--rebuild-every", args.rebuild_every.is_some() && none, use_other),
@@ -234,6 +242,11 @@ impl crate::Args {
         Ok(())
     }
 
+    /// Whether the entries or the filter are on a Redis server.
+    pub(crate) fn uses_redis(&self) -> bool {
+        !self.backend.is_memory() || self.filter.filter == FilterName::Hosted
+    }
+
     fn filter_is_kept(&self) -> bool {
         self.filter.folder.is_some() || self.filter.filter == FilterName::Hosted
     }
@@ -275,6 +288,7 @@ impl crate::Args {
             }
         }
 
+        report.add_optional_flag("total-bits", self.filter.total_bits);
         report.add_optional_flag("fpr", self.filter.fpr);
         report.add_optional_flag("memory", self.filter.memory);
         report.add_optional_flag("rebuild-every", self.filter.rebuild_every.map(seconds));

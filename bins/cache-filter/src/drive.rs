@@ -18,7 +18,6 @@ use crate::{
     database::{CountedRows, Database, Rows},
     facts::{self, FilterFacts},
     filter::{self, InitialFilter},
-    filter_name::FilterName,
     floor,
     rebuild::{RebuildSettings, Rebuilds},
     row::value,
@@ -44,7 +43,10 @@ struct Parts<'a> {
 
 /// Runs the operations, and checks what the filter denied.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let config = args.run.config(None).in_batches(args.rows.size.batch);
+    let batch = args.rows.size.batch;
+    let run_args = cachekit::run_with_defaults("cache-filter", &args.run, args.uses_redis(), args.db, batch);
+    let config = run_args.config(None).in_batches(batch);
+
     let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
     let runtime = Runtime::with_threads(2)?;
 
@@ -53,7 +55,6 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Rows::Memory(table) => {
             let table = Arc::clone(table);
             let keys = keys.clone();
-            let batch = args.rows.size.batch;
 
             ceilings.push(alone(
                 &config,
@@ -219,9 +220,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         counters: Counters::default(),
         inserts: Inserts::new(room(args)),
         rebuilds: Rebuilds::default(),
-        in_memory: args.backend.is_memory()
-            && args.db.is_memory()
-            && args.filter.filter != FilterName::Hosted,
+        in_memory: !args.uses_redis() && args.db.is_memory(),
         handle: runtime.handle().clone(),
         measured: Mutex::default(),
     });
@@ -260,8 +259,9 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         facts::add(args, &shared, &known, report);
         report.facts.extend(extra_facts());
 
-        let has_server = !args.backend.is_memory() || args.filter.filter == FilterName::Hosted;
-        if let (true, Ok(server)) = (has_server, args.server()) {
+        if args.uses_redis()
+            && let Ok(server) = args.server()
+        {
             report
                 .facts
                 .extend(runtime.block_on(binkit::servers::memory(&server)));

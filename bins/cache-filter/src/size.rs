@@ -17,7 +17,11 @@ pub(crate) struct Size {
 
 #[derive(Clone, Copy, Debug)]
 enum SizeBy {
+    /// The bits for each key.
     Bits(f64),
+    /// The bits of the whole filter.
+    TotalBits(u64),
+    /// The false-positive rate.
     Rate(f64),
     /// The memory in bytes, and the number of bits in each position.
     Memory(u64, u64),
@@ -30,12 +34,18 @@ impl Size {
     ///
     /// Returns an error that names the flag that cannot be satisfied.
     pub(crate) fn plan(self, items: u64) -> Result<Plan, String> {
+        let mut items = items;
         let (flag, bits) = match self.by {
             SizeBy::Rate(rate) => {
                 return Plan::for_rate(items, rate).map_err(|error| format!("--fpr {rate}: {error}"));
             }
             SizeBy::Memory(bytes, width) => ("--memory", in_bits(bytes / width, items)?),
             SizeBy::Bits(bits) => ("--bits", bits),
+            SizeBy::TotalBits(total) => {
+                // A plan has 1 to `MAX_BITS` bits for each key. Beyond that, plan for more or fewer keys.
+                items = items.clamp(total.div_ceil(MAX_BITS as u64), total);
+                ("--total-bits", total as f64 / items as f64)
+            }
         };
 
         let plan = Plan::for_bits(items, bits).map_err(|error| format!("{flag}: {error}"))?;
@@ -61,10 +71,13 @@ impl Args {
         let by = match (size.fpr, size.memory, size.bits) {
             (Some(rate), ..) => SizeBy::Rate(rate),
             (_, Some(bytes), _) => SizeBy::Memory(bytes, width),
-            (.., bits) => SizeBy::Bits(bits.unwrap_or(BITS)),
+            (.., bits) => size
+                .total_bits
+                .map_or(SizeBy::Bits(bits.unwrap_or(BITS)), SizeBy::TotalBits),
         };
 
-        let usual = (size.memory.is_none() && size.bits.is_none()).then_some(POSITIONS);
+        let usual =
+            (size.memory.is_none() && size.bits.is_none() && size.total_bits.is_none()).then_some(POSITIONS);
         Size {
             by,
             positions: size.positions.or(usual),

@@ -5,7 +5,9 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use bench::{BoxError, Class, ClassKind, Invariant, Keys, Outcome, Rng, RunFacts, Workload};
+use bench::{
+    BoxError, Class, ClassKind, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
+};
 use bytes::Bytes;
 use cache::{Acks, Cache, Result, Store, WriteError};
 use cachekit::{Bits, TimedStore};
@@ -258,6 +260,10 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
         }
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("requests").in_batches_of(self.0.rows.size.batch)
+    }
+
     async fn worker(&self, _id: usize) -> Result<Arc<WorkerCounters>, BoxError> {
         Ok(self.0.counters.worker())
     }
@@ -339,6 +345,45 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
         measured.rows = checked.scanned.map(|(scanned, _)| scanned);
         *shared.measured.lock() = measured;
         invariants
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let shared = &*self.0;
+        let stats = shared.measured.lock().stats;
+        let mut measures = vec![Measurement::share(
+            "hit_rate",
+            "hit rate",
+            stats.hits,
+            stats.hits + stats.misses,
+        )];
+
+        let Some(filter) = &shared.filter else {
+            return measures;
+        };
+        let total = shared.counters.total();
+        measures.extend([
+            Measurement::share(
+                "false_positive_rate",
+                "false-positive rate",
+                total.passed_absent,
+                total.answered_absent,
+            ),
+            Measurement::count(
+                "false_negatives",
+                "false negatives",
+                total.denied_present.max(total.lost),
+            ),
+        ]);
+
+        if let Ok(state) = binkit::wait_on(&shared.handle, filter.inner.state()) {
+            measures.push(Measurement::bytes(
+                "filter_memory",
+                "memory of the filter",
+                state.size_bytes,
+            ));
+        }
+
+        measures
     }
 }
 

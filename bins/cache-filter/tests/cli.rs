@@ -333,3 +333,25 @@ fn an_interrupted_run_gives_the_partial_report() {
         "{text}"
     );
 }
+
+#[test]
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) =
+        BINARY.report("-algorithm=bloom_filter -requests=20000 -hash=xxhash -bits=102400 -position=7");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "requests");
+    assert_eq!(report["work"]["count"], 20_000);
+
+    // In this style, `-bits` is the size of the whole filter.
+    assert!(
+        (12_800.0..13_000.0).contains(&report.measure("filter_memory").unwrap()),
+        "{:#}",
+        report["measures"]
+    );
+    assert!(
+        (0.003..0.015).contains(&report.measure("false_positive_rate").unwrap()),
+        "{:#}",
+        report["measures"]
+    );
+    assert_eq!(report.measure("false_negatives"), Some(0.0));
+}

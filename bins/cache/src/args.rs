@@ -3,7 +3,7 @@
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 use bench::{
-    KeyDistribution, Report,
+    KeyDistribution, Report, RunArgs,
     format::{parse_count, parse_duration, parse_share as share, percentage, seconds},
 };
 use cache::{Ack, Protocol};
@@ -291,6 +291,12 @@ impl crate::Args {
         }
 
         self.rows.size.check(MIN_PAYLOAD)
+    }
+
+    /// The flags of the runner, with the concurrency that loads the store and the database unless a flag sets it.
+    pub(crate) fn run_with_defaults(&self) -> RunArgs {
+        let waits_for_store = !self.backend.is_memory();
+        cachekit::run_with_defaults("cache", &self.run, waits_for_store, self.db, self.rows.size.batch)
     }
 
     /// Whether it starts a server.

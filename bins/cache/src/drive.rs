@@ -34,7 +34,10 @@ struct StoreSetup<T> {
 
 /// Runs the operations, and checks the values that they read and the entries that remain.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let config = args.run.config(None).in_batches(args.rows.size.batch);
+    let config = args
+        .run_with_defaults()
+        .config(None)
+        .in_batches(args.rows.size.batch);
     let keys = binkit::keys(args.rows.rows, args.rows.distribution)?;
 
     // Connections and faults outlive the run.

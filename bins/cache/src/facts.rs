@@ -121,7 +121,7 @@ fn add_missing_guarantees<T: Store<u64, Value>>(shared: &RunState<T>, report: &m
     report.add_fact("reads that went back", grouped(stale_reads));
 
     if checked.stale > 0 || stale_reads > 0 {
-        bench::complain(&format!(
+        bench::print_error(&format!(
             "cache: {} stale keys are left and {} reads returned an older row, which is expected: {because}",
             grouped(checked.stale),
             grouped(stale_reads)

@@ -9,7 +9,9 @@ use std::{
     },
 };
 
-use bench::{BoxError, Class, ClassKind, Invariant, Keys, Outcome, Rng, RunFacts, Workload};
+use bench::{
+    BoxError, Class, ClassKind, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
+};
 use binkit::wait_on;
 use cache::{Acks, Cache, DynStore, Result, Store, WriteError};
 use cachekit::TimedStore;
@@ -249,6 +251,10 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
         }
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("requests").in_batches_of(self.0.rows.size.batch)
+    }
+
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
         Ok(())
     }
@@ -377,6 +383,17 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
 
         *shared.checked.lock() = checked;
         invariants
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let shared = &*self.0;
+        let stats = shared.cache.stats();
+
+        vec![
+            Measurement::share("hit_rate", "hit rate", stats.hits, stats.hits + stats.misses),
+            Measurement::count("stale_entries", "stale entries left", shared.checked.lock().stale),
+            Measurement::count("stale_reads", "stale reads", shared.versions.stale_reads()),
+        ]
     }
 }
 

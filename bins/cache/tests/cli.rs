@@ -224,3 +224,18 @@ fn an_interrupted_run_gives_the_partial_report() {
         "{text}"
     );
 }
+
+#[test]
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) = BINARY.report("--requests 8k --rows 100 --capacity 100% --batch 8");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "requests");
+    assert_eq!(report["work"]["count"], 8_000);
+
+    assert!(
+        (0.5..1.0).contains(&report.measure("hit_rate").unwrap()),
+        "{:#}",
+        report["measures"]
+    );
+    assert_eq!(report.measure("stale_entries"), Some(0.0));
+}

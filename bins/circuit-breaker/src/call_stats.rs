@@ -190,7 +190,7 @@ impl CallStats {
                     .iter_mut()
                     .zip(part.counts)
                     .for_each(|(sum, count)| *sum += count);
-                add(&mut sum.waits, part.waits.as_ref());
+                add_histogram(&mut sum.waits, part.waits.as_ref());
             }
         }
 
@@ -202,7 +202,7 @@ impl CallStats {
         let mut sum = None;
         self.shards
             .iter()
-            .for_each(|shard| add(&mut sum, shard.lock().without.as_ref()));
+            .for_each(|shard| add_histogram(&mut sum, shard.lock().without.as_ref()));
         sum
     }
 
@@ -309,7 +309,8 @@ impl CallStats {
     }
 }
 
-fn add(sum: &mut Option<Histogram<u64>>, more: Option<&Histogram<u64>>) {
+/// Adds `more` to `sum`, which may still be empty.
+pub(crate) fn add_histogram(sum: &mut Option<Histogram<u64>>, more: Option<&Histogram<u64>>) {
     match (sum, more) {
         // Both have the same bounds, so this cannot fail.
         (Some(sum), Some(more)) => _ = sum.add(more),

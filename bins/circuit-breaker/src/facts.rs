@@ -2,70 +2,86 @@
 
 use std::time::Duration;
 
-use bench::{Latency, Report, Sample, Script, ScriptPhase, StageReport, format::grouped};
+use bench::{Latency, Measurement, Report, Sample, Script, ScriptPhase, StageReport, format::grouped};
 use circuit_breaker::{Cause, CircuitBreaker, Event, State};
 use hdrhistogram::Histogram;
 
 use crate::{
-    call_stats::{CallOutcome, CallStats, Interval, PARTS},
-    script::{Health, LENGTH, PHASES, phase_at},
+    call_stats::{CallOutcome, CallStats, Interval, PARTS, add_histogram},
+    script::{Health, LENGTH, PHASES, Phase, phase_at},
     timeline::Timeline,
 };
 
-/// Adds facts from the account and the circuit.
+/// The calls of the run, by whether the dependency would have answered them well.
+struct Rejections {
+    /// Calls that failed or were late, or would have been.
+    bad: u64,
+    bad_rejected: u64,
+    /// Calls that were answered in time, or would have been.
+    good: u64,
+    good_rejected: u64,
+}
+
+impl Rejections {
+    fn of(parts: &[Interval]) -> Self {
+        let count = |outcome: CallOutcome| {
+            parts
+                .iter()
+                .map(|part| part.counts[outcome as usize])
+                .sum::<u64>()
+        };
+        let bad_rejected = count(CallOutcome::Saved);
+        let good_rejected = count(CallOutcome::InVain);
+
+        Self {
+            bad: bad_rejected + count(CallOutcome::Late) + count(CallOutcome::Failed),
+            bad_rejected,
+            good: good_rejected + count(CallOutcome::Answered),
+            good_rejected,
+        }
+    }
+}
+
+/// The numbers by which settings of the circuit are compared. The times are those of the failing phase.
+pub(crate) fn measures(account: &CallStats) -> Vec<Measurement> {
+    let Rejections {
+        bad,
+        bad_rejected,
+        good,
+        good_rejected,
+    } = Rejections::of(&account.parts());
+    let mut measures = vec![
+        Measurement::share("bad_calls_prevented", "bad calls prevented", bad_rejected, bad),
+        Measurement::share("good_calls_rejected", "good calls rejected", good_rejected, good),
+    ];
+
+    let events = account.events();
+    for (outage, next) in outages().filter(|(outage, _)| outage.health == Health::Failing) {
+        let opened = time_to_open(&events, outage);
+        // A circuit that never opened has nothing to recover from.
+        let recovered = opened.and(recovery(&events, outage.to, next.to));
+
+        measures.extend(opened.map(|time| Measurement::time("time_to_open", "time to open", time)));
+        measures.extend(recovered.map(|time| Measurement::time("time_to_recover", "time to recover", time)));
+    }
+
+    measures
+}
+
+/// Adds the facts, the waiting times and the timeline of the script to the report.
 pub(crate) fn add(account: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
     let parts = account.parts();
-    let events = account.events();
 
-    let sum = |seen: &[CallOutcome]| -> u64 {
-        parts
-            .iter()
-            .map(|part| seen.iter().map(|seen| part.counts[*seen as usize]).sum::<u64>())
-            .sum()
-    };
-
-    let saved = sum(&[CallOutcome::Saved]);
-    let in_vain = sum(&[CallOutcome::InVain]);
-    let bad = saved + sum(&[CallOutcome::Late, CallOutcome::Failed]);
-    let good = in_vain + sum(&[CallOutcome::Answered]);
-
-    let of = |count: u64, all: u64, what: &str| {
-        let share = 100.0 * count as f64 / all.max(1) as f64;
-        format!("{} ({share:.2} % of those {what})", grouped(count))
-    };
-
-    report.add_fact(
-        "calls saved",
-        of(saved, bad, "that would have failed or been late"),
-    );
-    report.add_fact(
-        "rejected in vain",
-        of(in_vain, good, "that would have been answered"),
-    );
-
-    for phase in PHASES
-        .iter()
-        .filter(|phase| matches!(phase.health, Health::Slow | Health::Failing))
-    {
-        let opened = first(&events, phase.from, phase.to, |event| event.to == State::Open);
-        report.add_fact(&format!("time to open, {}", phase.health.name()), shown(opened));
-    }
-
-    for pair in PHASES.windows(2).filter(|pair| pair[1].health == Health::Healthy) {
-        report.add_fact(
-            &format!("time to recover, {}", pair[0].health.name()),
-            shown(recovery(&events, pair[0].to, pair[1].to)),
-        );
-    }
+    add_rejections(&Rejections::of(&parts), report);
+    add_reaction_times(&account.events(), report);
 
     let stats = breaker.stats();
     report.add_fact("opened", format!("{} times", stats.opened));
-
     if stats.would_have_opened > 0 {
         report.add_fact("would have opened", format!("{} times", stats.would_have_opened));
     }
-
     report.add_fact("late results without effect", grouped(stats.late));
+
     report.add_fact(
         "each second, dependency",
         seconds(|at| letter(phase_at(at).health)),
@@ -76,37 +92,81 @@ pub(crate) fn add(account: &CallStats, breaker: &CircuitBreaker<Timeline>, repor
         ". well  ~ slow  x failing  / flapping  - recovering;  . closed  o some rejected  O most",
     );
 
-    let mut waits: Option<Histogram<u64>> = None;
-    for part in parts.iter().filter_map(|part| part.waits.as_ref()) {
-        match &mut waits {
-            Some(waits) => _ = waits.add(part),
-            None => waits = Some(part.clone()),
+    add_waiting_times(account, &parts, report);
+    report.timeline = timeline(&parts);
+    report.script = Some(Script {
+        latency: "waiting time of callers".to_owned(),
+        phases: PHASES.iter().map(script_phase).collect(),
+    });
+}
+
+fn add_rejections(calls: &Rejections, report: &mut Report) {
+    let describe = |count: u64, all: u64, which: &str| {
+        let percent = 100.0 * count as f64 / all.max(1) as f64;
+        format!(
+            "{} ({percent:.2} % of those that would have {which})",
+            grouped(count)
+        )
+    };
+
+    report.add_fact(
+        "calls saved",
+        describe(calls.bad_rejected, calls.bad, "failed or been late"),
+    );
+    report.add_fact(
+        "rejected in vain",
+        describe(calls.good_rejected, calls.good, "been answered"),
+    );
+}
+
+fn add_reaction_times(events: &[Event], report: &mut Report) {
+    for (outage, _) in outages().filter(|(outage, _)| matches!(outage.health, Health::Slow | Health::Failing))
+    {
+        let name = format!("time to open, {}", outage.health.name());
+        report.add_fact(&name, shown(time_to_open(events, outage)));
+    }
+
+    for (outage, next) in outages() {
+        let name = format!("time to recover, {}", outage.health.name());
+        report.add_fact(&name, shown(recovery(events, outage.to, next.to)));
+    }
+}
+
+/// Adds how long callers waited, how long they would have without a circuit, and the time of the circuit itself.
+fn add_waiting_times(account: &CallStats, parts: &[Interval], report: &mut Report) {
+    let mut with_circuit = None;
+    for part in parts {
+        add_histogram(&mut with_circuit, part.waits.as_ref());
+    }
+
+    for (name, waits) in [("callers", with_circuit), ("no circuit", account.without())] {
+        if let Some(latency) = waits.as_ref().and_then(nanos).as_ref().and_then(Latency::of) {
+            report.stages.push(StageReport {
+                name: name.to_owned(),
+                latency,
+            });
         }
     }
 
-    for (name, waits) in [("callers", waits), ("no circuit", account.without())] {
-        let latency = waits.as_ref().and_then(nanos).as_ref().and_then(Latency::of);
-        report.stages.extend(latency.map(|latency| StageReport {
-            name: name.to_owned(),
-            latency,
-        }));
-    }
-
     report.stages.extend(account.circuit.report("circuit"));
-    report.timeline = timeline(&parts);
-    let second = |micros: u64| micros as f64 / 1e6;
+}
 
-    let phase = |phase: &crate::script::Phase| ScriptPhase {
+fn script_phase(phase: &Phase) -> ScriptPhase {
+    ScriptPhase {
         name: phase.health.name().to_owned(),
-        from_s: second(phase.from),
-        to_s: second(phase.to),
-    };
+        from_s: phase.from as f64 / 1e6,
+        to_s: phase.to as f64 / 1e6,
+    }
+}
 
-    let latency = "waiting time of callers".to_owned();
-    report.script = Some(Script {
-        latency,
-        phases: PHASES.iter().map(phase).collect(),
-    });
+/// Each phase that a healthy one follows, with that healthy one.
+fn outages() -> impl Iterator<Item = (Phase, Phase)> {
+    let pairs = PHASES.into_iter().zip(PHASES.into_iter().skip(1));
+    pairs.filter(|(_, next)| next.health == Health::Healthy)
+}
+
+fn time_to_open(events: &[Event], outage: Phase) -> Option<Duration> {
+    first(events, outage.from, outage.to, |event| event.to == State::Open)
 }
 
 /// The time from `from` until the first matching event before `to`.

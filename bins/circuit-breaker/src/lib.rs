@@ -36,7 +36,7 @@ Examples:
 const SCRIPT: &str = "\
 The simulated service is healthy, slow, healthy, failing, healthy, flapping, recovering and healthy again. Slow calls \
 take 300 to 800 ms. Failing ones are refused at once or time out after 1 s, and a few hang until long after the \
-recovery. Rejected calls are judged, too: `saved` ones would have been slow or failed, those `in vain` would have succeeded.";
+recovery. Rejected calls are judged, too: a bad call would have been slow or failed, a good one would have succeeded.";
 
 /// Circuit breaker: stops calls to a failing or slow service
 #[derive(Debug, Parser)]

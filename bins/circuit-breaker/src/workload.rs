@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BinaryHeap, mem, sync::Arc};
 
-use bench::{BoxError, Class, ClassKind, Invariant, Rng, RunFacts, Workload};
+use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Rng, RunFacts, Unit, Workload};
 use circuit_breaker::{CircuitBreaker, Outcome, Permit};
 use clock::Clock;
 
@@ -100,6 +100,10 @@ impl Workload for CallWorkload {
         &CLASSES
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("calls")
+    }
+
     async fn worker(&self, id: usize) -> Result<Caller, BoxError> {
         let in_flight = BinaryHeap::new();
         let ended = Vec::new();
@@ -188,6 +192,10 @@ impl Workload for CallWorkload {
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         self.account.check(self.breaker, run)
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        crate::facts::measures(&self.account)
     }
 }
 

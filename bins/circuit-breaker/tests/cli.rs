@@ -133,7 +133,7 @@ fn the_page_shows_the_timeline() {
         "flapping</text>",
         "recovering</text>",
         "waiting time of callers",
-        "in vain",
+        "good call rejected",
     ] {
         assert!(page.contains(text), "{text}");
     }
@@ -150,5 +150,29 @@ fn an_interrupted_run_gives_the_partial_report() {
             .contains("no call went through while the circuit was open"),
         "{}",
         ended.stdout
+    );
+}
+
+#[test]
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) = BINARY.report("--requests 50k --virtual-time");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "calls");
+    assert_eq!(report["work"]["count"], 50_000);
+
+    assert!(
+        (0.5..1.0).contains(&report.measure("bad_calls_prevented").unwrap()),
+        "{:#}",
+        report["measures"]
+    );
+    assert!(
+        (0.0..0.5).contains(&report.measure("good_calls_rejected").unwrap()),
+        "{:#}",
+        report["measures"]
+    );
+    assert!(
+        (0.0..3.0).contains(&report.measure("time_to_open").unwrap()),
+        "{:#}",
+        report["measures"]
     );
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use backends::Disk;
 use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report, RunArgs, Stage};
-use binkit::{Backend, Runtime};
+use binkit::{Backend, Runtime, defaults};
 use cqrs::{Aggregates, DiskStore, DynStore, EventStore, Feed, Memory, View};
 use parking_lot::Mutex;
 
@@ -17,16 +17,11 @@ use crate::{
     workload::{RunState, ShopWorkload},
 };
 
-/// The number of concurrent commands with a disk or a server, which they wait for together.
-const IN_FLIGHT: usize = 1_024;
-
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let keys = binkit::keys(args.shop.accounts, args.shop.distribution)?;
-    let is_immediate = args.shop.folder.is_none() && args.shop.backend == Backend::Memory;
-    let in_flight = (!is_immediate).then_some(IN_FLIGHT);
-    let run = RunArgs {
-        concurrency: args.run.concurrency.or(in_flight),
-        ..args.run.clone()
+    let run = match args.shop.folder {
+        Some(_) => defaults::concurrency_on_disk("cqrs", &args.run),
+        None => defaults::concurrency("cqrs", args.shop.backend, &args.run),
     };
     let config = run.config(None);
 

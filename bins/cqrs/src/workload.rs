@@ -9,7 +9,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Invariant, Keys, Outcome, Rng, RunFacts, Stage, Workload, format::grouped,
+    BoxError, Class, ClassKind, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Stage, Unit, Workload,
+    format::grouped,
 };
 use clock::{Clock, PreciseClock};
 use cqrs::{Aggregates, CommandError, Done, Error, EventStore, View};
@@ -214,6 +215,10 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         ]
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("commands")
+    }
+
     async fn worker(&self, _id: usize) -> Result<Client, BoxError> {
         Ok(Client {
             key: String::new(),
@@ -331,6 +336,17 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
             let name = "the read models come to the end of the log";
             vec![Invariant::new(name, false, error.to_string())]
         })
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        vec![
+            Measurement::count("stale_reads", "stale reads", self.0.stale.load(Ordering::Relaxed)),
+            Measurement::time(
+                "read_model_lag",
+                "lag of the read models",
+                self.0.end.lock().caught_up,
+            ),
+        ]
     }
 }
 

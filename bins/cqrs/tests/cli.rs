@@ -133,3 +133,13 @@ fn an_interrupted_run_gives_the_partial_report() {
         );
     }
 }
+
+#[test]
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) = BINARY.report("--requests 1k --accounts 10 --read-back 1");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "commands");
+    assert_eq!(report["work"]["count"], 1_000);
+
+    assert_eq!(report.measure("stale_reads"), Some(0.0));
+}

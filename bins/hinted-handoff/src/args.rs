@@ -8,7 +8,7 @@ use bench::{
 };
 use binkit::count_in;
 use clap::Parser;
-use filters::Plan;
+use filters::{MAX_BITS, Plan};
 
 use crate::messages;
 
@@ -66,6 +66,9 @@ pub struct Args {
     /// Bits per request in the Bloom filter that finds duplicates
     #[arg(long, default_value = "10", value_name = "BITS")]
     pub(crate) bits: f64,
+    /// Bits of that whole filter, instead of bits per request
+    #[arg(long, value_name = "N", value_parser = binkit::positive, conflicts_with = "bits")]
+    total_bits: Option<u64>,
     /// Number of hash functions of that filter [default: the best for --bits]
     #[arg(long, value_name = "N")]
     pub(crate) positions: Option<u32>,
@@ -123,7 +126,8 @@ impl Args {
     }
 
     pub(crate) fn concurrency(&self) -> usize {
-        self.run.concurrency.unwrap_or(64)
+        let run = binkit::defaults::concurrency("hinted-handoff", self.backend, &self.run);
+        run.concurrency.unwrap_or_else(bench::cpus)
     }
 
     /// The plan of the Bloom filter.
@@ -134,7 +138,16 @@ impl Args {
             self.run.requests
         };
 
-        let plan = Plan::for_bits(items, self.bits).and_then(|plan| match self.positions {
+        let plan = match self.total_bits {
+            Some(total) => {
+                // A plan has 1 to `MAX_BITS` bits for each request. Beyond that, plan for more or fewer requests.
+                let items = items.clamp(total.div_ceil(MAX_BITS as u64), total);
+                Plan::for_bits(items, total as f64 / items as f64)
+            }
+            None => Plan::for_bits(items, self.bits),
+        };
+
+        let plan = plan.and_then(|plan| match self.positions {
             Some(positions) => plan.with_positions(positions),
             None => Ok(plan),
         });
@@ -148,7 +161,8 @@ impl Args {
         report.add_flag("keys", self.keys);
         report.add_flag("outages", self.outages);
         report.add_flag("outage", seconds(self.outage));
-        report.add_flag("bits", self.bits);
+        report.add_flag("bits", self.plan().map_or(self.bits, |plan| plan.bits()));
+        report.add_optional_flag("total-bits", self.total_bits);
         report.add_flag("payload", self.payload);
         report.add_switch("kill", self.kill);
     }

@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bench::{
-    BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Stage, Workload, format::grouped,
+    BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Stage, Unit, Workload,
+    format::grouped,
 };
 use streams::{Error, Handoff, handoff::Sent};
 use tokio::time::timeout;
@@ -99,6 +100,10 @@ impl Workload for RequestWorkload {
         ]
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("requests")
+    }
+
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
         if id == 0 {
             self.0.outages.start(self.0.duration);
@@ -159,6 +164,20 @@ impl Workload for RequestWorkload {
                     grouped(shared.register.inbox.seen().repeated)
                 ),
             ),
+        ]
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let shared = &*self.0;
+        let hints = shared.targets.iter().map(|target| target.stats().hinted).sum();
+
+        vec![
+            Measurement::count(
+                "duplicates",
+                "duplicates suppressed",
+                shared.register.inbox.seen().repeated,
+            ),
+            Measurement::count("hints", "hints written", hints),
         ]
     }
 }

@@ -10,6 +10,7 @@ const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_hinted-handoff"));
 
 fn main() -> ExitCode {
     let suite = tests![
+        the_report_has_ids_and_the_numbers_of_the_pattern,
         what_makes_no_sense_is_refused_with_a_reason,
         every_request_is_handled_once_and_in_order_through_outages,
         a_process_that_is_killed_goes_on_where_it_was,
@@ -85,4 +86,22 @@ fn a_process_that_is_killed_goes_on_where_it_was() {
     let report = check("--requests 4k --outage 100ms --keys 1k --kill");
     let before = report.fact("when the process was killed").unwrap();
     assert!(!before.starts_with("0 "), "{before}");
+}
+
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) =
+        BINARY.report("-requests=2000 -semaphore=100 -bits=16384 -position=8 --outages 1 --outage 20ms");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "requests");
+    assert_eq!(report["work"]["count"], 2_000);
+
+    assert!(
+        report.fact("filter").unwrap().starts_with("2.00 KiB"),
+        "{report:#}"
+    );
+    assert!(
+        (1.0..=2_000.0).contains(&report.measure("hints").unwrap()),
+        "{:#}",
+        report["measures"]
+    );
 }

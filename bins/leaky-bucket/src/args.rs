@@ -43,6 +43,9 @@ pub struct Args {
     /// Number of publishers, each of which sends one burst
     #[arg(long, default_value = "100k", value_name = "N", value_parser = positive)]
     pub(crate) publishers: u64,
+    /// Number of entries in all bursts, instead of a number of publishers
+    #[arg(long, value_name = "N", value_parser = positive, conflicts_with = "publishers")]
+    requests: Option<u64>,
     /// Entries in a burst
     #[arg(long, default_value = "4", value_name = "N", value_parser = positive)]
     pub(crate) burst: u64,
@@ -79,6 +82,17 @@ pub struct Args {
 }
 
 impl Args {
+    /// These flags, with as many publishers as `--requests` takes if it is given.
+    pub(crate) fn with_publishers(&self) -> Self {
+        let publishers = self
+            .requests
+            .map_or(self.publishers, |entries| entries.div_ceil(self.burst));
+        Self {
+            publishers,
+            ..self.clone()
+        }
+    }
+
     /// Checks for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         const MOST: u64 = 100_000_000;

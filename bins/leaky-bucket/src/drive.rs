@@ -31,6 +31,7 @@ pub(crate) const FAIR: u64 = 100;
 ///
 /// If the flags are invalid, or the server cannot be used.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    let args = &args.with_publishers();
     args.check().map_err(Usage)?;
     // The consumers outlive the run, so they need a runtime of their own.
     let runtime = Runtime::with_threads(1)?;

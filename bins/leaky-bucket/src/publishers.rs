@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use streams::{ErrorKind, Result, Stream};
 use tokio::time::sleep;
 
@@ -89,6 +89,10 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
         ]
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("entries").in_batches_of(self.burst as usize)
+    }
+
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
         Ok(())
     }
@@ -123,5 +127,18 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
             binkit::wait(self.departed());
         }
         self.account.invariants(&self.args, run.interrupted)
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let worst_burst = self.account.departures.peak();
+        vec![
+            Measurement::new(
+                "rate_used",
+                "rate used",
+                self.account.used(),
+                bench::MeasurementUnit::Share,
+            ),
+            Measurement::count("worst_burst", "most departures in 10 ms", worst_burst.into()),
+        ]
     }
 }

@@ -57,3 +57,13 @@ fn bursts_come_in_and_a_constant_rate_goes_out() {
         );
     }
 }
+
+#[test]
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) = BINARY.report("--requests 200 --flood 0");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "entries");
+    assert_eq!(report["work"]["count"], 200);
+
+    assert_eq!(report["config"]["publishers"], "50");
+}

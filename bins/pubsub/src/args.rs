@@ -6,7 +6,7 @@ use bench::{
     Report,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, count_in};
+use binkit::{Backend, count_in, defaults};
 use clap::Args;
 use pubsub::{Options, Overflow};
 
@@ -15,7 +15,7 @@ use crate::{
     topics::{Patterns, Topics},
 };
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Publishers and subscribers")]
 pub(crate) struct BusArgs {
     /// Number of publishers, each with one call in flight; the same as --concurrency
@@ -37,9 +37,10 @@ pub(crate) struct BusArgs {
     /// Size of a message in bytes
     #[arg(long, default_value = "100", value_name = "BYTES", value_parser = parse_count)]
     pub(crate) payload: u64,
-    /// Publish this many messages with one call
-    #[arg(long, default_value = "1", value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
-    pub(crate) batch: usize,
+    /// Publish this many messages with one call [default: what loads a server; 1 in memory, and with
+    /// --publishers or --rate]
+    #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
+    pub(crate) batch: Option<usize>,
     /// What happens when the queue of a subscriber is full: block, drop-oldest, drop-newest, conflate or
     /// disconnect [default: block where publishers can wait, else drop-oldest]
     #[arg(long)]
@@ -52,7 +53,7 @@ pub(crate) struct BusArgs {
     pub(crate) queue_group: bool,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Faults")]
 pub(crate) struct FaultArgs {
     /// Let the first subscriber read one message and then nothing for this long
@@ -88,6 +89,22 @@ impl crate::Args {
         }
 
         Ok(())
+    }
+
+    /// These flags, with the concurrency and the batch size that load the backend where the user has set none.
+    pub(crate) fn with_defaults(&self) -> Self {
+        let mut args = self.clone();
+        args.run.concurrency = self.bus.publishers.or(self.run.concurrency);
+
+        let (run, batch) = defaults::concurrency_and_batch("pubsub", self.backend, &args.run, self.bus.batch);
+        args.run = run;
+        args.bus.batch = Some(batch);
+        args
+    }
+
+    /// The number of messages in one operation.
+    pub(crate) fn batch(&self) -> usize {
+        self.bus.batch.unwrap_or(1)
     }
 
     pub(crate) fn subscribers(&self, topics: &Topics) -> usize {
@@ -132,7 +149,7 @@ impl crate::Args {
         report.add_flag("patterns", &bus.patterns);
         report.add_flag("topics", topics);
         report.add_flag("payload", bus.payload);
-        report.add_flag("batch", bus.batch);
+        report.add_flag("batch", self.batch());
         report.add_flag("overflow", self.overflow());
         report.add_flag("capacity", bus.capacity);
         report.add_switch("queue-group", bus.queue_group);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bench::{Ceiling, Config, ExitStatus, Fact, Report, RunArgs, Stage, Usage};
+use bench::{Ceiling, Config, ExitStatus, Fact, Report, Stage, Usage};
 use binkit::{Backend, Runtime};
 use parking_lot::Mutex;
 use pubsub::{Bus, ErrorKind, Memory};
@@ -30,12 +30,8 @@ const MOST_COUNTS: usize = 1 << 27;
 
 /// Publishes messages, and checks what became of them.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let run = RunArgs {
-        concurrency: args.bus.publishers.or(args.run.concurrency),
-        ..args.run.clone()
-    };
-    let config = run.config(None).in_batches(args.bus.batch);
-    let topics = Topics::new(args.bus.patterns.list(), args.bus.topics, run.seed);
+    let config = args.run.config(None).in_batches(args.batch());
+    let topics = Topics::new(args.bus.patterns.list(), args.bus.topics, args.run.seed);
     let counts = config
         .concurrency
         .saturating_mul(topics.names.len())
@@ -50,7 +46,6 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let runtime = Runtime::with_threads(1)?;
     let setting = RunSettings {
         args,
-        run,
         config,
         runtime,
     };
@@ -95,7 +90,6 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 /// The settings of a run.
 struct RunSettings<'a> {
     args: &'a Args,
-    run: RunArgs,
     config: Config,
     runtime: Runtime,
 }
@@ -122,7 +116,7 @@ impl RunSettings<'_> {
         };
 
         let workload = PublishWorkload(Arc::clone(&shared));
-        binkit::drive("pubsub", &self.run, &self.config, workload, complete)
+        binkit::drive("pubsub", &args.run, &self.config, workload, complete)
     }
 }
 
@@ -186,7 +180,7 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
         accounts,
         subscribers: Mutex::new(subscribers),
         readers: Mutex::default(),
-        batch: args.bus.batch,
+        batch: args.batch(),
         every: if args.backend == Backend::Memory {
             EVERY_IN_MEMORY
         } else {

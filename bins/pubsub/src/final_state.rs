@@ -20,6 +20,8 @@ use crate::{
 pub(crate) struct FinalState {
     /// The time from the last publishing until all subscribers had read everything.
     pub(crate) took: Duration,
+    /// The time from the first publishing, including the warm-up, until all subscribers had read everything.
+    pub(crate) run_time: Duration,
     /// The pattern of each subscription or group, and its figures.
     pub(crate) tallies: Vec<(String, Tally)>,
 }
@@ -32,8 +34,8 @@ const LONGEST: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl<B: Bus> RunState<B> {
-    /// Ends the run, once all publishers have stopped.
-    pub(crate) async fn end(&self) -> FinalState {
+    /// Ends the run, once all publishers have stopped after `publishing_time`.
+    pub(crate) async fn end(&self, publishing_time: Duration) -> FinalState {
         let clock = PreciseClock::new();
         let began = clock.now();
         let capability = self.buses[0].capability();
@@ -59,6 +61,7 @@ impl<B: Bus> RunState<B> {
 
         FinalState {
             took,
+            run_time: publishing_time + took,
             tallies: self.accounts.iter().map(tally).collect(),
         }
     }

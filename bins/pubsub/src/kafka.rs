@@ -45,7 +45,7 @@ impl Brokers {
         let topic = format!("{}bare", self.prefix);
         let payload = vec![0; args.bus.payload as usize];
 
-        let in_flight = publishers * args.bus.batch;
+        let in_flight = publishers * args.batch();
         let clock = PreciseClock::new();
         let mut began = clock.now();
 

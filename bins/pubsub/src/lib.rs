@@ -45,7 +45,7 @@ Times:
   end to end  from when the message was due to when a subscriber has it; in an open loop only";
 
 /// Publish/subscribe with wildcards and queue groups
-#[derive(Debug, Parser)]
+#[derive(Clone, Debug, Parser)]
 #[command(name = "pubsub", version, after_help = format!("{EXAMPLES}\n\n{TIMES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
     /// Message broker, or memory
@@ -69,5 +69,5 @@ pub struct Args {
 /// If the flags contradict each other, the run cannot be started, or its report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
-    drive::drive(args)
+    drive::drive(&args.with_defaults())
 }

@@ -23,7 +23,7 @@ pub(crate) async fn redis(args: &Args) -> anyhow::Result<RedisServer> {
 impl RedisServer {
     pub(crate) fn ceilings(&self, args: &Args, publishers: usize) -> Vec<Ceiling> {
         let url = self.config.to_string();
-        let batch = args.bus.batch;
+        let batch = args.batch();
         resp::publishes(&url, args.bus.payload as usize, publishers * batch, batch)
             .into_iter()
             .collect()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use pubsub::{Bus, Message, Result};
@@ -112,6 +112,10 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
         ]
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("messages").in_batches_of(self.0.batch)
+    }
+
     async fn worker(&self, id: usize) -> Result<Publisher, BoxError> {
         // Subscribers share the processors with publishers.
         for subscriber in self.0.subscribers.lock().drain(..) {
@@ -160,10 +164,27 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
         }
     }
 
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        let end = binkit::wait(self.0.end());
+    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+        let end = binkit::wait(self.0.end(run.elapsed));
         let invariants = end.invariants();
         *self.0.end.lock() = end;
         invariants
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let end = self.0.end.lock();
+        let delivered = end.sum(|tally| tally.delivered);
+        let per_s = delivered as f64 / end.run_time.as_secs_f64().max(1e-9);
+
+        vec![
+            Measurement::count("delivered", "delivered", delivered),
+            Measurement::count("lost", "reported as lost", end.sum(|tally| tally.lost)),
+            Measurement::new(
+                "deliveries_per_s",
+                "deliveries a second",
+                per_s,
+                bench::MeasurementUnit::Ratio,
+            ),
+        ]
     }
 }

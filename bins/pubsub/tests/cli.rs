@@ -152,3 +152,14 @@ fn an_interrupted_run_gives_the_partial_report() {
         );
     }
 }
+
+#[test]
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) = BINARY.report("--requests 1k --batch 10 --patterns a.* --subscribers 3");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "messages");
+    assert_eq!(report["work"]["count"], 1_000);
+
+    assert_eq!(report.measure("delivered"), Some(3_000.0));
+    assert_eq!(report.measure("lost"), Some(0.0));
+}

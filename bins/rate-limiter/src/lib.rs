@@ -1,29 +1,32 @@
 //! Drives the rate limiter at 10-million-request scale, and checks every admission against the quota.
 
+use std::sync::Arc;
+
 use anyhow::{Context, bail};
-use bench::{Config, ExitStatus, KeyDistribution, Keys, Report, Run, RunArgs, Usage};
+use bench::{Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Run, RunArgs, Usage};
 use binkit::{Backend, alone};
 use clap::Parser;
 use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, Quota, RateLimiter};
 
+mod all_algorithms;
 mod args;
+mod burst;
+mod ceiling;
 mod classes;
-mod floor;
-mod greedy;
+mod memory_workload;
+mod min_grants;
 mod quota;
-mod remote;
 mod run_clock;
 mod server;
-mod table;
+mod server_workload;
 mod tally;
-mod workload;
 
+use all_algorithms::Algorithms;
 use args::ServerArgs;
-use floor::Slots;
+use ceiling::Slots;
+use memory_workload::MemoryWorkload;
 use run_clock::RunClock;
-use table::Algorithms;
-use workload::LimitWorkload;
 
 /// The backends that can store limits.
 const BACKENDS: [&str; 5] = ["memory", "redis", "redis-cluster", "scylla", "postgres"];
@@ -34,7 +37,8 @@ Examples:
   rate-limiter --algorithm all                  compare all algorithms in one table
   rate-limiter --quota '100/s burst 20' --keys 1M
                                                 one million clients with this quota
-  rate-limiter --backend redis --batch 64       limits in Redis, 64 decisions in a round trip
+  rate-limiter --backend redis                  limits in Redis, many decisions in a round trip
+  rate-limiter --backend redis --batch 1        one call for each decision
   rate-limiter --backend redis-cluster --lease 1000
                                                 permits taken in batches, decisions in memory
   rate-limiter --backend postgres --lease 100   limits in PostgreSQL; needs cargo's --features postgres
@@ -43,7 +47,7 @@ Examples:
   rate-limiter --virtual-time --seed 7          a simulated clock: the same outcome each time";
 
 /// Rate limiter: token bucket, GCRA, leaky bucket, windows
-#[derive(Debug, Parser)]
+#[derive(Clone, Debug, Parser)]
 #[command(name = "rate-limiter", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
     /// Where the state of the limits is stored
@@ -78,12 +82,14 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     args.server.check(args.backend).map_err(Usage)?;
 
+    let args = &args.with_defaults();
+
     let keys = binkit::keys(args.keys, args.distribution)?;
-    if args.keys > tally::MOST_KEYS {
+    if args.keys > tally::MAX_KEYS {
         bail!(Usage(format!(
             "{} keys cannot be checked one by one; the maximum is {}",
             args.keys,
-            tally::MOST_KEYS
+            tally::MAX_KEYS
         )));
     }
 
@@ -92,7 +98,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             let (report, run, status) = measure(args, &keys, algorithm)?;
             args.run
                 .output
-                .write(&report, &run)
+                .write_extended(&report, &run)
                 .map_err(anyhow::Error::from_boxed)?;
             Ok(status)
         }
@@ -101,17 +107,30 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
                 "a file holds one report: choose one algorithm, not all".to_owned()
             ))
         }
-        Algorithms::All => table::show(|algorithm| measure(args, &keys, algorithm)),
+        Algorithms::All => all_algorithms::show(|algorithm| measure(args, &keys, algorithm)),
     }
 }
 
 /// Runs one algorithm, and checks the admitted requests.
-fn measure(args: &Args, keys: &Keys, algorithm: Algorithm) -> anyhow::Result<(Report, Run, ExitStatus)> {
+fn measure(
+    args: &Args,
+    keys: &Keys,
+    algorithm: Algorithm,
+) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)> {
     let virtual_clock = args.run.virtual_clock();
     let config = args.run.config(virtual_clock.clone());
-    let rate = args.expected_rate();
-    let half = || quota::admitting_half(&config, args.keys, args.distribution, algorithm, rate);
-    let quota = args.quota.unwrap_or_else(half);
+
+    // In a comparison, all algorithms get the same quota, and windows cannot have a burst of their own.
+    let has_own_burst = matches!(args.algorithm, Algorithms::One(_)) && !algorithm.is_windowed();
+    let quota = args.quota.unwrap_or_else(|| {
+        quota::admitting_half(
+            &config,
+            args.keys,
+            args.distribution,
+            has_own_burst,
+            args.expected_rate(),
+        )
+    });
     let limit = Limit::new(algorithm, quota).map_err(|error| Usage(format!("--quota: {error}")))?;
 
     if args.backend != Backend::Memory {
@@ -135,7 +154,7 @@ fn measure_in_memory(
     keys: &Keys,
     limit: Limit,
     clock: RunClock,
-) -> anyhow::Result<(Report, Run, ExitStatus)> {
+) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)> {
     let ceiling = alone(
         config,
         "clock and compare-and-swap in a bare array",
@@ -143,14 +162,22 @@ fn measure_in_memory(
     )?;
 
     // A fifth more than necessary, because keys are spread over the shards of the store at random.
-    let room = usize::try_from(args.keys + args.keys / 5 + 1).context("too many keys for this machine")?;
-    let store = Memory::builder().clock(clock.clone()).max_keys(room).build()?;
-    let workload = LimitWorkload::new(RateLimiter::new(store, limit), keys.clone(), clock);
+    let capacity =
+        usize::try_from(args.keys + args.keys / 5 + 1).context("too many keys for this machine")?;
+    let store = Memory::builder()
+        .clock(clock.clone())
+        .max_keys(capacity)
+        .build()?;
+    let workload = MemoryWorkload::new(RateLimiter::new(store, limit), keys.clone(), clock);
 
-    let limiter = workload.limiter();
+    let limiter = Arc::clone(&workload.limiter);
+    let worst_burst = Arc::clone(&workload.worst_burst);
+
     binkit::measure("rate-limiter", &args.run, config, workload, |report| {
         args.describe(limiter.limit(), report);
         report.ceilings.push(ceiling);
+        report.facts.push(worst_burst.fact());
+
         let stats = limiter.store().stats();
         report.add_fact("keys remembered", stats.keys);
         report.add_fact("keys crowded out", stats.crowded_out);

@@ -3,26 +3,26 @@
 use std::time::Duration;
 
 use bench::{Amount, Config, KeyDistribution, Pacing};
-use rate_limiter::{Algorithm, Quota};
+use rate_limiter::Quota;
 
-/// The part of the grants that flows in during the run. It is small, so that slower and faster machines also
+/// The part of the grants that is refilled during the run. It is small, so that slower and faster machines also
 /// admit between 40 and 60 %.
-const INFLOW: f64 = 0.2;
+const REFILL_SHARE: f64 = 0.2;
 
 /// The largest burst that all algorithms support.
-const MOST_GRANTS: f64 = 1e9;
+const MAX_GRANTS: f64 = 1e9;
 
 /// The length of windows. A run of ten million decisions is shorter, so that slow machines admit as many
 /// requests.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// Returns the quota for `keys` drawn from `distribution`. A closed loop is expected to make
-/// `closed_loop_rate` decisions per second.
+/// `closed_loop_rate` decisions per second. Without `has_own_burst`, the burst equals the tokens of a period, which every algorithm supports.
 pub(crate) fn admitting_half(
     config: &Config,
     keys: u64,
     distribution: KeyDistribution,
-    algorithm: Algorithm,
+    has_own_burst: bool,
     closed_loop_rate: f64,
 ) -> Quota {
     let rate = match &config.pacing {
@@ -36,16 +36,16 @@ pub(crate) fn admitting_half(
     };
 
     // Larger bursts cannot be counted exactly, and would not be used up.
-    let grants = grants_for_half(&expected(keys, distribution), requests).min(MOST_GRANTS);
-    if algorithm.is_windowed() {
+    let grants = grants_for_half(&key_groups(keys, distribution), requests).min(MAX_GRANTS);
+    if !has_own_burst {
         // In a longer run, the grants are spread over several windows.
         let grants = grants * (WINDOW.as_secs_f64() / seconds).min(1.0);
         let quota = Quota::new(grants.ceil().max(1.0) as u64, WINDOW);
         return quota.unwrap_or_else(|error| unreachable!("at least one token in a bounded window: {error}"));
     }
 
-    let burst = (grants * (1.0 - INFLOW)).ceil().max(1.0) as u64;
-    let per_second = (grants * INFLOW / seconds.max(1e-3)).min(1e9);
+    let burst = (grants * (1.0 - REFILL_SHARE)).ceil().max(1.0) as u64;
+    let per_second = (grants * REFILL_SHARE / seconds.max(1e-3)).min(1e9);
 
     // Low rates are given per hour, so that they are not rounded to zero.
     let quota = if per_second >= 1.0 {
@@ -62,7 +62,7 @@ pub(crate) fn admitting_half(
 }
 
 /// Groups of keys with the same probability: the number of keys, and the share of the requests for each key.
-fn expected(keys: u64, distribution: KeyDistribution) -> Vec<(f64, f64)> {
+fn key_groups(keys: u64, distribution: KeyDistribution) -> Vec<(f64, f64)> {
     let count = keys as f64;
     match distribution {
         KeyDistribution::Uniform => vec![(count, 1.0 / count)],

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use backends::{Config, Redis};
-use bench::{Config as RunConfig, ExitStatus, Keys, Report, Run};
+use bench::{Ceiling, Config as RunConfig, ExitStatus, ExtendedReport, Keys, Run};
 use binkit::{Backend, Runtime, servers};
 use rate_limiter::{DynStore, Limit, RedisStore, lease::Leased};
 
 use crate::{
-    Args,
-    remote::{RemoteWorkload, Strategy},
+    Args, ceiling,
+    server_workload::{ServerWorkload, Strategy},
 };
 
 /// Makes decisions under `limit` on a server, and checks the admitted requests.
@@ -18,14 +18,16 @@ pub(crate) fn drive(
     config: &RunConfig,
     keys: &Keys,
     limit: &Limit,
-) -> anyhow::Result<(Report, Run, ExitStatus)> {
+) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)> {
     // The connections outlive the run.
     let runtime = Runtime::with_threads(1)?;
     let server = servers::config("--url", &args.server.url(args.backend))?;
     let strategy = runtime.block_on(connect(args, &server))?;
-    let batch = args.server.batch;
+    let batch = args.server.batch();
+    let ceiling = measure_ceiling(args, config, &server, &runtime)?;
+
     let is_shared = args.server.share.is_some();
-    let workload = RemoteWorkload::new(strategy, limit.clone(), keys.clone(), batch, is_shared);
+    let workload = ServerWorkload::new(strategy, limit.clone(), keys.clone(), batch, is_shared);
     let shared = workload.shared();
 
     let config = config.in_batches(batch);
@@ -34,6 +36,7 @@ pub(crate) fn drive(
         report.add_flag("batch", batch);
         report.add_optional_flag("lease", args.server.lease);
         report.add_optional_flag("wait", args.server.wait);
+        report.ceilings.extend(ceiling);
         shared.add_facts(report);
 
         if matches!(args.backend, Backend::Redis | Backend::RedisCluster) {
@@ -45,6 +48,24 @@ pub(crate) fn drive(
         shared.write_tally(path)?;
     }
     measured
+}
+
+/// Measures bare requests to the server, unless leases keep most decisions away from it.
+fn measure_ceiling(
+    args: &Args,
+    config: &RunConfig,
+    server: &Config,
+    runtime: &Runtime,
+) -> anyhow::Result<Option<Ceiling>> {
+    match args.backend {
+        _ if args.server.lease.is_some() => Ok(None),
+        Backend::Redis | Backend::RedisCluster => Ok(servers::redis_ceiling(
+            server,
+            config.concurrency,
+            args.server.batch(),
+        )),
+        backend => ceiling::bare_selects(backend, server, config, runtime),
+    }
 }
 
 /// Connects to the server, and returns the strategy that the flags select.
@@ -62,7 +83,7 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
                 .prefix(format!("{name}:"))
                 .build(Redis::connect(config).await?);
 
-            match (args.server.wait, args.server.batch, args.server.lease) {
+            match (args.server.wait, args.server.batch(), args.server.lease) {
                 (Some(replicas), ..) => return Ok(Strategy::Acknowledged(Arc::new(store), replicas)),
                 (_, 2.., None) => return Ok(Strategy::Many(Arc::new(store))),
                 _ => Arc::new(store),

@@ -1,89 +1,174 @@
-//! Counts the grants of each key, and compares them with its quota after the run.
+//! Counts the grants and denials of each key, and compares them with its quota after the run.
+//!
+//! Counting must cost less than deciding. Threads that add to the same counters wait for each other, and with a
+//! skewed distribution most requests are for a few keys. So a worker counts the frequent keys in a
+//! [`WorkerTally`] of its own, one byte for each, and carries into the shared [`Tally`] when a byte overflows.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
-use bench::{Invariant, RunFacts};
+use bench::{Invariant, Measurement, RunFacts};
+use parking_lot::Mutex;
 use rate_limiter::Limit;
 
-use crate::greedy;
+use crate::min_grants::BUSIEST_KEY;
 
 /// The limit for the memory of the counts, at 16 bytes per key.
-pub(crate) const MOST_KEYS: u64 = 200_000_000;
+pub(crate) const MAX_KEYS: u64 = 200_000_000;
+
+/// Workers count the keys below this by themselves; lower keys are the more frequent ones.
+const MAX_WORKER_KEYS: usize = 1 << 17;
+/// Further workers use the shared counters only, which bounds the memory.
+const MAX_WORKER_TALLIES: usize = 256;
 
 /// The number of grants and denials of each key.
 pub(crate) struct Tally {
-    keys: Box<[Counts]>,
+    /// For each key, its denials and its grants: the index is whether a request was allowed.
+    shared: Box<[[AtomicU64; 2]]>,
+    workers: Mutex<Vec<WorkerTally>>,
     /// The number of failed decisions, which may or may not have taken tokens.
     failed: AtomicU64,
 }
 
-/// The expected result of a run.
+/// The counts of one worker that it has not carried into the [`Tally`]. Only that worker writes them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WorkerTally(Arc<[[AtomicU8; 2]]>);
+
+/// The totals of one key, or of all.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Expectations {
-    /// The number of new keys for which the store had no room.
-    pub(crate) crowded_out: u64,
-    /// Whether a key may be denied before its burst is used up, because a part of it was taken elsewhere.
-    pub(crate) denied_early: bool,
-    /// The minimum number of grants for the [observed key](greedy::KEY).
-    pub(crate) least: Option<u64>,
+pub(crate) struct Counts {
+    pub(crate) allowed: u64,
+    pub(crate) denied: u64,
 }
 
-#[derive(Default)]
-struct Counts {
-    allowed: AtomicU64,
-    denied: AtomicU64,
+/// What a run is checked against, besides its limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Expectations {
+    /// The number of new keys for which the store had no capacity.
+    pub(crate) crowded_out: u64,
+    /// Whether a key may be denied before its burst is used up, because a part of it was taken elsewhere.
+    pub(crate) may_deny_early: bool,
+    /// The minimum number of grants for the [`BUSIEST_KEY`].
+    pub(crate) min_grants: Option<u64>,
 }
 
 impl Tally {
     pub(crate) fn new(keys: u64) -> Self {
         Self {
-            keys: (0..keys).map(|_| Counts::default()).collect(),
+            shared: (0..keys).map(|_| Default::default()).collect(),
+            workers: Mutex::default(),
             failed: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn fail(&self) {
-        self.failed.fetch_add(1, Ordering::Relaxed);
+    /// Creates the counters of a worker.
+    pub(crate) fn worker(&self) -> WorkerTally {
+        let mut workers = self.workers.lock();
+        if workers.len() == MAX_WORKER_TALLIES {
+            return WorkerTally::default();
+        }
+
+        let keys = self.shared.len().min(MAX_WORKER_KEYS);
+        let worker = WorkerTally((0..keys).map(|_| Default::default()).collect());
+        workers.push(worker.clone());
+        worker
     }
 
-    /// The total numbers of grants and denials.
-    pub(crate) fn sum(&self) -> (u64, u64) {
-        self.counts()
-            .fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
+    /// Counts a decision in the counters of `worker`.
+    #[inline]
+    pub(crate) fn count_by(&self, worker: &WorkerTally, key: u64, allowed: bool) {
+        // The grants of the busiest key are read during the run, so they are never held back.
+        let must_be_visible = (key == BUSIEST_KEY) & allowed;
+        let Some(counters) = worker.0.get(key as usize).filter(|_| !must_be_visible) else {
+            return self.count(key, allowed);
+        };
+
+        // With one writer, a load and a store suffice, which are much cheaper than an atomic addition.
+        let counter = &counters[usize::from(allowed)];
+        let (count, has_overflowed) = counter.load(Relaxed).overflowing_add(1);
+        counter.store(count, Relaxed);
+
+        if has_overflowed {
+            self.add(key, allowed, 1 << u8::BITS);
+        }
+    }
+
+    /// Counts a decision in the shared counters.
+    #[inline]
+    pub(crate) fn count(&self, key: u64, allowed: bool) {
+        self.add(key, allowed, 1);
+    }
+
+    #[inline]
+    fn add(&self, key: u64, allowed: bool, count: u64) {
+        // The table has an element for each key of the run.
+        if let Some(counters) = self.shared.get(key as usize) {
+            counters[usize::from(allowed)].fetch_add(count, Relaxed);
+        }
+    }
+
+    pub(crate) fn count_failure(&self) {
+        self.failed.fetch_add(1, Relaxed);
+    }
+
+    /// The number of grants of the [`BUSIEST_KEY`] so far.
+    pub(crate) fn grants_of_busiest_key(&self) -> u64 {
+        let counters = self.shared.get(BUSIEST_KEY as usize);
+        counters.map_or(0, |[_, allowed]| allowed.load(Relaxed))
+    }
+
+    /// The counts of each key, once the workers have stopped.
+    fn by_key(&self) -> Vec<Counts> {
+        let shared = self.shared.iter();
+        let mut totals: Vec<Counts> = shared
+            .map(|[denied, allowed]| Counts {
+                allowed: allowed.load(Relaxed),
+                denied: denied.load(Relaxed),
+            })
+            .collect();
+
+        for worker in &*self.workers.lock() {
+            for (total, [denied, allowed]) in totals.iter_mut().zip(&*worker.0) {
+                total.allowed += u64::from(allowed.load(Relaxed));
+                total.denied += u64::from(denied.load(Relaxed));
+            }
+        }
+
+        totals
+    }
+
+    /// The counts of all keys together.
+    pub(crate) fn total(&self) -> Counts {
+        let mut total = Counts::default();
+        for counts in self.by_key() {
+            total.allowed += counts.allowed;
+            total.denied += counts.denied;
+        }
+
+        total
+    }
+
+    /// The share of the decisions that were grants.
+    pub(crate) fn admitted(&self) -> Measurement {
+        let Counts { allowed, denied } = self.total();
+        Measurement::share("admitted", "admitted", allowed, allowed + denied)
     }
 
     /// Lines with a key and the number of its grants.
     pub(crate) fn to_csv(&self) -> String {
-        let granted = self.counts().enumerate().filter(|(_, (allowed, _))| *allowed > 0);
+        let granted = self
+            .by_key()
+            .into_iter()
+            .enumerate()
+            .filter(|(_, counts)| counts.allowed > 0);
         granted
-            .map(|(key, (allowed, _))| format!("{key},{allowed}\n"))
+            .map(|(key, counts)| format!("{key},{}\n", counts.allowed))
             .collect()
-    }
-
-    /// The number of grants of `key` so far.
-    pub(crate) fn granted(&self, key: u64) -> u64 {
-        let counts = usize::try_from(key).ok().and_then(|key| self.keys.get(key));
-        counts.map_or(0, |counts| counts.allowed.load(Ordering::Relaxed))
-    }
-
-    fn counts(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.keys.iter().map(|counts| {
-            (
-                counts.allowed.load(Ordering::Relaxed),
-                counts.denied.load(Ordering::Relaxed),
-            )
-        })
-    }
-
-    pub(crate) fn count(&self, key: u64, allowed: bool) {
-        // The key is always in the table, which has an element for each key of the run.
-        if let Some(counts) = usize::try_from(key).ok().and_then(|key| self.keys.get(key)) {
-            let counter = if allowed { &counts.allowed } else { &counts.denied };
-            counter.fetch_add(1, Ordering::Relaxed);
-        }
     }
 
     /// Compares each key with the maximum that `limit` admits within `elapsed`, starting with a full quota.
@@ -94,80 +179,76 @@ impl Tally {
         run: &RunFacts,
         expected: Expectations,
     ) -> Vec<Invariant> {
-        let Expectations {
-            crowded_out,
-            denied_early,
-            least,
-        } = expected;
-
-        let most = limit.most_within(elapsed);
-        let quotas: Vec<String> = limit.parts().map(|part| part.quota().to_string()).collect();
-        let quotas = quotas.join(", ");
-        let burst = limit.parts().map(|part| part.quota().burst()).min().unwrap_or(0);
-        let counts: Vec<(u64, u64)> = self.counts().collect();
-        let over = counts
-            .iter()
-            .filter(|(allowed, _)| u128::from(*allowed) > most)
-            .count();
-
-        let highest = counts.iter().map(|(allowed, _)| *allowed).max().unwrap_or(0);
-        let failed = self.failed.load(Ordering::Relaxed);
-
-        let counted = counts
-            .iter()
-            .map(|(allowed, denied)| allowed + denied)
-            .sum::<u64>()
-            + failed;
-
-        let mut invariants = vec![Invariant {
-            name: "no key was admitted more than its quota".to_owned(),
-            held: over == 0,
-            detail: format!(
-                "{over} of {} keys above {most} ({quotas} for {:.3} s); the highest was {highest}",
-                counts.len(),
-                elapsed.as_secs_f64()
-            ),
-        }];
+        let counts = self.by_key();
+        let mut invariants = vec![within_quota(&counts, limit, elapsed)];
 
         // An interrupted operation may have taken tokens without being counted.
-        if !run.interrupted {
-            if !denied_early {
-                let early = counts
-                    .iter()
-                    .filter(|(allowed, denied)| *denied > 0 && *allowed < burst)
-                    .count();
-
-                invariants.push(Invariant {
-                    name: "no key was denied before its burst was used".to_owned(),
-                    held: early == 0,
-                    detail: format!("{early} of {} keys denied below {burst}", counts.len()),
-                });
-            }
-
-            if let Some(least) = least {
-                let granted = self.granted(greedy::KEY);
-                invariants.push(Invariant {
-                    name: "the busiest key was granted what flowed in".to_owned(),
-                    held: granted >= least,
-                    detail: format!("{granted} granted, of at least {least}"),
-                });
-            }
-
-            invariants.push(Invariant {
-                name: "no key was crowded out of the store".to_owned(),
-                held: crowded_out == 0,
-                detail: format!("{crowded_out} requests of new keys found no place"),
-            });
-
-            invariants.push(Invariant {
-                name: "every operation was counted once".to_owned(),
-                held: counted == run.operations,
-                detail: format!("{counted} counted, {} run", run.operations),
-            });
+        if run.interrupted {
+            return invariants;
         }
+
+        if !expected.may_deny_early {
+            invariants.push(no_early_denial(&counts, limit));
+        }
+
+        if let Some(min_grants) = expected.min_grants {
+            let granted = self.grants_of_busiest_key();
+            invariants.push(Invariant::new(
+                "the busiest key was granted what flowed in",
+                granted >= min_grants,
+                format!("{granted} granted, of at least {min_grants}"),
+            ));
+        }
+
+        invariants.push(Invariant::new(
+            "no key was crowded out of the store",
+            expected.crowded_out == 0,
+            format!(
+                "{} requests of new keys found the store full",
+                expected.crowded_out
+            ),
+        ));
+
+        let decided: u64 = counts.iter().map(|counts| counts.allowed + counts.denied).sum();
+        let counted = decided + self.failed.load(Relaxed);
+        invariants.push(Invariant::new(
+            "every operation was counted once",
+            counted == run.operations,
+            format!("{counted} counted, {} run", run.operations),
+        ));
 
         invariants
     }
+}
+
+fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invariant {
+    let max_grants = limit.most_within(elapsed);
+    let above = counts
+        .iter()
+        .filter(|counts| u128::from(counts.allowed) > max_grants)
+        .count();
+    let highest = counts.iter().map(|counts| counts.allowed).max().unwrap_or(0);
+
+    let quotas: Vec<String> = limit.parts().map(|part| part.quota().to_string()).collect();
+    let detail = format!(
+        "{above} of {} keys above {max_grants} ({} for {:.3} s); the highest was {highest}",
+        counts.len(),
+        quotas.join(", "),
+        elapsed.as_secs_f64()
+    );
+
+    Invariant::new("no key was admitted more than its quota", above == 0, detail)
+}
+
+fn no_early_denial(counts: &[Counts], limit: &Limit) -> Invariant {
+    let burst = limit.parts().map(|part| part.quota().burst()).min().unwrap_or(0);
+    let early = counts
+        .iter()
+        .filter(|counts| counts.denied > 0 && counts.allowed < burst)
+        .count();
+    let detail = format!("{early} of {} keys denied below {burst}", counts.len());
+
+    Invariant::new("no key was denied before its burst was used", early == 0, detail)
 }
 
 #[cfg(test)]
@@ -176,8 +257,10 @@ mod tests {
 
     fn checked(allowed: u64, denied: u64) -> Vec<bool> {
         let tally = Tally::new(2);
-        (0..allowed).for_each(|_| tally.count(1, true));
-        (0..denied).for_each(|_| tally.count(1, false));
+        let worker = tally.worker();
+        for decision in 0..allowed + denied {
+            tally.count_by(&worker, 1, decision < allowed);
+        }
 
         let elapsed = Duration::from_secs(2);
         let run = RunFacts {
@@ -197,6 +280,8 @@ mod tests {
     #[test]
     fn one_grant_too_many_is_found_and_one_denial_too_early() {
         assert_eq!(checked(25, 100), [true; 4]);
+        assert_eq!(checked(25, 1_000), [true; 4], "counts beyond a byte are carried");
+        assert_eq!(checked(256 + 25, 0), [false, true, true, true]);
         assert_eq!(checked(26, 100), [false, true, true, true]);
         assert_eq!(checked(4, 1), [true, false, true, true]);
     }

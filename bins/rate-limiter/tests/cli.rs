@@ -15,6 +15,8 @@ fn main() -> ExitCode {
         a_server_that_is_not_there_is_said_in_a_line,
         a_run_reports_and_checks_every_admission,
         every_algorithm_keeps_its_bound,
+        the_worst_burst_tells_the_algorithms_apart,
+        a_command_line_in_the_style_of_go_runs,
         virtual_time_gives_the_same_outcome_at_any_concurrency,
         thresholds_and_rates_have_exit_codes,
         a_report_that_cannot_be_written_is_a_failure_that_names_the_file,
@@ -24,7 +26,9 @@ fn main() -> ExitCode {
     ];
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
+    let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions];
     suite
+        .and(on_redis.on(Backend::Redis, Test::setup()))
         .and(on_postgres.on(
             Backend::Postgres,
             Test::setup_if(cfg!(feature = "postgres"), "postgres"),
@@ -66,10 +70,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "--backend mysql",
             "possible values: memory, redis, redis-cluster, scylla, postgres",
         ),
-        (
-            "--backend kafka",
-            "cargo run --release --bin rate-limiter -- --backend memory",
-        ),
+        ("--backend kafka", "use --backend memory, redis or postgres"),
         ("--batch 8", "--batch does not go with --backend memory"),
         ("--lease 8", "--lease does not go with --backend memory"),
         ("--backend redis --wait 1 --batch 8", "--wait goes with neither"),
@@ -146,9 +147,62 @@ fn every_algorithm_keeps_its_bound() {
     assert_eq!(table.lines().count(), 8, "{table}");
     assert!(table.lines().skip(1).all(|row| row.ends_with("held")), "{table}");
 
+    let quota_of = |row: &str| {
+        row.rsplit("  ")
+            .filter(|cell| !cell.trim().is_empty())
+            .nth(1)
+            .map(|cell| cell.trim().to_owned())
+    };
+    let quotas: Vec<_> = table.lines().skip(1).map(quota_of).collect();
+    assert!(
+        quotas[0].as_ref().is_some_and(|quota| quota.contains('/')),
+        "{table}"
+    );
+    assert!(quotas.iter().all(|quota| *quota == quotas[0]), "{table}");
+
     // With a short period, windows end and log entries expire during the run.
     let output = BINARY.run("--algorithm all --duration 1s --keys 100 --quiet --quota 500/10ms");
     assert_eq!(output.code, Some(0), "{}", output.stdout);
+}
+
+fn the_worst_burst_tells_the_algorithms_apart() {
+    let worst_burst = |algorithm: &str| {
+        let flags = "--virtual-time --rate 1k --requests 5k --keys 1 --quota 100/s";
+        let (code, report, _) = BINARY.report(&format!("{flags} --algorithm {algorithm}"));
+        assert_eq!((code, report.entries_without_id()), (0, vec![]));
+        report.measure("worst_burst").unwrap()
+    };
+
+    assert_eq!(worst_burst("sliding-window-log"), 100.0);
+    assert!(
+        (195.0..=200.0).contains(&worst_burst("token-bucket")),
+        "the burst, and the refill of a second"
+    );
+}
+
+fn a_command_line_in_the_style_of_go_runs() {
+    let (code, report, stderr) =
+        BINARY.report("-algorithm=token_bucket -numOfRequest=1000 -semaphoreSize=10000000");
+    assert_eq!(code, 0, "{stderr}");
+    assert_eq!(report["work"]["count"], 1_000);
+    assert!(stderr.contains("-semaphoreSize has no effect"), "{stderr}");
+}
+
+fn batches_on_redis_are_counted_as_decisions(url: &str) {
+    let (code, report, stderr) =
+        BINARY.report(&format!("--backend redis --url {url} --requests 1k --keys 50"));
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+
+    let batch = report["work"]["batch"].as_u64().unwrap();
+    assert!(batch > 1, "the default leaves the server idle");
+    assert_eq!(
+        (&report["work"]["unit"], &report["work"]["count"]),
+        (&"decisions".into(), &1_000.into())
+    );
+    assert_eq!(report["summary"]["operations"], 1_000 / batch);
+
+    assert_eq!(report["ceilings"][0]["id"], "server");
+    assert!(report.measure("server_memory").unwrap() > 100_000.0);
 }
 
 fn virtual_time_gives_the_same_outcome_at_any_concurrency() {

@@ -45,7 +45,10 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         );
     };
 
-    let _taken = binkit::folder::take(folder)?;
+    let run = binkit::defaults::concurrency_on_disk("saga", &args.run);
+    let args = &Args { run, ..args.clone() };
+
+    let _lock = binkit::folder::take(folder)?;
     let disk = runtime.block_on(Disk::open(folder))?;
     let backend = backends::Backend::from(disk.clone());
     let open = |name| saga::open(&backend, name);
@@ -89,6 +92,7 @@ pub(crate) fn measure<L: SagaLog + Clone>(
         prefix,
         before,
         completed: Default::default(),
+        undone: Default::default(),
         parked: Default::default(),
         sample: Mutex::default(),
         end: Mutex::default(),

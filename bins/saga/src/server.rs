@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use backends::Redis;
 use bench::{ExitStatus, Usage};
-use binkit::{Backend, Runtime, servers};
+use binkit::{Backend, Runtime, defaults, servers};
 use clock::{Clock, WallClock};
 use saga::{BoxFuture, DynSagaLog, RedisLog, SagaLog, Which};
 use tokio::time::interval;
@@ -31,8 +31,6 @@ pub(crate) const KINDS: [&str; 7] = [
     "postgres",
 ];
 
-/// The default number of concurrent sagas. Each waits for the server most of the time.
-const CONCURRENCY: usize = 256;
 /// How long a saga can be shown after it has ended.
 const KEEP: Duration = Duration::from_secs(10);
 
@@ -56,8 +54,9 @@ struct Opened {
 }
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
-    let mut args = args.clone();
-    args.run.concurrency.get_or_insert(CONCURRENCY);
+    let run = defaults::concurrency("saga", args.backend, &args.run);
+    let args = Args { run, ..args.clone() };
+
     let server = runtime.block_on(Server::connect(args.backend, args.url.as_deref(), true))?;
     let name = server.new_name();
     let log = runtime.block_on(server.open(&name))?;

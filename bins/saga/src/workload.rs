@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use parking_lot::Mutex;
 use saga::{Cause, Ended, Result, SagaId, SagaLog};
 
@@ -29,6 +29,7 @@ pub(crate) struct RunState<L> {
     /// The totals before the run.
     pub(crate) before: Sums,
     pub(crate) completed: AtomicU64,
+    pub(crate) undone: AtomicU64,
     pub(crate) parked: AtomicU64,
     /// A saga that its last step has refused, for the timeline.
     pub(crate) sample: Mutex<Option<SagaId>>,
@@ -71,6 +72,10 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
         ]
     }
 
+    fn unit(&self) -> Unit {
+        Unit::new("sagas")
+    }
+
     async fn worker(&self, _id: usize) -> std::result::Result<(), BoxError> {
         Ok(())
     }
@@ -95,6 +100,7 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
                 if matches!(&cause, Cause::Refused { step, .. } if step == "confirm") {
                     *self.0.sample.lock() = Some(id);
                 }
+                self.0.undone.fetch_add(1, Ordering::Relaxed);
                 Outcome::Class(UNDONE)
             }
             Ok(Some(Ended::Parked { .. })) => {
@@ -119,5 +125,17 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
                 detail: error.to_string(),
             }],
         }
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let recovered = self.0.end.lock().recovered;
+        let completed = self.0.completed.load(Ordering::Relaxed) + recovered.completed;
+        let undone = self.0.undone.load(Ordering::Relaxed) + recovered.undone;
+        let parked = self.0.parked.load(Ordering::Relaxed) + recovered.parked;
+
+        vec![
+            Measurement::share("compensated", "compensated", undone, completed + undone + parked),
+            Measurement::count("parked", "parked", parked),
+        ]
     }
 }

@@ -138,3 +138,18 @@ fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest()
     assert_eq!(resolved.code, Some(0), "{resolved:?}");
     BINARY.refuses(&format!("show nobody {folder}"), 1, "there is no saga nobody");
 }
+
+#[test]
+fn the_report_has_ids_and_the_numbers_of_the_pattern() {
+    let (code, report, stderr) = BINARY.report("--requests 2k --refused 50% --lost 0 --cancelled 0");
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert_eq!(report["work"]["unit"], "sagas");
+    assert_eq!(report["work"]["count"], 2_000);
+
+    assert!(
+        (0.45..0.55).contains(&report.measure("compensated").unwrap()),
+        "{:#}",
+        report["measures"]
+    );
+    assert_eq!(report.measure("parked"), Some(0.0));
+}

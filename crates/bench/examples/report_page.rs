@@ -2,13 +2,13 @@
 
 use std::{error::Error, fs, process::ExitCode};
 
-use bench::{Report, SCHEMA_VERSION, complain, html, print};
+use bench::{Report, SCHEMA_VERSION, html, print, print_error};
 
 fn main() -> ExitCode {
     match page() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("report_page: {error}"));
+            print_error(&format!("report_page: {error}"));
             ExitCode::FAILURE
         }
     }

@@ -4,10 +4,10 @@ use clap::{ArgMatches, Args, Command, Parser};
 use clock::{ManualClock, PreciseClock};
 
 use crate::{
-    Amount, Arrivals, BoxError, Config, ExitStatus, Late, Origin, Output, Pacing, Plan, Progress, Report,
-    Run, Shape, Threshold, Workload, backend_flag, calibrate,
+    Amount, Arrivals, BoxError, Config, ExitStatus, ExtendedReport, Late, Origin, Output, Pacing, Plan,
+    Progress, Report, Run, Shape, Threshold, Workload, backend_flag, calibrate,
     format::{parse_count, parse_duration, seconds, two_readings},
-    help, interrupt,
+    go_flags, help, interrupt,
     process::Machine,
     run,
 };
@@ -20,13 +20,13 @@ use crate::{
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Run", allow_negative_numbers = true)]
 pub struct RunArgs {
-    /// Number of operations, like 250k or 10M
+    /// Number of requests, like 250k or 10M
     #[arg(long, value_name = "N", default_value = "10M", value_parser = positive_count)]
     pub requests: u64,
     /// Run for this time, like 30s, instead of a number of operations
     #[arg(long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
     pub duration: Option<Duration>,
-    /// Number of workers, each with one operation in flight [default: one per processor]
+    /// Number of workers, each with one operation in flight [default: one per CPU in memory, more on a server]
     #[arg(long, value_name = "N", value_parser = concurrency)]
     pub concurrency: Option<usize>,
     /// Run for this time before measuring
@@ -88,14 +88,20 @@ pub fn matches(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<ArgMatches, ExitStatus> {
     let command = help::with_example(in_any_case(backend_flag::explained(command)));
-    let arguments = backend_flag::expanded(&command, arguments).map_err(|error| {
-        crate::complain(&error);
+    let translated = go_flags::translate(&command, arguments);
+    let arguments = backend_flag::expanded(&command, translated.arguments).map_err(|error| {
+        crate::print_error(&error);
         ExitStatus::Usage
     })?;
 
-    command
+    let matches = command
         .try_get_matches_from(arguments)
-        .map_err(|error| refuse(&error))
+        .map_err(|error| refuse(&error))?;
+    for note in &translated.notes {
+        crate::print_error(note);
+    }
+
+    Ok(matches)
 }
 
 /// Makes flags with a list of values accept them in any letter case.
@@ -130,7 +136,7 @@ fn refuse(error: &clap::Error) -> ExitStatus {
         .join(" ")
         .replacen(" tip: ", "; ", 1);
 
-    crate::complain(&format!("{line}; see --help"));
+    crate::print_error(&format!("{line}; see --help"));
     ExitStatus::Usage
 }
 
@@ -228,12 +234,12 @@ impl RunArgs {
         workload: W,
         complete: impl FnOnce(&mut Report),
     ) -> Result<ExitStatus, BoxError> {
-        let (report, run, status) = self.measure(benchmark, version, config, workload, complete)?;
-        self.output.write(&report, &run)?;
+        let (report, run, status) = self.measure_extended(benchmark, version, config, workload, complete)?;
+        self.output.write_extended(&report, &run)?;
         Ok(status)
     }
 
-    /// Like [`drive`](Self::drive), but returns the report instead of printing and writing it.
+    /// Runs `workload` as [`drive`](Self::drive) does, but returns the report instead of printing and writing it.
     ///
     /// # Errors
     ///
@@ -246,17 +252,36 @@ impl RunArgs {
         workload: W,
         complete: impl FnOnce(&mut Report),
     ) -> Result<(Report, Run, ExitStatus), BoxError> {
+        let (report, run, status) = self.measure_extended(benchmark, version, config, workload, complete)?;
+        Ok((report.into_report(), run, status))
+    }
+
+    /// Runs `workload` as [`measure`](Self::measure) does, and keeps its unit and its measurements in the report.
+    ///
+    /// # Errors
+    ///
+    /// If the run cannot be started.
+    pub fn measure_extended<W: Workload>(
+        &self,
+        benchmark: &str,
+        version: &str,
+        config: &Config,
+        workload: W,
+        complete: impl FnOnce(&mut Report),
+    ) -> Result<(ExtendedReport, Run, ExitStatus), BoxError> {
         let machine = Machine::this();
         let origin = Origin::this();
         let classes = workload.classes();
         let harness = calibrate::calibrate(config)?;
         let run: Run = run(workload, config)?;
+
         let mut report = Report::new(benchmark, version, classes, config, &run, machine);
         report.origin = Some(origin);
         report.harness = harness.with_run(config, &run);
         self.describe(config, &mut report);
         complete(&mut report);
 
+        let mut report = ExtendedReport::new(report, &run);
         let held = self.hold_rate.map(Threshold::rate_held);
         let thresholds: Vec<Threshold> = self.fail_on.iter().cloned().chain(held).collect();
         let status = report.judge(&thresholds);

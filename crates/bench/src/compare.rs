@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use crate::{
-    ExitStatus, Report,
+    ExitStatus, ExtendedReport, Report, Unit,
     format::{nanos, quantity},
     significance::{
         Criterion, Difference, Estimate, Finding, Reason, Samples, difference, paired_difference,
@@ -58,6 +58,43 @@ pub struct Percentile {
 /// variation between runs.
 const RUNS_AS_SAMPLES: usize = 8;
 
+/// Runs of equal programs on a shared machine differ by a factor of up to 2. A factor of this size is a
+/// difference even where the samples are too few, or too uneven, for a test.
+const OBVIOUS_FACTOR: f64 = 5.0;
+
+/// The slower side must have run for this many seconds for [`OBVIOUS_FACTOR`] to apply: a shorter run can be
+/// slowed down as much by one turn of another process.
+const OBVIOUS_MIN_SECONDS: f64 = 0.05;
+
+/// Prepares `reports` for a [`Comparison`] of what their users count: the series of each then counts its unit
+/// of work instead of operations, so that runs with different batch sizes are comparable.
+///
+/// If one of them names no unit, as those of version 0.1.0, all keep counting operations. Returns the unit, too.
+#[must_use]
+pub fn in_common_unit(reports: Vec<ExtendedReport>) -> (Vec<Report>, String) {
+    let operations = Unit::OPERATIONS.name();
+    if reports.iter().any(|report| report.work().unit == operations) {
+        let reports = reports.into_iter().map(ExtendedReport::into_report).collect();
+        return (reports, operations.to_owned());
+    }
+
+    let mut units: Vec<&str> = reports.iter().map(|report| report.work().unit.as_str()).collect();
+    units.sort_unstable();
+    units.dedup();
+    let unit = units.join(" and ");
+
+    (reports.into_iter().map(counting_work).collect(), unit)
+}
+
+fn counting_work(mut report: ExtendedReport) -> Report {
+    let per_operation = report.work_per_operation();
+    for count in &mut report.series.operations {
+        *count = (*count as f64 * per_operation).round() as u64;
+    }
+
+    report.into_report()
+}
+
 impl Comparison {
     /// Compares `b` with `a`. Run the two in turn for the best result.
     ///
@@ -65,7 +102,7 @@ impl Comparison {
     /// pairs of runs.
     #[must_use]
     pub fn new(a: &[Report], b: &[Report], criterion: Criterion) -> Self {
-        let decisive = decisive(&a.iter().chain(b).collect::<Vec<_>>());
+        let decisive = decisive(a, b);
         let measures = Measure::ALL.map(|measure| MeasureResult {
             measure,
             difference: measure.difference(a, b, &criterion),
@@ -101,25 +138,28 @@ impl Comparison {
     }
 }
 
-/// Operations by processor time decide if the operations only compute, since this measure varies least on a
-/// shared machine. Otherwise throughput decides, and in an open loop latency.
-fn decisive(reports: &[&Report]) -> Measure {
-    if reports.iter().any(|report| report.response.is_some()) {
-        return Measure::Latency;
-    }
-
-    let processors = |report: &Report| report.summary.concurrency.min(report.machine.cpus) as f64;
-    let used: f64 = reports.iter().map(|report| report.summary.cpu_s).sum();
-    let had: f64 = reports
-        .iter()
-        .map(|report| report.summary.elapsed_s * processors(report))
-        .sum();
-
-    if used > 0.5 * had {
+/// Operations by CPU time decide if the operations of both sides only compute, since this measure varies least
+/// on a shared machine. Otherwise throughput decides, and in an open loop latency.
+fn decisive(a: &[Report], b: &[Report]) -> Measure {
+    if a.iter().chain(b).any(|report| report.response.is_some()) {
+        Measure::Latency
+    } else if is_cpu_bound(a) && is_cpu_bound(b) {
         Measure::ByProcessorTime
     } else {
         Measure::Throughput
     }
+}
+
+/// Whether the runs used more than half of the CPU time that their workers could have used.
+fn is_cpu_bound(reports: &[Report]) -> bool {
+    let mut used = 0.0;
+    let mut available = 0.0;
+    for Report { summary, machine, .. } in reports {
+        used += summary.cpu_s;
+        available += summary.elapsed_s * summary.concurrency.min(machine.cpus) as f64;
+    }
+
+    used > 0.5 * available
 }
 
 impl Measure {
@@ -131,6 +171,39 @@ impl Measure {
     }
 
     fn difference(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Difference {
+        let tested = self.test(a, b, criterion);
+        let is_undecided = matches!(
+            tested.finding,
+            Finding::Unclear | Finding::CannotTell(Reason::TooFewSamples | Reason::ZeroLevel)
+        );
+
+        match self.obvious_finding(a, b, criterion) {
+            Some(finding) if is_undecided => Difference {
+                finding,
+                estimate: None,
+            },
+            _ => tested,
+        }
+    }
+
+    /// The finding if the levels are [`OBVIOUS_FACTOR`] apart, and beyond the noise band.
+    fn obvious_finding(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Option<Finding> {
+        let ratio = self.level(b)? / self.level(a)?;
+        let is_beyond_noise = (ratio - 1.0).abs() > criterion.noise;
+        let is_higher = ratio > 1.0;
+
+        let slower = if is_higher == self.gains() { a } else { b };
+        let seconds: f64 = slower.iter().map(|report| report.summary.elapsed_s).sum();
+        let is_obvious = ratio.max(1.0 / ratio) >= OBVIOUS_FACTOR && seconds >= OBVIOUS_MIN_SECONDS;
+
+        (is_obvious && is_beyond_noise).then_some(if is_higher {
+            Finding::Higher
+        } else {
+            Finding::Lower
+        })
+    }
+
+    fn test(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Difference {
         if a.len().min(b.len()) < RUNS_AS_SAMPLES {
             return difference(&self.samples(a), &self.samples(b), criterion);
         }
@@ -365,7 +438,12 @@ impl Shown<'_> {
         )?;
 
         match result.difference.estimate {
-            None => writeln!(f, "{:>9}   cannot tell", "-"),
+            None if result.verdict() == Verdict::Unclear => writeln!(f, "{:>9}   cannot tell", "-"),
+            None => {
+                let [a, b] =
+                    [self.a, self.b].map(|reports| result.measure.level(reports).unwrap_or(f64::NAN));
+                writeln!(f, "{:>9.3}   too far apart to need a test", b / a)
+            }
             Some(Estimate {
                 ratio,
                 ci_low,
@@ -383,7 +461,7 @@ impl Display for Measure {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Throughput => "throughput",
-            Self::ByProcessorTime => "operations by processor time",
+            Self::ByProcessorTime => "work per second of CPU time",
             Self::Latency => "mean latency",
         })
     }

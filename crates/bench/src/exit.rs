@@ -2,7 +2,7 @@ use std::{error::Error, fmt, iter::successors, process::ExitCode};
 
 use clap::Parser;
 
-use crate::{args::parse, complain};
+use crate::{args::parse, print_error};
 
 /// The complete `main` of a binary: parses its flags, calls `drive`, and returns the exit code.
 ///
@@ -26,7 +26,7 @@ where
 {
     result.unwrap_or_else(|error| {
         let first: &(dyn Error + 'static) = error.as_ref();
-        complain(&format!(
+        print_error(&format!(
             "{name}: {}",
             without_repetition(format!("{error:#}"), first)
         ));

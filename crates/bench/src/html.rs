@@ -1,6 +1,6 @@
 //! The report as a single HTML page, without external files, which is readable without scripts.
 
-use crate::{ExitStatus, Report};
+use crate::{ExitStatus, ExtendedReport, Report};
 
 mod axis;
 mod figures;
@@ -25,6 +25,13 @@ use text::{escape, percent, shortened};
 /// ```
 #[must_use]
 pub fn render(report: &Report) -> String {
+    render_extended(&report.clone().into())
+}
+
+/// Renders `report` as a page that needs no other files, and counts in the unit of its work.
+#[must_use]
+pub fn render_extended(report: &ExtendedReport) -> String {
+    let report = &report.for_display();
     let name = escape(&report.benchmark);
     let body = [
         header(report),
@@ -45,10 +52,11 @@ pub fn render(report: &Report) -> String {
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\">\n\
          <meta name=\"color-scheme\" content=\"light dark\">\n<link rel=\"icon\" href=\"data:,\">\n\
-         <title>{name}: {verdict}</title>\n<style>\n{STYLE}</style>\n</head>\n\
+         <title>{heading}: {verdict}</title>\n<style>\n{STYLE}</style>\n</head>\n\
          <body>\n<main>\n{body}</main>\n\
          <footer>{name} {version}, report schema {schema}</footer>\n\
          <script>\n{READ_OUT}</script>\n</body>\n</html>\n",
+        heading = heading(report),
         verdict = escape(&report.verdict.text),
         version = escape(&report.version),
         schema = report.schema,
@@ -62,7 +70,19 @@ const READ_OUT: &str = include_str!("html/read_out.js");
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
-fn header(report: &Report) -> String {
+/// The name of the benchmark with its algorithm and its backend, as HTML: `cache: lease, lru on redis`.
+fn heading(report: &Report) -> String {
+    let name = escape(&report.benchmark);
+    let variant = shortened(&report.variant(), 120);
+
+    match variant.as_str() {
+        "" => name,
+        backend if backend.starts_with("on ") || backend.starts_with("in ") => format!("{name} {backend}"),
+        _ => format!("{name}: {variant}"),
+    }
+}
+
+fn header(report: &ExtendedReport) -> String {
     let (tone, mark) = match report.verdict.exit_code {
         0 => ("good", "\u{2713}"),
         code if code == ExitStatus::Interrupted.code() => ("warn", "!"),
@@ -85,7 +105,7 @@ fn header(report: &Report) -> String {
          <p class=\"verdict {tone}\"><span class=\"mark\" aria-hidden=\"true\">{mark}</span>\
          <span><strong>{verdict}</strong> <span class=\"code\">exit code {code}</span></span></p>\n\
          <p class=\"lead\">{lead}</p>\n{notes}</header>\n",
-        name = escape(&report.benchmark),
+        name = heading(report),
         version = escape(&report.version),
         verdict = shortened(&sentence(&report.conclusion()), 600),
         code = report.verdict.exit_code,
@@ -101,13 +121,20 @@ fn sentence(text: &str) -> String {
 }
 
 /// The warnings that a reader needs to interpret the figures, as HTML.
-fn notes(report: &Report) -> Vec<String> {
+fn notes(report: &ExtendedReport) -> Vec<String> {
     let summary = &report.summary;
     let mut notes = Vec::new();
     for invariant in report.invariants.iter().filter(|invariant| !invariant.held) {
         let name = shortened(&invariant.name, 200);
         let detail = shortened(&invariant.detail, 400);
         notes.push(format!("Invariant broken: {name}: {detail}"));
+    }
+
+    if let Some(batch) = report.batch_description() {
+        notes.push(format!(
+            "One operation is {}. Latencies and outcomes are those of whole batches.",
+            escape(&batch)
+        ));
     }
 
     if summary.interrupted {
@@ -133,7 +160,7 @@ fn notes(report: &Report) -> Vec<String> {
     notes
 }
 
-fn ladder_and_checks(report: &Report) -> String {
+fn ladder_and_checks(report: &ExtendedReport) -> String {
     let ladder = latency_table::section(report);
     let checks = tables::checks(report) + &tables::harness(report);
 

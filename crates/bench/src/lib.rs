@@ -1,17 +1,22 @@
 #![doc = include_str!("../README.md")]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod args;
 mod backend_flag;
 pub mod calibrate;
 pub mod compare;
 mod config;
+mod deprecated;
 mod exit;
+mod extended;
 pub mod format;
+mod go_flags;
 mod help;
 pub mod hgrm;
 pub mod html;
 mod interrupt;
 mod keys;
+mod label;
 mod origin;
 mod output;
 mod plan;
@@ -25,15 +30,21 @@ mod sampler;
 pub mod significance;
 mod stage;
 mod threshold;
+mod unit;
 mod workload;
 mod zipf;
 
 pub use args::{RunArgs, matches};
 pub use config::{Amount, Config, Late, Pacing, Progress};
+#[doc(hidden)]
+#[expect(deprecated, reason = "the names of 0.1.0 keep their paths")]
+pub use deprecated::complain;
 pub use exit::{ExitStatus, Usage, ended, main};
+pub use extended::ExtendedReport;
 pub use keys::{KeyDistribution, Keys, KeysError};
+pub use label::Label;
 pub use origin::Origin;
-pub use output::{Output, complain, print};
+pub use output::{Output, print, print_error};
 pub use plan::{Arrivals, Plan, PlanError, Schedule, Shape};
 pub use process::{Machine, cpus, resident_bytes};
 pub use report::{
@@ -45,4 +56,5 @@ pub use runner::{Run, run};
 pub use sampler::{Sample, Series};
 pub use stage::Stage;
 pub use threshold::{Threshold, ThresholdError};
+pub use unit::{Measurement, MeasurementUnit, Unit, Work};
 pub use workload::{BoxError, Class, ClassKind, Invariant, Outcome, RunFacts, Workload};

@@ -6,7 +6,7 @@ use std::{
 
 use clap::Args;
 
-use crate::{BoxError, Report, Run, hgrm::write_hgrm, html};
+use crate::{BoxError, ExtendedReport, Report, Run, hgrm::write_hgrm, html};
 
 /// Where a report goes: flags that every binary has.
 #[derive(Args, Clone, Debug, Default)]
@@ -55,6 +55,15 @@ impl Output {
     ///
     /// Returns an error if a file cannot be written; the error names the file.
     pub fn write(&self, report: &Report, run: &Run) -> Result<(), BoxError> {
+        self.write_extended(&ExtendedReport::new(report.clone(), run), run)
+    }
+
+    /// Prints a report that has ids, and writes the requested files.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a file cannot be written; the error names the file.
+    pub fn write_extended(&self, report: &ExtendedReport, run: &Run) -> Result<(), BoxError> {
         // Print first, so that the result is not lost if a file cannot be written.
         print(&format!("{report}\n"))?;
         if let Some(path) = &self.json {
@@ -62,7 +71,9 @@ impl Output {
         }
 
         if let Some(path) = &self.report {
-            write_file(path, |out| out.write_all(html::render(report).as_bytes()))?;
+            write_file(path, |out| {
+                out.write_all(html::render_extended(report).as_bytes())
+            })?;
         }
 
         if let Some(path) = &self.hgrm {
@@ -89,7 +100,7 @@ pub fn print(text: &str) -> io::Result<()> {
 }
 
 /// Prints an error message as one line on standard error. Ignores a closed standard error.
-pub fn complain(message: &str) {
+pub fn print_error(message: &str) {
     let _ = writeln!(io::stderr(), "{message}");
 }
 

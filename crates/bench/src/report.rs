@@ -341,6 +341,26 @@ impl Report {
         }
     }
 
+    /// The choices that define the run: `token-bucket on redis`. Empty if the flags name none.
+    pub(crate) fn variant(&self) -> String {
+        let values_of = |flags: &[&str]| -> Vec<&str> {
+            flags
+                .iter()
+                .filter_map(|flag| self.config.get(*flag))
+                .map(String::as_str)
+                .collect()
+        };
+
+        let algorithms = values_of(&["algorithm", "filter", "protocol", "policy", "mode"]).join(", ");
+        let backend = match values_of(&["backend", "log", "store"]).first() {
+            Some(&"memory") => "in memory".to_owned(),
+            Some(server) => format!("on {server}"),
+            None => String::new(),
+        };
+
+        format!("{algorithms} {backend}").trim().to_owned()
+    }
+
     /// The name and the main figure of the first invariant.
     pub(crate) fn chief_invariant(&self) -> Option<(&str, &str)> {
         let Invariant { name, detail, .. } = self.invariants.first()?;

@@ -13,7 +13,8 @@ use tokio::{sync::Notify, task::JoinSet};
 
 use self::worker::{DynWorker, DynWorkload};
 use crate::{
-    Amount, BoxError, Class, Config, Invariant, Pacing, RunFacts, Sample, Series, Workload, interrupt,
+    Amount, BoxError, Class, Config, Invariant, Measurement, Pacing, RunFacts, Sample, Series, Unit,
+    Workload, interrupt,
     recorder::{Record, Recorder, Records, Totals},
     sampler::Sampler,
 };
@@ -38,6 +39,8 @@ pub struct Run {
     pub(crate) digest: Option<u64>,
     pub(crate) cpu_seconds: f64,
     pub(crate) invariants: Vec<Invariant>,
+    pub(crate) unit: Unit,
+    pub(crate) measures: Vec<Measurement>,
 }
 
 impl Run {
@@ -88,7 +91,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     let mut interrupted = false;
     if let Some(amount) = config.warmup {
-        let warmup = Phase::new(workload.classes(), config, amount, WARMUP_INDEX);
+        let warmup = Phase::new(&*workload, config, amount, WARMUP_INDEX);
         let (outcome, done) = warmup.run(workers, config, None).await?;
         interrupted = outcome.interrupted;
         operations += outcome.totals.operations;
@@ -104,7 +107,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
     };
 
     let cpu_before = crate::process::cpu_seconds();
-    let phase = Phase::new(workload.classes(), config, amount, 0);
+    let phase = Phase::new(&*workload, config, amount, 0);
     let (mut run, _workers) = phase.run(workers, config, Some(config.progress)).await?;
     run.cpu_seconds = crate::process::cpu_seconds() - cpu_before;
     run.interrupted |= interrupted;
@@ -116,6 +119,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
         elapsed,
         interrupted: run.interrupted,
     });
+    run.measures = workload.measures();
 
     Ok(run)
 }
@@ -127,6 +131,7 @@ const WARMUP_INDEX: u64 = 1 << 62;
 /// The state that the workers of one phase share. A phase is the warm-up or the measurement.
 struct Phase {
     classes: &'static [Class],
+    unit: Unit,
     clock: PreciseClock,
     recorder: Recorder,
     seed: u64,
@@ -144,14 +149,16 @@ struct Phase {
 }
 
 impl Phase {
-    fn new(classes: &'static [Class], config: &Config, amount: Amount, first: u64) -> Arc<Self> {
+    fn new(workload: &dyn DynWorkload, config: &Config, amount: Amount, first: u64) -> Arc<Self> {
         let (count, duration) = match amount {
             Amount::Requests(count) => (count, None),
             Amount::Duration(duration) => (u64::MAX - first, Some(duration)),
         };
 
+        let classes = workload.classes();
         Arc::new(Self {
             classes,
+            unit: workload.unit(),
             clock: config.clock.clone(),
             recorder: Recorder::new(config.concurrency.clamp(1, 2 * crate::cpus()), classes.len()),
             seed: config.seed,
@@ -217,6 +224,8 @@ impl Phase {
             digest: self.digest.as_ref().map(|digest| *digest.lock()),
             cpu_seconds: 0.0,
             invariants: Vec::new(),
+            unit: self.unit,
+            measures: Vec::new(),
         };
 
         Ok((run, workers))
@@ -287,7 +296,7 @@ impl Sampling {
 
         let thread = thread::spawn(move || {
             let mut sampler = Sampler::new(phase.clock.clone(), phase.classes.len());
-            let mut display = progress.map(|progress| progress::Display::new(progress, goal));
+            let mut display = progress.map(|progress| progress::Display::new(progress, goal, phase.unit));
             while stopped.recv_timeout(STEP).is_err() {
                 sampler.step(&phase.recorder);
                 if let Some(display) = &mut display {

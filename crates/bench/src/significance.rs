@@ -121,7 +121,7 @@ impl Default for Criterion {
 pub struct Difference {
     /// The conclusion.
     pub finding: Finding,
-    /// The estimate, unless the finding is [`Finding::CannotTell`].
+    /// The estimate, if the finding comes from a test. [`Finding::CannotTell`] has none.
     pub estimate: Option<Estimate>,
 }
 

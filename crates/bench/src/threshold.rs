@@ -63,18 +63,18 @@ impl Threshold {
         self.metric == Metric::Rate
     }
 
-    fn found(&self, report: &Report) -> Option<f64> {
+    fn found(&self, report: &Report, throughput: f64) -> Option<f64> {
         match self.metric {
             Metric::Quantile(quantile) => Some(report.latency()?.at(quantile)? as f64),
             Metric::Mean => Some(report.latency()?.mean_ns),
             Metric::ErrorRate => Some(report.summary.error_rate),
             Metric::Rate => report.summary.on_schedule,
-            Metric::Throughput => Some(report.summary.ops_per_s),
+            Metric::Throughput => Some(throughput),
         }
     }
 
-    fn judge(&self, report: &Report) -> ThresholdResult {
-        let found = self.found(report);
+    fn judge(&self, report: &Report, throughput: f64) -> ThresholdResult {
+        let found = self.found(report, throughput);
         let kept = found.is_some_and(|found| match self.comparison {
             Comparison::Less => found < self.bound,
             Comparison::LessOrEqual => found <= self.bound,
@@ -94,7 +94,15 @@ impl Report {
     /// Checks the invariants and `thresholds`, and sets the verdict. A violated invariant takes precedence,
     /// since it invalidates the other figures.
     pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
-        self.thresholds = thresholds.iter().map(|threshold| threshold.judge(self)).collect();
+        self.judge_with_throughput(thresholds, self.summary.ops_per_s)
+    }
+
+    /// Judges the run, with `throughput` as the figure to which bounds on the throughput apply.
+    pub(crate) fn judge_with_throughput(&mut self, thresholds: &[Threshold], throughput: f64) -> ExitStatus {
+        self.thresholds = thresholds
+            .iter()
+            .map(|threshold| threshold.judge(self, throughput))
+            .collect();
         let broken = self.invariants.iter().find(|invariant| !invariant.held);
 
         let crossed = |rate: bool| {

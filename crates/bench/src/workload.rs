@@ -3,7 +3,7 @@ use std::{error, future::Future, hash::Hash, time::Duration};
 use clock::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::Rng;
+use crate::{Measurement, Rng, Unit};
 
 /// The error with which a workload ends the run. It is printed with its causes, and the exit code is 1.
 pub type BoxError = Box<dyn error::Error + Send + Sync>;
@@ -21,6 +21,11 @@ pub trait Workload: Send + Sync + 'static {
 
     /// The possible outcomes, at most 256. An [`Outcome`] refers to a class by its index in this list.
     fn classes(&self) -> &'static [Class];
+
+    /// What the user counts, and how many of them an operation has.
+    fn unit(&self) -> Unit {
+        Unit::OPERATIONS
+    }
 
     /// Prepares worker `id`.
     fn worker(&self, id: usize) -> impl Future<Output = Result<Self::Worker, BoxError>> + Send;
@@ -45,6 +50,12 @@ pub trait Workload: Send + Sync + 'static {
     /// Checks the invariants after the last operation. If one is violated, the report gives no verdict on
     /// performance.
     fn verify(&self, run: &RunFacts) -> Vec<Invariant>;
+
+    /// The numbers by which the choices of the pattern are compared, such as a hit rate. Called after
+    /// [`verify`](Workload::verify).
+    fn measures(&self) -> Vec<Measurement> {
+        Vec::new()
+    }
 }
 
 /// A class of outcomes.

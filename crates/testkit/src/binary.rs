@@ -228,6 +228,24 @@ impl Report {
         self.named("invariants", invariant)?["held"].as_bool()
     }
 
+    /// The value of the measurement with this id.
+    #[must_use]
+    pub fn measure(&self, id: &str) -> Option<f64> {
+        let measures = self.0["measures"].as_array()?;
+        measures.iter().find(|measure| measure["id"] == id)?["value"].as_f64()
+    }
+
+    /// The names of the invariants, facts and ceilings that have no id.
+    #[must_use]
+    pub fn entries_without_id(&self) -> Vec<&str> {
+        let lists = ["invariants", "facts", "ceilings"].map(|list| self.0[list].as_array());
+        let entries = lists.into_iter().flatten().flatten();
+        entries
+            .filter(|entry| entry["id"].is_null())
+            .filter_map(|entry| entry["name"].as_str())
+            .collect()
+    }
+
     /// The number of operations in a class.
     #[must_use]
     pub fn count(&self, class: &str) -> u64 {

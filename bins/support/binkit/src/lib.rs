@@ -2,8 +2,9 @@
 //!
 //! | | |
 //! |---|---|
-//! | [`alone`] | measures the limit of a part of an operation |
-//! | [`Backend`] | the place of a run's state |
+//! | [`alone`] | measures the ceiling of a part of an operation |
+//! | [`Backend`] | where a run stores its state |
+//! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`folder`] | a folder that only one run uses at a time |
@@ -14,20 +15,22 @@
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
 
 mod backend;
+mod ceiling;
 mod count;
-mod floor;
+pub mod defaults;
 pub mod folder;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
+mod labels;
 mod name;
 mod run;
 mod runtime;
 pub mod servers;
 
 pub use backend::Backend;
+pub use ceiling::{Part, alone};
 pub use count::{count_in, positive};
-pub use floor::{Part, alone};
 pub use run::{drive, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};

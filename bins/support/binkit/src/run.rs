@@ -1,6 +1,10 @@
 //! Calls the load runner for a binary.
 
-use bench::{Config, ExitStatus, KeyDistribution, Keys, Report, Run, RunArgs, Usage, Workload};
+use bench::{
+    Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Report, Run, RunArgs, Usage, Workload,
+};
+
+use crate::{labels, servers};
 
 /// All binaries have the version of the workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -17,11 +21,14 @@ pub fn drive(
     workload: impl Workload,
     complete: impl FnOnce(&mut Report),
 ) -> anyhow::Result<ExitStatus> {
-    args.drive(name, VERSION, config, workload, complete)
-        .map_err(anyhow::Error::from_boxed)
+    let (report, run, status) = measure(name, args, config, workload, complete)?;
+    args.output
+        .write_extended(&report, &run)
+        .map_err(anyhow::Error::from_boxed)?;
+    Ok(status)
 }
 
-/// Like [`drive`], but returns the report instead of printing and writing it.
+/// Runs `workload` as the benchmark `name`, and returns its report, whose entries have their ids.
 ///
 /// # Errors
 ///
@@ -32,9 +39,16 @@ pub fn measure(
     config: &Config,
     workload: impl Workload,
     complete: impl FnOnce(&mut Report),
-) -> anyhow::Result<(Report, Run, ExitStatus)> {
-    args.measure(name, VERSION, config, workload, complete)
-        .map_err(anyhow::Error::from_boxed)
+) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)> {
+    let measured = args.measure_extended(name, VERSION, config, workload, complete);
+    let (report, run, status) = measured.map_err(anyhow::Error::from_boxed)?;
+
+    let mut report = report.with_labels(&labels::of(name));
+    if let Some(memory) = servers::total_memory(&report.facts) {
+        report.add_measure(memory);
+    }
+
+    Ok((report, run, status))
 }
 
 /// Creates the keys that the flags describe.

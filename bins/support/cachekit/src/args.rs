@@ -7,8 +7,11 @@ use bench::{
     format::{parse_count, parse_duration, parse_share, seconds},
     resp,
 };
+use binkit::{Backend, defaults};
 use cache::{Builder, Cache, Memory, Policy};
 use clap::Args;
+
+use crate::database::Db;
 
 /// Enough for the writes during a restart of a server.
 const MOST_PENDING: usize = 1 << 16;
@@ -148,6 +151,19 @@ impl SizeArgs {
         let value = format!("{:.0}, {} at a time", keys / report.summary.elapsed_s, self.batch);
         Some(Fact::new("keys a second", value))
     }
+}
+
+/// Returns `run` with the concurrency that loads the store and the database, unless a flag sets it.
+#[must_use]
+pub fn run_with_defaults(command: &str, run: &RunArgs, uses_redis: bool, db: Db, batch: usize) -> RunArgs {
+    let slowest = match db {
+        Db::Postgres => Backend::Postgres,
+        Db::Scylla | Db::ScyllaCluster => Backend::Scylla,
+        _ if uses_redis => Backend::Redis,
+        _ => Backend::Memory,
+    };
+
+    defaults::concurrency_and_batch(command, slowest, run, Some(batch)).0
 }
 
 /// Checks the flags of the runner.

@@ -8,7 +8,10 @@ mod source;
 mod store;
 
 pub use self::{
-    args::{Capacity, EntryArgs, SizeArgs, check_conflicts, check_run, parse_policy, parse_positive},
+    args::{
+        Capacity, EntryArgs, SizeArgs, check_conflicts, check_run, parse_policy, parse_positive,
+        run_with_defaults,
+    },
     bits::Bits,
     reads::EntryReads,
     source::{TimedSource, settled},

@@ -5,12 +5,12 @@ use super::{
     text::{duration, escape, latency, number, percent, plural, quantity, shortened},
 };
 use crate::{
-    ClassKind, Latency, Report,
+    ClassKind, ExtendedReport, Latency, Report,
     format::{grouped, separated},
 };
 
 /// Describes what was run, how much, and how fast, as HTML.
-pub(super) fn lead(report: &Report) -> String {
+pub(super) fn lead(report: &ExtendedReport) -> String {
     let summary = &report.summary;
     let name = escape(&report.benchmark);
 
@@ -24,17 +24,25 @@ pub(super) fn lead(report: &Report) -> String {
         (false, Some(offered)) => {
             format!(
                 "offered at {} a second in an open loop to {workers}",
-                quantity(offered)
+                quantity(report.in_units(offered))
             )
         }
         (false, None) => format!("with {workers} in a closed loop"),
     };
 
+    let work = report.work();
+    let unit = escape(&work.unit);
+    let counted = if work.count == 1 {
+        unit.strip_suffix('s').unwrap_or(&unit)
+    } else {
+        &unit
+    };
+
     format!(
-        "{name} ran <strong>{}</strong> in <strong>{}</strong>, {how}: <strong>{} operations a second</strong>.",
-        plural(summary.operations, "operation"),
+        "{name} ran <strong>{} {counted}</strong> in <strong>{}</strong>, {how}: <strong>{} {unit} a second</strong>.",
+        grouped(work.count),
         duration(summary.elapsed_s),
-        quantity(summary.ops_per_s),
+        quantity(work.per_s),
     )
 }
 
@@ -54,7 +62,7 @@ struct Figure {
 }
 
 /// The key figures, as in a terminal, followed by the others.
-pub(super) fn section(report: &Report) -> String {
+pub(super) fn section(report: &ExtendedReport) -> String {
     let mut chief = vec![throughput(report)];
     let (p99, others): (Vec<_>, Vec<_>) = latencies(report)
         .into_iter()
@@ -90,58 +98,58 @@ fn list(class: &str, figures: &[Figure]) -> String {
     format!("<dl class=\"{class}\">\n{figures}</dl>\n")
 }
 
-fn throughput(report: &Report) -> Figure {
+fn throughput(report: &ExtendedReport) -> Figure {
     let summary = &report.summary;
+    let work = report.work();
+    let unit = escape(&work.unit);
     let detail = match summary.offered_per_s {
-        Some(offered) => format!("offered {}/s", quantity(offered)),
+        Some(offered) => format!("{unit}; offered {}/s", quantity(report.in_units(offered))),
         None => format!(
-            "{} in {}",
-            grouped(summary.operations),
+            "{} {unit} in {}",
+            grouped(work.count),
             duration(summary.elapsed_s)
         ),
     };
 
     Figure {
         name: "Throughput".to_owned(),
-        value: format!("{}/s", quantity(summary.ops_per_s)),
+        value: format!("{}/s", quantity(work.per_s)),
         detail,
         bad: false,
     }
 }
 
-fn latencies(report: &Report) -> Vec<Figure> {
-    let Some(shown) = report.latency() else {
-        return Vec::new();
-    };
-
-    let kind = if report.response.is_some() {
-        "response"
-    } else {
-        "service"
-    };
-
-    let value = |latencies: &Latency, quantile| latencies.at(quantile).map(|ns| latency(number(ns)));
-    [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("Slowest", 1.0)]
+fn latencies(report: &ExtendedReport) -> Vec<Figure> {
+    let percentiles = [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("Slowest", 1.0)];
+    percentiles
         .into_iter()
-        .filter_map(|(name, quantile)| {
-            let service = report.service.as_ref().filter(|_| report.response.is_some());
-            Some(Figure {
-                name: format!("{name} {kind} time"),
-                value: value(shown, quantile)?,
-                detail: service.and_then(|service| value(service, quantile)).map_or_else(
-                    || {
-                        if quantile == 0.5 {
-                            "closed loop: service time only".to_owned()
-                        } else {
-                            String::new()
-                        }
-                    },
-                    |service| format!("service {service}"),
-                ),
-                bad: false,
-            })
-        })
+        .filter_map(|(name, quantile)| latency_figure(report, name, quantile))
         .collect()
+}
+
+fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<Figure> {
+    let at = |latencies: &Latency| latencies.at(quantile).map(|ns| latency(number(ns)));
+    let is_open_loop = report.response.is_some();
+    let kind = if is_open_loop { "response" } else { "service" };
+    let of_batch = if report.work().batch > 1 {
+        " of a batch"
+    } else {
+        ""
+    };
+
+    let service = report.service.as_ref().filter(|_| is_open_loop).and_then(at);
+    let detail = match service {
+        Some(service) => format!("service {service}"),
+        None if quantile == 0.5 => "closed loop: service time only".to_owned(),
+        None => String::new(),
+    };
+
+    Some(Figure {
+        name: format!("{name} {kind} time{of_batch}"),
+        value: at(report.latency()?)?,
+        detail,
+        bad: false,
+    })
 }
 
 fn errors(report: &Report) -> Figure {

@@ -4,7 +4,7 @@ use super::{
     markup::{BAR_HEAD, bar, heads, section, table},
     text::{NONE, latency, percent, quantity, shortened},
 };
-use crate::{Ceiling, Harness, Invariant, Report, ThresholdResult, format::separated};
+use crate::{Ceiling, ExtendedReport, Harness, Invariant, Report, ThresholdResult, format::separated};
 
 /// The longest text of a report that is shown, in characters.
 const LONGEST: usize = 1_000;
@@ -92,16 +92,16 @@ fn found_figure(text: &str, found: f64) -> String {
 }
 
 /// The limits of the single parts, next to the result of the run.
-pub(super) fn ceilings(report: &Report) -> String {
+pub(super) fn ceilings(report: &ExtendedReport) -> String {
     if report.ceilings.is_empty() {
         return String::new();
     }
 
-    let own = report.summary.ops_per_s;
+    let own = report.work().per_s;
     let most = report
         .ceilings
         .iter()
-        .map(|ceiling| ceiling.ops_per_s)
+        .map(|ceiling| report.in_units(ceiling.ops_per_s))
         .filter(|rate| rate.is_finite())
         .fold(own, f64::max);
 
@@ -119,10 +119,12 @@ pub(super) fn ceilings(report: &Report) -> String {
 
     let mut rows = row("this run", own, "", "own");
     for Ceiling { name, ops_per_s } in &report.ceilings {
-        rows += &row(&shortened(name, 200), *ops_per_s, &ratio(own, *ops_per_s), "rest");
+        let per_s = report.in_units(*ops_per_s);
+        rows += &row(&shortened(name, 200), per_s, &ratio(own, per_s), "rest");
     }
 
-    let heads = heads(&["measured", "operations a second"]) + BAR_HEAD + &heads(&["reached by this run"]);
+    let rate = format!("{} a second", shortened(&report.work().unit, 40));
+    let heads = heads(&["measured", &rate]) + BAR_HEAD + &heads(&["reached by this run"]);
     let about = "The throughput of each part alone on this machine, measured in the same run. The ratio depends less on the machine than the absolute figures.";
     section("Ceilings", about, &table("Ceilings", "ceilings", &heads, &rows))
 }

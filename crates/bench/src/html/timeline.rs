@@ -5,7 +5,7 @@ use super::{
     plot::{HoverStrip, Plot, Style, bands, levels},
     text::{duration, escape, latency, number, quantity, shortened, shown_classes},
 };
-use crate::{ClassReport, Report};
+use crate::{ExtendedReport, Report};
 
 mod span;
 
@@ -15,8 +15,13 @@ const RATES: f64 = 160.0;
 const LATENCIES: f64 = 200.0;
 
 /// Both plots, one above the other, or a sentence if the run was too short.
-pub(super) fn section(report: &Report) -> String {
-    let (spans, pauses) = spans(&report.timeline);
+pub(super) fn section(report: &ExtendedReport) -> String {
+    let (mut spans, pauses) = spans(&report.timeline);
+    // Pauses are found by whole operations, but the plot counts in the unit of the work.
+    for span in &mut spans {
+        span.ops_per_s *= report.work_per_operation();
+    }
+
     let Some(seconds) = spans.last().map(|span| span.to) else {
         return "<section>\n<h2>Over time</h2>\n<p>The run was too short for a timeline.</p>\n</section>\n"
             .to_owned();
@@ -40,6 +45,11 @@ pub(super) fn section(report: &Report) -> String {
         ""
     };
 
+    let of_batch = if report.work().batch > 1 {
+        " of a batch"
+    } else {
+        ""
+    };
     let pause = pauses.first().map_or(String::new(), |pause| {
         format!(
             " Shaded: no operation ended, for at least {} from {}.",
@@ -50,16 +60,26 @@ pub(super) fn section(report: &Report) -> String {
 
     format!(
         "<section>\n<figure class=\"timeline\">\n<figcaption>\n<h2>Over time</h2>\n\
-         <p>Operations a second by outcome, and below them their {}, on {axis}.{pause}{merged}</p>\n</figcaption>\n\
+         <p>{} a second by outcome, and below them the {}{of_batch}, on {axis}.{pause}{merged}</p>\n</figcaption>\n\
          {}{}<p class=\"read-out\"></p>\n</figure>\n</section>\n",
+        super::sentence(&unit(report)),
         escape(kind),
         rates(report, &spans, &pauses, seconds),
         latencies(report, &spans, &pauses, seconds, kind),
     )
 }
 
-fn rates(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64) -> String {
-    let offered = report.summary.offered_per_s.filter(|rate| rate.is_finite());
+/// The unit of the work, as HTML.
+fn unit(report: &ExtendedReport) -> String {
+    shortened(&report.work().unit, 40)
+}
+
+fn rates(report: &ExtendedReport, spans: &[Span], pauses: &[Span], seconds: f64) -> String {
+    let offered = report
+        .summary
+        .offered_per_s
+        .map(|rate| report.in_units(rate))
+        .filter(|rate| rate.is_finite());
     let most = spans
         .iter()
         .map(|span| span.ops_per_s)
@@ -129,18 +149,16 @@ fn rates(report: &Report, spans: &[Span], pauses: &[Span], seconds: f64) -> Stri
     }
 
     let plot = Plot {
-        label: "Operations a second over time".to_owned(),
+        label: format!("{} a second over time", super::sentence(&report.work().unit)),
         description: describe(report, spans, pauses),
         height: RATES,
         across: time_ticks(seconds),
         across_title: "",
         up: axis.ticks(),
-        up_title: "operations a second".to_owned(),
+        up_title: format!("{} a second", unit(report)),
         lines,
         labels,
-        spots: spots(spans, seconds, &phases, |span| {
-            rates_of(span, &report.classes, &shown)
-        }),
+        spots: spots(spans, seconds, &phases, |span| rates_of(span, report, &shown)),
     };
 
     format!("<ul class=\"legend\">\n{legend}</ul>\n{}", plot.render())
@@ -314,12 +332,12 @@ fn spots(
     spans.iter().map(spot).collect()
 }
 
-fn rates_of(span: &Span, classes: &[ClassReport], shown: &[usize]) -> String {
-    let mut text = format!("\n{} operations/s", quantity(span.ops_per_s));
+fn rates_of(span: &Span, report: &ExtendedReport, shown: &[usize]) -> String {
+    let mut text = format!("\n{} {}/s", quantity(span.ops_per_s), unit(report));
     for place in shown.iter().filter(|_| shown.len() > 1 && span.ops_per_s > 0.0) {
         text += &format!(
             "\n{} {}/s",
-            shortened(&classes[*place].name, 24),
+            shortened(&report.classes[*place].name, 24),
             quantity(span.share(*place) * span.ops_per_s)
         );
     }
@@ -336,7 +354,7 @@ fn latencies_of(span: &Span) -> String {
     }
 }
 
-fn describe(report: &Report, spans: &[Span], pauses: &[Span]) -> String {
+fn describe(report: &ExtendedReport, spans: &[Span], pauses: &[Span]) -> String {
     let least = spans
         .iter()
         .map(|span| span.ops_per_s)
@@ -354,10 +372,11 @@ fn describe(report: &Report, spans: &[Span], pauses: &[Span]) -> String {
         .collect();
 
     format!(
-        "Between {} and {} operations a second, {} over the whole run of {}.{pauses}",
+        "Between {} and {} {} a second, {} over the whole run of {}.{pauses}",
         quantity(least),
         quantity(most),
-        quantity(report.summary.ops_per_s),
+        unit(report),
+        quantity(report.work().per_s),
         escape(&report.benchmark)
     )
 }

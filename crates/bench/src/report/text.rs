@@ -1,77 +1,136 @@
+//! The report as text for a terminal: first the verdict and the most important figures, and then the details.
+
 use std::fmt::{self, Display, Formatter};
 
-use super::{Ceiling, ClassReport, Harness, Latency, Report, Summary};
+use super::{ClassReport, Harness, Latency, Report};
 use crate::{
-    ClassKind, ExitStatus,
+    ClassKind, ExitStatus, ExtendedReport,
     format::{bytes, grouped, nanos, quantity, separated},
 };
 
-/// Formats the report for a terminal: first the verdict and the most important figures, and then the details.
+/// Formats the report for a terminal, and counts operations.
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        headline(f, self)?;
-        section(f, "outcomes")?;
+        ExtendedReport::from(self.clone()).fmt(f)
+    }
+}
 
-        for class in &self.classes {
-            outcome(f, class, self.summary.operations)?;
-        }
+/// Formats the report for a terminal, and counts in the unit of its work.
+impl Display for ExtendedReport {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let report = &self.for_display();
 
-        latencies(f, self)?;
-        section(f, "invariants, checked after the run")?;
-
-        for invariant in &self.invariants {
-            let mark = if invariant.held { "held  " } else { "BROKEN" };
-            writeln!(
-                f,
-                "  {mark}  {}: {}",
-                invariant.name,
-                separated(&invariant.detail)
-            )?;
-        }
-
-        if self.invariants.is_empty() {
-            writeln!(f, "  none")?;
-        }
-
-        if !self.thresholds.is_empty() {
-            section(f, "thresholds")?;
-        }
-
-        for threshold in &self.thresholds {
-            let mark = if threshold.kept { "kept   " } else { "CROSSED" };
-            let found = threshold.found.map_or_else(
-                || "no such figure in this run".to_owned(),
-                |found| format!("found {}", separated(&found.to_string())),
-            );
-            writeln!(f, "  {mark} {}: {found}", threshold.text)?;
-        }
-
-        if !self.facts.is_empty() {
-            section(f, "more figures")?;
-            for fact in &self.facts {
-                writeln!(f, "  {:<28} {}", fact.name, separated(&fact.value))?;
-            }
-        }
-
-        if !self.ceilings.is_empty() {
-            section(f, "upper bounds, measured in the same run")?;
-            for ceiling in &self.ceilings {
-                write_ceiling(f, ceiling, self.summary.ops_per_s)?;
-            }
-        }
+        headline(f, report)?;
+        outcomes(f, report)?;
+        latencies(f, report)?;
+        invariants(f, report)?;
+        thresholds(f, report)?;
+        facts(f, report)?;
+        ceilings(f, report)?;
 
         section(f, "resources and cost of measuring")?;
-        summary(f, &self.summary)?;
-        harness(f, &self.harness, self.service.as_ref())?;
+        resources(f, report)?;
+        harness(f, &report.harness, report.service.as_ref())?;
+
         section(f, "configuration")?;
-        configuration(f, self)?;
-        write!(f, "\nverdict: {}", self.verdict.text)
+        configuration(f, report)?;
+        write!(f, "\nverdict: {}", report.verdict.text)
     }
+}
+
+fn outcomes(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+    match report.batch_description() {
+        Some(batch) => section(f, &format!("outcomes, each of {batch}"))?,
+        None => section(f, "outcomes")?,
+    }
+
+    let width = report
+        .classes
+        .iter()
+        .map(|class| class.name.len())
+        .fold(16, usize::max);
+    for class in &report.classes {
+        outcome(f, class, report.summary.operations, width)?;
+    }
+
+    Ok(())
+}
+
+fn invariants(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+    section(f, "invariants, checked after the run")?;
+    if report.invariants.is_empty() {
+        return writeln!(f, "  none");
+    }
+
+    for invariant in &report.invariants {
+        let mark = if invariant.held { "held  " } else { "BROKEN" };
+        writeln!(
+            f,
+            "  {mark}  {}: {}",
+            invariant.name,
+            separated(&invariant.detail)
+        )?;
+    }
+
+    Ok(())
+}
+
+fn thresholds(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+    if !report.thresholds.is_empty() {
+        section(f, "thresholds")?;
+    }
+
+    for threshold in &report.thresholds {
+        let mark = if threshold.kept { "kept   " } else { "CROSSED" };
+        let found = match threshold.found {
+            Some(found) => format!("found {}", separated(&found.to_string())),
+            None => "no such figure in this run".to_owned(),
+        };
+
+        writeln!(f, "  {mark} {}: {found}", threshold.text)?;
+    }
+
+    Ok(())
+}
+
+fn facts(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+    if !report.facts.is_empty() {
+        section(f, "more figures")?;
+    }
+
+    for fact in &report.facts {
+        writeln!(f, "  {:<28} {}", fact.name, separated(&fact.value))?;
+    }
+
+    Ok(())
+}
+
+fn ceilings(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+    let work = report.work();
+    if !report.ceilings.is_empty() {
+        section(
+            f,
+            &format!("ceilings in {} a second, measured in the same run", work.unit),
+        )?;
+    }
+
+    for ceiling in &report.ceilings {
+        let per_s = report.in_units(ceiling.ops_per_s);
+        let percent = 100.0 * work.per_s / per_s;
+        writeln!(
+            f,
+            "  {:<40} {:>10}/s  {percent:.0} % of it reached",
+            ceiling.name,
+            quantity(per_s)
+        )?;
+    }
+
+    Ok(())
 }
 
 /// The verdict and, in most reports, three figures: the throughput, the 99th percentile, and the most
 /// important invariant.
-fn headline(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+fn headline(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
     let word = match report.verdict.exit_code {
         0 => "OK",
         code if code == ExitStatus::Interrupted.code() => "INTERRUPTED",
@@ -80,50 +139,37 @@ fn headline(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
 
     writeln!(f, "{word}  {}: {}\n", report.benchmark, report.conclusion())?;
 
-    let mut broken = report
-        .invariants
-        .iter()
-        .filter(|invariant| !invariant.held)
-        .peekable();
-
-    if broken.peek().is_some() {
-        return broken.try_for_each(|invariant| {
+    if report.invariants.iter().any(|invariant| !invariant.held) {
+        for invariant in report.invariants.iter().filter(|invariant| !invariant.held) {
             writeln!(
                 f,
                 "  broken       {}: {}",
                 invariant.name,
                 separated(&invariant.detail)
-            )
-        });
+            )?;
+        }
+        return Ok(());
     }
 
-    let Summary {
-        operations,
-        elapsed_s,
-        ops_per_s,
-        ..
-    } = &report.summary;
-
+    let work = report.work();
+    let rate = format!("{}/s", quantity(work.per_s));
+    let seconds = report.summary.elapsed_s;
     writeln!(
         f,
-        "  throughput   {:<12} {} operations in {elapsed_s:.3} s",
-        format!("{}/s", quantity(*ops_per_s)),
-        grouped(*operations)
+        "  throughput   {rate:<12} {} {} in {seconds:.3} s",
+        grouped(work.count),
+        work.unit
     )?;
 
     if let Some(latency) = report.latency() {
-        let at = |quantile| {
-            latency
-                .at(quantile)
-                .map_or_else(String::new, |ns| nanos(ns as f64))
-        };
-
+        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| percentile(latency, quantile));
+        let batch = report
+            .batch_description()
+            .map(|batch| format!("; each for {batch}"));
         writeln!(
             f,
-            "  p99 latency  {:<12} p50 {}, slowest {}",
-            at(0.99),
-            at(0.5),
-            at(1.0)
+            "  p99 latency  {p99:<12} p50 {p50}, slowest {max}{}",
+            batch.unwrap_or_default()
         )?;
     }
 
@@ -143,6 +189,12 @@ fn headline(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     }
 
     Ok(())
+}
+
+fn percentile(latency: &Latency, quantile: f64) -> String {
+    latency
+        .at(quantile)
+        .map_or_else(String::new, |ns| nanos(ns as f64))
 }
 
 /// The flags, wrapped at the usual width, followed by the origin of the report.
@@ -178,15 +230,22 @@ fn section(f: &mut Formatter<'_>, title: &str) -> fmt::Result {
     writeln!(f, "\n{title}")
 }
 
-fn summary(f: &mut Formatter<'_>, summary: &Summary) -> fmt::Result {
+fn resources(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+    let summary = &report.summary;
+
     if let Some(offered) = summary.offered_per_s {
-        write!(f, "  offered {}/s", quantity(offered))?;
+        write!(
+            f,
+            "  offered {} {}/s",
+            quantity(report.in_units(offered)),
+            report.work().unit
+        )?;
 
         if let (Some(planned), Some(on_schedule)) = (summary.planned, summary.on_schedule) {
             let started = summary.operations + summary.dropped;
             write!(
                 f,
-                ": {} planned, {:.2} % started on schedule",
+                ": {} operations planned, {:.2} % started on schedule",
                 grouped(planned),
                 100.0 * on_schedule
             )?;
@@ -202,7 +261,7 @@ fn summary(f: &mut Formatter<'_>, summary: &Summary) -> fmt::Result {
         writeln!(f)?;
     }
 
-    write!(f, "  {:.2} s of processor time", summary.cpu_s)?;
+    write!(f, "  {:.2} s of CPU time", summary.cpu_s)?;
     if let Some(rss) = summary.peak_rss_bytes {
         write!(f, ", {} of memory at its peak", bytes(rss))?;
     }
@@ -214,7 +273,7 @@ fn summary(f: &mut Formatter<'_>, summary: &Summary) -> fmt::Result {
     Ok(())
 }
 
-fn outcome(f: &mut Formatter<'_>, class: &ClassReport, operations: u64) -> fmt::Result {
+fn outcome(f: &mut Formatter<'_>, class: &ClassReport, operations: u64, width: usize) -> fmt::Result {
     let share = 100.0 * class.count as f64 / operations.max(1) as f64;
     let kind = if class.kind == ClassKind::Error {
         "  (error)"
@@ -224,7 +283,7 @@ fn outcome(f: &mut Formatter<'_>, class: &ClassReport, operations: u64) -> fmt::
 
     writeln!(
         f,
-        "  {:<16} {:>14}  {share:>6.2} %{kind}",
+        "  {:<width$} {:>14}  {share:>6.2} %{kind}",
         class.name,
         grouped(class.count)
     )?;
@@ -235,33 +294,26 @@ fn outcome(f: &mut Formatter<'_>, class: &ClassReport, operations: u64) -> fmt::
     Ok(())
 }
 
-fn latencies(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
-    let open = report.response.is_some();
-    section(
-        f,
-        if open {
-            "latency (response: from when an operation was due; service: from its start)"
-        } else {
-            "latency, from the start of an operation to its end"
-        },
-    )?;
-
-    let mut columns: Vec<(String, &Latency)> = Vec::new();
+/// The distributions for the table of latencies, each with the heading of its column.
+fn latency_columns(report: &Report) -> Vec<(&str, &Latency)> {
+    let mut columns = Vec::new();
     if let Some(response) = &report.response {
-        columns.push(("response".to_owned(), response));
+        columns.push(("response", response));
     }
-
     if let Some(service) = &report.service {
-        columns.push((if open { "service" } else { "all" }.to_owned(), service));
+        let heading = if report.response.is_some() {
+            "service"
+        } else {
+            "all"
+        };
+        columns.push((heading, service));
     }
 
-    for class in report
-        .classes
-        .iter()
-        .filter(|_| report.classes.iter().filter(|class| class.count > 0).count() > 1)
-    {
-        if let Some(latency) = class.response.as_ref().or(class.service.as_ref()) {
-            columns.push((class.name.clone(), latency));
+    // The column of a single class would repeat that of all operations.
+    if report.classes.iter().filter(|class| class.count > 0).count() > 1 {
+        for class in &report.classes {
+            let latency = class.response.as_ref().or(class.service.as_ref());
+            columns.extend(latency.map(|latency| (class.name.as_str(), latency)));
         }
     }
 
@@ -269,9 +321,22 @@ fn latencies(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
         report
             .stages
             .iter()
-            .map(|stage| (stage.name.clone(), &stage.latency)),
+            .map(|stage| (stage.name.as_str(), &stage.latency)),
     );
+    columns
+}
 
+fn latencies(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+    let operation = report
+        .batch_description()
+        .unwrap_or_else(|| "an operation".to_owned());
+    let title = match report.response {
+        Some(_) => format!("latency (response: from when {operation} was due; service: from its start)"),
+        None => format!("latency, from the start of {operation} to its end"),
+    };
+    section(f, &title)?;
+
+    let columns = latency_columns(report);
     let Some((_, first)) = columns.first() else {
         return writeln!(f, "  none was timed");
     };
@@ -351,15 +416,4 @@ fn harness(f: &mut Formatter<'_>, harness: &Harness, service: Option<&Latency>) 
     }
 
     Ok(())
-}
-
-fn write_ceiling(f: &mut Formatter<'_>, ceiling: &Ceiling, ops_per_s: f64) -> fmt::Result {
-    let ratio = ops_per_s / ceiling.ops_per_s;
-    writeln!(
-        f,
-        "  {:<40} {:>10}/s  {:.0} % of it reached",
-        ceiling.name,
-        quantity(ceiling.ops_per_s),
-        100.0 * ratio
-    )
 }

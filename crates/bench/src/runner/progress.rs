@@ -8,7 +8,7 @@ use std::{
 use clock::{Clock, PreciseClock, Time};
 
 use crate::{
-    Class, Progress,
+    Class, Progress, Unit,
     format::{grouped, nanos, quantity},
     sampler::Sampler,
 };
@@ -24,6 +24,7 @@ pub(super) struct RunLength {
 pub(super) struct Display {
     progress: Progress,
     goal: RunLength,
+    unit: Unit,
     clock: PreciseClock,
     start: Time,
     shown: Time,
@@ -32,13 +33,14 @@ pub(super) struct Display {
 }
 
 impl Display {
-    pub(super) fn new(progress: Progress, goal: RunLength) -> Self {
+    pub(super) fn new(progress: Progress, goal: RunLength, unit: Unit) -> Self {
         let clock = PreciseClock::new();
         let start = clock.now();
 
         Self {
             progress,
             goal,
+            unit,
             clock,
             start,
             shown: start,
@@ -55,12 +57,12 @@ impl Display {
         }
 
         self.shown = now;
-        let view = Snapshot::new(sampler, classes, self.goal, now.since(self.start), &self.clock);
+        let snapshot = self.snapshot(sampler, classes, now.since(self.start));
 
         // A closed standard error must not end the run.
         let _ = match self.progress {
-            Progress::Terminal => self.redraw(&view.block()),
-            Progress::Lines => writeln!(io::stderr(), "{}", view.line()),
+            Progress::Terminal => self.redraw(&snapshot.block()),
+            Progress::Lines => writeln!(io::stderr(), "{}", snapshot.line()),
             Progress::Quiet => Ok(()),
         };
     }
@@ -87,66 +89,67 @@ impl Display {
     }
 }
 
-/// A snapshot of the run.
+/// The state of the run at one moment. Amounts and rates are in the unit of the workload.
 struct Snapshot {
     elapsed: Duration,
+    unit: Unit,
     done: u64,
+    /// The part of the run that is over, from 0 to 1.
     share: f64,
-    ops_per_s: f64,
+    recent_per_s: f64,
     mean_per_s: f64,
+    /// The recent p50, p99 and maximum in nanoseconds; `None` if no operation was timed.
     latency: Option<[u64; 3]>,
+    /// The name of each class, and its number of operations.
     classes: Vec<(&'static str, u64)>,
 }
 
-impl Snapshot {
-    fn new(
-        sampler: &mut Sampler,
-        classes: &[Class],
-        goal: RunLength,
-        elapsed: Duration,
-        clock: &PreciseClock,
-    ) -> Self {
-        let second = sampler.second();
-        let done = sampler.totals.operations;
-
-        let share = match goal.duration {
+impl Display {
+    fn snapshot(&self, sampler: &mut Sampler, classes: &[Class], elapsed: Duration) -> Snapshot {
+        let operations = sampler.totals.operations;
+        let share = match self.goal.duration {
             Some(duration) => elapsed.as_secs_f64() / duration.as_secs_f64().max(f64::MIN_POSITIVE),
-            None => (done + sampler.totals.dropped) as f64 / goal.operations.max(1) as f64,
+            None => (operations + sampler.totals.dropped) as f64 / self.goal.operations.max(1) as f64,
         };
 
-        let seconds = clock.now().since(second.start).as_secs_f64();
-        let latency = &second.latency;
+        let records = sampler.total.classes.iter();
+        let counts: Vec<u64> = records
+            .map(|class| class.as_ref().map_or(0, |class| class.count))
+            .collect();
+        let done = self.unit.count(counts.iter().copied());
+        let per_operation = done as f64 / counts.iter().sum::<u64>().max(1) as f64;
 
-        let counts = sampler
-            .total
-            .classes
-            .iter()
-            .map(|class| class.as_ref().map_or(0, |class| class.count));
+        let recent = sampler.second();
+        let recent_seconds = self.clock.now().since(recent.start).as_secs_f64();
+        let latency = &recent.latency;
+        let percentiles = [
+            latency.value_at_quantile(0.5),
+            latency.value_at_quantile(0.99),
+            latency.max(),
+        ];
 
-        Self {
+        Snapshot {
             elapsed,
+            unit: self.unit,
             done,
             share: share.clamp(0.0, 1.0),
-            ops_per_s: second.operations as f64 / seconds.max(1e-9),
-            mean_per_s: done as f64 / elapsed.as_secs_f64().max(1e-9),
-            latency: (!latency.is_empty()).then(|| {
-                [
-                    latency.value_at_quantile(0.5),
-                    latency.value_at_quantile(0.99),
-                    latency.max(),
-                ]
-            }),
+            recent_per_s: recent.operations as f64 * per_operation / recent_seconds.max(1e-9),
+            mean_per_s: operations as f64 * per_operation / elapsed.as_secs_f64().max(1e-9),
+            latency: (!latency.is_empty()).then_some(percentiles),
             classes: classes.iter().map(|class| class.name).zip(counts).collect(),
         }
     }
+}
 
+impl Snapshot {
     fn line(&self) -> String {
         format!(
-            "{:>6.1} s  {:>5.1} %  {:>14} done  {:>9}/s  {}  {}",
+            "{:>6.1} s  {:>5.1} %  {:>14} {} done  {:>9}/s  {}  {}",
             self.elapsed.as_secs_f64(),
             100.0 * self.share,
             grouped(self.done),
-            quantity(self.ops_per_s),
+            self.unit.name(),
+            quantity(self.recent_per_s),
             self.latency_text(),
             self.classes_text(),
         )
@@ -157,13 +160,14 @@ impl Snapshot {
 
         let filled = (self.share * WIDTH as f64) as usize;
         format!(
-            "  [{}{}] {:.1} %  {:.0} s\n  {} done, {}/s now, {}/s on average\n  last second: {}\n  {}\n",
+            "  [{}{}] {:.1} %  {:.0} s\n  {} {} done, {}/s now, {}/s on average\n  last second: {}\n  {}\n",
             "#".repeat(filled),
             "-".repeat(WIDTH - filled),
             100.0 * self.share,
             self.elapsed.as_secs_f64(),
             grouped(self.done),
-            quantity(self.ops_per_s),
+            self.unit.name(),
+            quantity(self.recent_per_s),
             quantity(self.mean_per_s),
             self.latency_text(),
             self.classes_text(),
@@ -175,10 +179,11 @@ impl Snapshot {
             None => "no operation ended".to_owned(),
             Some([p50, p99, max]) => {
                 format!(
-                    "p50 {}, p99 {}, max {}",
+                    "p50 {}, p99 {}, max {}{}",
                     nanos(p50 as f64),
                     nanos(p99 as f64),
-                    nanos(max as f64)
+                    nanos(max as f64),
+                    if self.unit.batch() > 1 { " per batch" } else { "" }
                 )
             }
         }
@@ -190,6 +195,7 @@ impl Snapshot {
             .iter()
             .map(|(name, count)| format!("{name} {}", grouped(*count)))
             .collect();
-        shown.join(", ")
+        let prefix = if self.unit.batch() > 1 { "batches: " } else { "" };
+        format!("{prefix}{}", shown.join(", "))
     }
 }

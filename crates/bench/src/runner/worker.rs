@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{Buffer, Phase};
 use crate::{
-    BoxError, Class, Invariant, Outcome, Rng, RunFacts, Workload,
+    BoxError, Class, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
     recorder::{Record, Timing},
 };
 
@@ -25,6 +25,10 @@ pub(super) trait DynWorkload: Send + Sync {
     fn worker(self: Arc<Self>, id: usize) -> BoxFuture<'static, Result<Box<dyn DynWorker>, BoxError>>;
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant>;
+
+    fn unit(&self) -> Unit;
+
+    fn measures(&self) -> Vec<Measurement>;
 }
 
 /// A worker of any workload.
@@ -64,6 +68,14 @@ impl<W: Workload> DynWorkload for W {
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         Workload::verify(self, run)
+    }
+
+    fn unit(&self) -> Unit {
+        Workload::unit(self)
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        Workload::measures(self)
     }
 }
 

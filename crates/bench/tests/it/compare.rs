@@ -1,9 +1,9 @@
 //! Comparisons between reports.
 
 use bench::{
-    Amount, Config, ExitStatus, Machine, Pacing, Progress, Report,
+    Amount, Config, ExitStatus, ExtendedReport, Machine, Pacing, Progress, Report, Unit,
     calibrate::Noop,
-    compare::{Comparison, Measure, Verdict},
+    compare::{Comparison, Measure, Verdict, in_common_unit},
     run,
     significance::Criterion,
 };
@@ -78,6 +78,52 @@ fn a_slower_run_is_a_regression_and_a_faster_one_is_not() {
     );
 
     assert_eq!(compare(&base, &[report(1_005_000)]).status(), ExitStatus::Ok);
+}
+
+/// A run that has too few intervals for a test.
+fn short_report(ops_per_s: u64) -> Report {
+    let mut report = report(ops_per_s);
+    report.series.seconds.truncate(4);
+    report.series.cpu_s.truncate(4);
+    report.series.operations.truncate(4);
+    report.series.mean_ns.truncate(4);
+    report
+}
+
+#[test]
+fn one_short_run_a_side_shows_a_large_factor_but_not_a_small_one() {
+    let fast = [short_report(2_480_000)];
+    let slow = [report(11_600)];
+
+    assert_eq!(compare(&fast, &slow).status(), ExitStatus::Regression);
+    let text = compare(&slow, &fast).show(&slow, &fast).to_string();
+    assert!(
+        text.ends_with("B is better\n") && !text.contains("cannot tell"),
+        "{text}"
+    );
+
+    let half = [short_report(1_240_000)];
+    let text = compare(&fast, &half).show(&fast, &half).to_string();
+    assert!(text.ends_with("too few samples, run longer\n"), "{text}");
+}
+
+#[test]
+fn runs_with_different_batches_are_compared_by_their_work() {
+    let in_batches = |ops_per_s, batch| {
+        ExtendedReport::from(report(ops_per_s)).with_unit(Unit::new("decisions").in_batches_of(batch))
+    };
+
+    let (reports, unit) = in_common_unit(vec![in_batches(1_000_000, 1), in_batches(100_000, 20)]);
+    let text = compare(&reports[..1], &reports[1..])
+        .show(&reports[..1], &reports[1..])
+        .to_string();
+    assert_eq!(unit, "decisions");
+    assert!(text.ends_with("B is better\n"), "{text}");
+
+    // A report of 0.1.0 does not say how large its operations are.
+    let (reports, unit) = in_common_unit(vec![report(100_000).into(), in_batches(100_000, 20)]);
+    assert_eq!(unit, "operations");
+    assert_eq!(reports[0].series, reports[1].series);
 }
 
 #[test]

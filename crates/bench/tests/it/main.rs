@@ -11,3 +11,4 @@ mod samples;
 mod schema;
 mod text;
 mod thresholds;
+mod units;

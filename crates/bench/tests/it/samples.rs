@@ -3,9 +3,23 @@
 use std::collections::BTreeMap;
 
 use bench::{
-    Ceiling, ClassKind, ClassReport, Fact, Harness, Invariant, Latency, Machine, Origin, Quantile, Report,
-    SCHEMA_VERSION, Sample, Script, ScriptPhase, Series, StageReport, Summary, ThresholdResult, Verdict,
+    Ceiling, ClassKind, ClassReport, ExtendedReport, Fact, Harness, Invariant, Label, Latency, Machine,
+    Measurement, Origin, Quantile, Report, SCHEMA_VERSION, Sample, Script, ScriptPhase, Series, StageReport,
+    Summary, ThresholdResult, Unit, Verdict,
 };
+
+/// [`full`] in batches of 500 decisions, with a measurement, and with an id and a text for its first invariant.
+pub(crate) fn extended() -> ExtendedReport {
+    let labels = [Label::new("within_quota", "no key exceeds *").shown_as("all keys kept their quota")];
+    let mut report = ExtendedReport::from(full())
+        .with_unit(Unit::new("decisions").in_batches_of(500))
+        .with_labels(&labels);
+
+    report.add_flag("algorithm", "gcra");
+    report.add_flag("backend", "redis");
+    report.add_measure(Measurement::share("admitted", "admitted", 1, 4));
+    report
+}
 
 /// An open loop with every field of a report. No operation ended between 5 s and 6 s.
 pub(crate) fn full() -> Report {

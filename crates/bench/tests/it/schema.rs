@@ -9,7 +9,7 @@ use bench::{
 use clock::PreciseClock;
 use serde_json::Value;
 
-use crate::samples::{closed, empty, full, huge, no_numbers, zero_latencies};
+use crate::samples::{closed, empty, extended, full, huge, no_numbers, zero_latencies};
 
 fn schema() -> Value {
     serde_json::from_str(include_str!("../../report.schema.json")).unwrap()
@@ -39,6 +39,21 @@ fn reports_are_valid_and_survive_a_round_trip() {
         assert_eq!(read, report);
         assert_eq!(serde_json::to_string_pretty(&read).unwrap(), text);
     }
+}
+
+#[test]
+fn an_extended_report_is_valid_and_keeps_every_member_of_the_plain_one() {
+    let value = serde_json::to_value(extended()).unwrap();
+    assert_eq!(faults(&value), [] as [String; 0]);
+
+    assert_eq!(
+        serde_json::from_value::<Report>(value.clone()).unwrap(),
+        *extended()
+    );
+    assert_eq!(
+        serde_json::from_value::<bench::ExtendedReport>(value).unwrap(),
+        extended()
+    );
 }
 
 #[test]
@@ -80,7 +95,7 @@ fn the_schema_and_a_full_report_have_the_same_fields() {
     fields_of_schema(&schema, &schema, "", &mut described);
 
     let mut written = BTreeSet::new();
-    fields_of_value(&serde_json::to_value(full()).unwrap(), "", &mut written);
+    fields_of_value(&serde_json::to_value(extended()).unwrap(), "", &mut written);
     assert_eq!(described, written);
     assert!(
         described.contains("/classes/*/response/spectrum/*/ns"),
@@ -101,11 +116,19 @@ fn every_field_is_required_and_explained_and_no_other_is_allowed() {
                 .filter_map(Value::as_str)
                 .collect();
 
-            assert_eq!(
-                required,
-                properties.keys().map(String::as_str).collect(),
-                "{place}"
-            );
+            // Reports of 0.1.0 lack these members, and remain valid.
+            let added: &[&str] = match place {
+                "" => &["work", "measures"],
+                "class" => &["label"],
+                "ceiling" => &["id", "label", "per_s"],
+                "fact" | "invariant" => &["id", "label"],
+                _ => &[],
+            };
+            let original = properties
+                .keys()
+                .map(String::as_str)
+                .filter(|name| !added.contains(name));
+            assert_eq!(required, original.collect(), "{place}");
 
             for (name, property) in properties {
                 let explained = property["description"].is_string() || property["$ref"].is_string();

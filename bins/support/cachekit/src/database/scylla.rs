@@ -128,7 +128,7 @@ impl CqlTable {
             if let Some(binary) = binary {
                 let done = grouped(done);
                 let rows = grouped(self.rows);
-                bench::complain(&format!("{binary}: {done} of {rows} rows written"));
+                bench::print_error(&format!("{binary}: {done} of {rows} rows written"));
             }
         }
 

@@ -1,4 +1,4 @@
-//! Calculates the minimum number of grants for a key with greedy demand, to detect a limiter that denies too
+//! Calculates the minimum number of grants for a key that always has requests, to detect a limiter that denies too
 //! often.
 //!
 //! A denial shows that the bucket is nearly empty. If the next denial comes before the bucket can be full
@@ -14,22 +14,23 @@ use clock::Time;
 use rate_limiter::{Limit, Quota};
 
 /// The observed key: the first one, which gets the most requests under every distribution.
-pub(crate) const KEY: u64 = 0;
+pub(crate) const BUSIEST_KEY: u64 = 0;
 /// One request in this many is observed, so that reading the clock takes negligible time.
-const EVERY: u32 = 64;
+const OBSERVE_EVERY: u32 = 64;
 
 /// The minimum number of grants for the observed key.
 pub(crate) struct MinGrants {
     quota: Quota,
     /// For this long after a denial, the bucket cannot be full.
     refill: Duration,
-    least: AtomicU64,
+    /// The highest lower bound that any worker has found.
+    min: AtomicU64,
 }
 
 /// The observations of one worker.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
-    asked: u32,
+    requests: u32,
     before: Option<Snapshot>,
     series: Option<DenialSeries>,
 }
@@ -68,17 +69,18 @@ impl MinGrants {
         let refill =
             Duration::from_nanos(u64::try_from(refill).ok()?).checked_sub(Duration::from_micros(1))?;
 
+        // Beyond 2^52, the limiter rounds its counts.
         let is_exact = !part.algorithm().is_windowed() && units < 1 << 52;
         is_exact.then_some(Self {
             quota,
             refill,
-            least: AtomicU64::new(0),
+            min: AtomicU64::new(0),
         })
     }
 
     /// The minimum number of grants; 0 if it is unknown.
     pub(crate) fn get(&self) -> u64 {
-        self.least.load(Ordering::Relaxed)
+        self.min.load(Ordering::Relaxed)
     }
 
     /// Records a denial between the times of `before` and `after`.
@@ -103,7 +105,7 @@ impl MinGrants {
 
         let granted = u64::try_from(flowed).unwrap_or(u64::MAX).saturating_sub(1);
         if granted > 0 {
-            self.least
+            self.min
                 .fetch_max(series.granted.saturating_add(granted), Ordering::Relaxed);
         }
 
@@ -114,9 +116,9 @@ impl MinGrants {
 impl Observer {
     /// Called before a request of the observed key.
     pub(crate) fn begin(&mut self, at: impl FnOnce() -> Time, granted: impl FnOnce() -> u64) {
-        self.asked = self.asked.wrapping_add(1);
+        self.requests = self.requests.wrapping_add(1);
         // The grants are read before the time, so that the number does not include later ones.
-        self.before = self.asked.is_multiple_of(EVERY).then(|| Snapshot {
+        self.before = self.requests.is_multiple_of(OBSERVE_EVERY).then(|| Snapshot {
             granted: granted(),
             at: at(),
         });

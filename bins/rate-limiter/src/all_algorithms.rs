@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use bench::{
-    ClassReport, ExitStatus, Report, Run,
+    ClassReport, ExitStatus, ExtendedReport, Run,
     format::{grouped, nanos, quantity},
 };
 use rate_limiter::{Algorithm, UnknownAlgorithm};
@@ -29,14 +29,15 @@ impl FromStr for Algorithms {
 
 /// Runs `measure` for each algorithm, and returns the worst status.
 pub(crate) fn show(
-    mut measure: impl FnMut(Algorithm) -> anyhow::Result<(Report, Run, ExitStatus)>,
+    mut measure: impl FnMut(Algorithm) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
 ) -> anyhow::Result<ExitStatus> {
     bench::print(&format!(
-        "{:<24}{:>14}{:>10}{:>10}{:>12}{:>12}{:>12}{:>12}  {:<24}  invariants\n",
+        "{:<24}{:>14}{:>10}{:>10}{:>13}{:>12}{:>12}{:>12}{:>12}  {:<24}  invariants\n",
         "algorithm",
         "decisions",
         "per s",
         "admitted",
+        "worst burst",
         "allow p50",
         "allow p99",
         "deny p50",
@@ -57,8 +58,7 @@ pub(crate) fn show(
     Ok(worst)
 }
 
-fn row(algorithm: Algorithm, report: &Report) -> String {
-    let operations = report.summary.operations;
+fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
     let class = |name: &str| report.classes.iter().find(|class| class.name == name);
 
     let at = |name, quantile| {
@@ -67,7 +67,8 @@ fn row(algorithm: Algorithm, report: &Report) -> String {
             .map_or("-".to_owned(), nanos)
     };
 
-    let admitted = class("allowed").map_or(0, |class| class.count) as f64 / operations.max(1) as f64;
+    let admitted = report.measure("admitted").unwrap_or_default();
+    let worst_burst = report.measure("worst_burst").unwrap_or_default();
     let verdict = if report.verdict.exit_code == 0 {
         "held"
     } else {
@@ -75,11 +76,12 @@ fn row(algorithm: Algorithm, report: &Report) -> String {
     };
 
     format!(
-        "{:<24}{:>14}{:>10}{:>8.1} %{:>12}{:>12}{:>12}{:>12}  {:<24}  {verdict}\n",
+        "{:<24}{:>14}{:>10}{:>8.1} %{:>13}{:>12}{:>12}{:>12}{:>12}  {:<24}  {verdict}\n",
         algorithm,
-        grouped(operations),
-        quantity(report.summary.ops_per_s),
+        grouped(report.work().count),
+        quantity(report.work().per_s),
         100.0 * admitted,
+        grouped(worst_burst as u64),
         at("allowed", 0.5),
         at("allowed", 0.99),
         at("denied", 0.5),

@@ -11,13 +11,15 @@ use std::{
 };
 
 use anyhow::Context;
-use bench::{BoxError, Class, Invariant, Keys, Outcome, Report, Rng, RunFacts, Workload};
+use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload};
 use clock::{Clock, PreciseClock, Time};
 use rate_limiter::{Ask, AskMany, Decision, DynStore, Limit, RedisStore, Result, lease::Leased};
 
 use crate::{
+    burst::WorstBurst,
     classes::{BATCH, CLASSES, FAILED, class_of},
-    tally::{Expectations, Tally},
+    min_grants::BUSIEST_KEY,
+    tally::{Counts, Expectations, Tally},
 };
 
 /// How decisions are made.
@@ -33,7 +35,7 @@ pub(crate) enum Strategy {
 }
 
 /// Decisions on keys drawn from a distribution, `batch` at a time.
-pub(crate) struct RemoteWorkload {
+pub(crate) struct ServerWorkload {
     shared: Arc<RunState>,
 }
 
@@ -46,6 +48,8 @@ pub(crate) struct RunState {
     /// Whether other processes use the same quotas.
     is_shared: bool,
     tally: Tally,
+    worst_burst: WorstBurst,
+    /// The number of grants that fewer replicas acknowledged than were asked for.
     under_acknowledged: AtomicU64,
     clock: PreciseClock,
     start: Time,
@@ -54,7 +58,7 @@ pub(crate) struct RunState {
 /// How long to wait for the acknowledgements of replicas.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl RemoteWorkload {
+impl ServerWorkload {
     pub(crate) fn new(strategy: Strategy, limit: Limit, keys: Keys, batch: usize, is_shared: bool) -> Self {
         let clock = PreciseClock::new();
         let tally = Tally::new(keys.count());
@@ -62,6 +66,7 @@ impl RemoteWorkload {
         let under_acknowledged = AtomicU64::new(0);
 
         let shared = RunState {
+            worst_burst: WorstBurst::new(&limit),
             strategy,
             limit,
             keys,
@@ -86,7 +91,7 @@ impl RemoteWorkload {
 impl RunState {
     /// Adds the facts about decisions and permits to the report.
     pub(crate) fn add_facts(&self, report: &mut Report) {
-        let (allowed, denied) = self.tally.sum();
+        let Counts { allowed, denied } = self.tally.total();
         report.add_fact("decisions", allowed + denied);
 
         report.add_fact(
@@ -96,6 +101,8 @@ impl RunState {
                 100.0 * allowed as f64 / (allowed + denied).max(1) as f64
             ),
         );
+
+        report.facts.push(self.worst_burst.fact());
 
         match &self.strategy {
             Strategy::Leased(leased) => {
@@ -131,19 +138,71 @@ impl RunState {
         }
     }
 
+    /// Decides on one key.
+    async fn decide(&self, key: u64) -> Result<Decision> {
+        let key = key.to_be_bytes();
+        let limit = &self.limit;
+
+        match &self.strategy {
+            Strategy::Each(store) => Ok((**store).ask(&key, limit, Ask::Take(1)).await?.decision),
+            Strategy::Many(store) => Ok(DynStore::ask(&**store, &key, limit, Ask::Take(1)).await?.decision),
+            Strategy::Leased(leased) => match leased.try_acquire(&key, limit, 1)? {
+                Some(decision) => Ok(decision),
+                // No permit is at hand, so wait for the server.
+                None => Ok(DynStore::ask(&**leased, &key, limit, Ask::Take(1))
+                    .await?
+                    .decision),
+            },
+            Strategy::Acknowledged(store, replicas) => {
+                let response = store
+                    .ask_acknowledged(&key, limit, Ask::Take(1), *replicas, ACK_TIMEOUT)
+                    .await?;
+                let decision = response.answer.decision;
+                if decision.is_allowed() && response.replicas < *replicas {
+                    self.under_acknowledged.fetch_add(1, Ordering::Relaxed);
+                }
+
+                Ok(decision)
+            }
+        }
+    }
+
+    /// Decides on all `keys` in one round trip.
+    async fn decide_batch(&self, store: &RedisStore, keys: &[u64]) -> Vec<Result<Decision>> {
+        let keys: Vec<[u8; 8]> = keys.iter().map(|key| key.to_be_bytes()).collect();
+        let requests: Vec<_> = keys.iter().map(|key| (&key[..], Ask::Take(1))).collect();
+
+        let responses = store.ask_many(&self.limit, &requests).await;
+        responses
+            .into_iter()
+            .map(|response| Ok(response?.decision))
+            .collect()
+    }
+
+    fn record(&self, key: u64, decision: Decision) {
+        self.tally.count(key, decision.is_allowed());
+        if let (BUSIEST_KEY, Decision::Allowed { delay, .. }) = (key, decision) {
+            self.worst_burst.grant(self.clock.now() + delay);
+        }
+    }
+
     /// Writes the number of grants of each key to a file, so that those of several processes can be added.
     pub(crate) fn write_tally(&self, path: &Path) -> anyhow::Result<()> {
         fs::write(path, self.tally.to_csv()).with_context(|| format!("cannot write {}", path.display()))
     }
 }
 
-impl Workload for RemoteWorkload {
+impl Workload for ServerWorkload {
     type Worker = ();
     type Input = Vec<u64>;
-    type Output = Vec<Result<bool>>;
+    type Output = Vec<Result<Decision>>;
 
     fn classes(&self) -> &'static [Class] {
         CLASSES
+    }
+
+    fn unit(&self) -> Unit {
+        Unit::new("decisions").in_batches_of(self.shared.batch)
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
@@ -156,67 +215,30 @@ impl Workload for RemoteWorkload {
             .collect()
     }
 
-    async fn op(&self, (): &mut (), keys: &Vec<u64>) -> Vec<Result<bool>> {
-        let shared = &*self.shared;
-        let limit = &shared.limit;
-
-        if let Strategy::Many(store) = &shared.strategy {
-            let names: Vec<[u8; 8]> = keys.iter().map(|key| key.to_be_bytes()).collect();
-            let asks: Vec<_> = names.iter().map(|name| (&name[..], Ask::Take(1))).collect();
-            let answers = store.ask_many(limit, &asks).await;
-            return answers
-                .into_iter()
-                .map(|answer| Ok(answer?.decision.is_allowed()))
-                .collect();
+    async fn op(&self, (): &mut (), keys: &Vec<u64>) -> Vec<Result<Decision>> {
+        if let Strategy::Many(store) = &self.shared.strategy {
+            return self.shared.decide_batch(store, keys).await;
         }
 
         let mut decisions = Vec::with_capacity(keys.len());
         for key in keys {
-            let key = key.to_be_bytes();
-            decisions.push(match &shared.strategy {
-                Strategy::Each(store) => {
-                    let answer = (**store).ask(&key, limit, Ask::Take(1)).await;
-                    answer.map(|answer| answer.decision.is_allowed())
-                }
-                Strategy::Leased(leased) => match leased.try_acquire(&key, limit, 1) {
-                    Ok(Some(decision)) => Ok(decision.is_allowed()),
-                    Ok(None) => {
-                        let answer = DynStore::ask(&**leased, &key, limit, Ask::Take(1)).await;
-                        answer.map(|answer| answer.decision.is_allowed())
-                    }
-                    Err(error) => Err(error),
-                },
-                Strategy::Acknowledged(store, replicas) => {
-                    let answer = store
-                        .ask_acknowledged(&key, limit, Ask::Take(1), *replicas, ACK_TIMEOUT)
-                        .await;
-
-                    answer.map(|acknowledged| {
-                        let allowed = matches!(acknowledged.answer.decision, Decision::Allowed { .. });
-                        if allowed && acknowledged.replicas < *replicas {
-                            shared.under_acknowledged.fetch_add(1, Ordering::Relaxed);
-                        }
-                        allowed
-                    })
-                }
-                Strategy::Many(_) => continue,
-            });
+            decisions.push(self.shared.decide(*key).await);
         }
 
         decisions
     }
 
-    fn settle(&self, (): &mut (), keys: Vec<u64>, decisions: Vec<Result<bool>>) -> Outcome {
+    fn settle(&self, (): &mut (), keys: Vec<u64>, decisions: Vec<Result<Decision>>) -> Outcome {
         let mut outcome = BATCH;
         let mut failure = None;
         for (key, decision) in keys.iter().zip(decisions) {
             match decision {
-                Ok(allowed) => {
-                    self.shared.tally.count(*key, allowed);
-                    outcome = class_of(allowed);
+                Ok(decision) => {
+                    self.shared.record(*key, decision);
+                    outcome = class_of(decision.is_allowed());
                 }
                 Err(error) => {
-                    self.shared.tally.fail();
+                    self.shared.tally.count_failure();
                     failure = Some(error.to_string().into());
                 }
             }
@@ -239,16 +261,18 @@ impl Workload for RemoteWorkload {
 
         // A denial before the burst is used up is correct if other processes have taken tokens, or if leased
         // permits are on their way to another worker.
-        let denied_early = shared.is_shared || matches!(shared.strategy, Strategy::Leased(_));
-        shared.tally.check(
-            &shared.limit,
-            elapsed,
-            &run,
-            Expectations {
-                denied_early,
-                ..Expectations::default()
-            },
-        )
+        let may_deny_early = shared.is_shared || matches!(shared.strategy, Strategy::Leased(_));
+        let expected = Expectations {
+            may_deny_early,
+            ..Expectations::default()
+        };
+        shared.tally.check(&shared.limit, elapsed, &run, expected)
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let mut measures = vec![self.shared.tally.admitted()];
+        measures.extend(self.shared.worst_burst.measures());
+        measures
     }
 }
 
@@ -272,7 +296,7 @@ mod tests {
         );
 
         let keys = Keys::new(1, KeyDistribution::Uniform).unwrap();
-        let workload = RemoteWorkload::new(Strategy::Each(Arc::new(store)), limit, keys, 1, is_shared);
+        let workload = ServerWorkload::new(Strategy::Each(Arc::new(store)), limit, keys, 1, is_shared);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
 
         for _ in 0..3 {

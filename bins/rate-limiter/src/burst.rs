@@ -1,0 +1,126 @@
+//! Measures the worst burst: the most grants that one key received within a window of time.
+//!
+//! This is where the algorithms differ for one quota. A fixed window can admit twice its quota around a border,
+//! a token bucket its burst plus its refill, and a queue never more than its rate.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bench::{Fact, Measurement};
+use clock::Time;
+use parking_lot::Mutex;
+use rate_limiter::Limit;
+
+/// A window is counted in this many slots of time, which bounds the memory.
+const SLOTS: u64 = 1_000;
+
+/// The grants of the busiest key, in windows of one period of the quota and of a tenth of it.
+#[derive(Debug)]
+pub(crate) struct WorstBurst {
+    period: Duration,
+    windows: Mutex<[Window; 2]>,
+}
+
+/// A sliding window that remembers its highest count.
+#[derive(Debug)]
+struct Window {
+    slot_nanos: u64,
+    /// The number of each slot in the window that has grants, and their count; oldest first.
+    slots: VecDeque<(u64, u64)>,
+    count: u64,
+    max_count: u64,
+}
+
+impl WorstBurst {
+    pub(crate) fn new(limit: &Limit) -> Self {
+        let period = limit
+            .parts()
+            .map(|part| part.quota().period())
+            .min()
+            .unwrap_or_default();
+        let windows = [Window::new(period), Window::new(period / 10)];
+
+        Self {
+            period,
+            windows: Mutex::new(windows),
+        }
+    }
+
+    /// Counts a request that may go ahead at the time `at`.
+    pub(crate) fn grant(&self, at: Time) {
+        for window in &mut *self.windows.lock() {
+            window.add(at);
+        }
+    }
+
+    fn max_counts(&self) -> [u64; 2] {
+        self.windows.lock().each_ref().map(|window| window.max_count)
+    }
+
+    pub(crate) fn fact(&self) -> Fact {
+        let [in_period, in_tenth] = self.max_counts();
+        let period = self.period;
+        let value = format!(
+            "{in_period} grants of the busiest key within {period:?}, {in_tenth} within {:?}",
+            period / 10
+        );
+
+        Fact::new("worst burst", value)
+    }
+
+    pub(crate) fn measures(&self) -> [Measurement; 2] {
+        let [in_period, in_tenth] = self.max_counts();
+        [
+            Measurement::count("worst_burst", "worst burst in a period", in_period),
+            Measurement::count(
+                "worst_short_burst",
+                "worst burst in a tenth of a period",
+                in_tenth,
+            ),
+        ]
+    }
+}
+
+impl Window {
+    fn new(length: Duration) -> Self {
+        let nanos = u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
+        Self {
+            slot_nanos: (nanos / SLOTS).max(1),
+            slots: VecDeque::new(),
+            count: 0,
+            max_count: 0,
+        }
+    }
+
+    fn add(&mut self, at: Time) {
+        let slot = at.as_nanos() / self.slot_nanos;
+
+        // Workers report slightly out of order; a late grant counts for the newest slot.
+        match self.slots.back_mut() {
+            Some((newest, count)) if *newest >= slot => *count += 1,
+            _ => self.slots.push_back((slot, 1)),
+        }
+        self.count += 1;
+
+        while let Some(&(oldest, count)) = self.slots.front()
+            && oldest + SLOTS <= slot
+        {
+            self.slots.pop_front();
+            self.count -= count;
+        }
+
+        self.max_count = self.max_count.max(self.count);
+    }
+}
+
+#[test]
+fn a_burst_across_the_border_of_two_periods_counts_as_one() {
+    let limit = Limit::token_bucket("10/s".parse().unwrap()).unwrap();
+    let burst = WorstBurst::new(&limit);
+    for (millis, grants) in [(900, 10), (1_050, 10), (2_050, 15)] {
+        for _ in 0..grants {
+            burst.grant(Time::from_nanos(millis * 1_000_000));
+        }
+    }
+
+    assert_eq!(burst.max_counts(), [20, 15]);
+}

@@ -1,0 +1,113 @@
+//! The ceilings of a run: the minimum cost of a decision in memory, and bare requests to a database.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bench::{Ceiling, Config, Keys, Rng};
+use binkit::{Backend, Part, Runtime};
+use clock::{Clock, PreciseClock};
+
+/// One number for each key. Its [`Part`] reads the clock, and does a compare-and-swap.
+pub(crate) struct Slots {
+    slots: Box<[AtomicU64]>,
+    keys: Keys,
+    clock: PreciseClock,
+}
+
+impl Slots {
+    pub(crate) fn of(keys: &Keys) -> Self {
+        let slots = (0..keys.count()).map(|_| AtomicU64::new(0)).collect();
+        Self {
+            slots,
+            keys: keys.clone(),
+            clock: PreciseClock::new(),
+        }
+    }
+}
+
+impl Part for Slots {
+    type Input = u64;
+
+    fn input(&self, rng: &mut Rng) -> u64 {
+        self.keys.choose(rng)
+    }
+
+    async fn op(&self, key: &u64) -> bool {
+        let now = self.clock.now().as_nanos();
+        let Some(slot) = usize::try_from(*key).ok().and_then(|key| self.slots.get(key)) else {
+            return false;
+        };
+
+        // Retries after lost races are part of the cost.
+        let _ = slot.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |old| Some(old.max(now)));
+        true
+    }
+}
+
+/// Measures a `SELECT` that does no work, on PostgreSQL or CQL; `None` for other backends.
+#[cfg_attr(
+    not(any(feature = "postgres", feature = "scylla")),
+    expect(
+        unused_variables,
+        clippy::match_single_binding,
+        reason = "no database is built in"
+    )
+)]
+pub(crate) fn bare_selects(
+    backend: Backend,
+    server: &backends::Config,
+    config: &Config,
+    runtime: &Runtime,
+) -> anyhow::Result<Option<Ceiling>> {
+    match backend {
+        #[cfg(feature = "postgres")]
+        Backend::Postgres => {
+            let postgres = runtime.block_on(backends::Postgres::connect(server))?;
+            binkit::alone(
+                config,
+                "bare SELECT on the same server",
+                PostgresSelects(postgres),
+            )
+            .map(Some)
+        }
+        #[cfg(feature = "scylla")]
+        Backend::Scylla => {
+            let cql = runtime.block_on(backends::Cql::connect(server))?;
+            binkit::alone(config, "bare SELECT on the same server", CqlSelects(cql)).map(Some)
+        }
+        _ => Ok(None),
+    }
+}
+
+#[cfg(feature = "postgres")]
+struct PostgresSelects(backends::Postgres);
+
+#[cfg(feature = "postgres")]
+impl Part for PostgresSelects {
+    type Input = ();
+
+    fn input(&self, _: &mut Rng) {}
+
+    async fn op(&self, (): &()) -> bool {
+        self.0.query("bare", "SELECT 1", &[]).await.is_ok()
+    }
+}
+
+#[cfg(feature = "scylla")]
+struct CqlSelects(backends::Cql);
+
+#[cfg(feature = "scylla")]
+impl Part for CqlSelects {
+    type Input = ();
+
+    fn input(&self, _: &mut Rng) {}
+
+    async fn op(&self, (): &()) -> bool {
+        let Ok(session) = self.0.session() else {
+            return false;
+        };
+        session
+            .query_unpaged("SELECT key FROM system.local WHERE key = 'local'", ())
+            .await
+            .is_ok()
+    }
+}

@@ -1,0 +1,172 @@
+//! The workload for limits in memory.
+
+use std::sync::Arc;
+
+use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use clock::{Clock, Time};
+use rate_limiter::{Decision, Limit, Memory, RateLimiter, Result};
+
+use crate::{
+    burst::WorstBurst,
+    classes::{FAILED, SINGLE, class_of},
+    min_grants::{BUSIEST_KEY, MinGrants, Observer},
+    tally::{Expectations, Tally, WorkerTally},
+};
+
+/// Decisions on keys drawn from a distribution.
+pub(crate) struct MemoryWorkload<C> {
+    pub(crate) limiter: Arc<RateLimiter<Memory<u64, Limit, C>>>,
+    pub(crate) worst_burst: Arc<WorstBurst>,
+    keys: Keys,
+    tally: Tally,
+    min_grants: Option<MinGrants>,
+    clock: C,
+    start: Time,
+}
+
+/// What a worker records for the checks.
+pub(crate) struct Worker {
+    tally: WorkerTally,
+    observer: Observer,
+}
+
+impl<C: Clock> MemoryWorkload<C> {
+    pub(crate) fn new(limiter: RateLimiter<Memory<u64, Limit, C>>, keys: Keys, clock: C) -> Self {
+        Self {
+            start: clock.now(),
+            tally: Tally::new(keys.count()),
+            min_grants: MinGrants::new(limiter.limit()),
+            worst_burst: Arc::new(WorstBurst::new(limiter.limit())),
+            limiter: Arc::new(limiter),
+            keys,
+            clock,
+        }
+    }
+
+    /// Records a decision on the busiest key for the minimum of grants, and for the worst burst.
+    fn observe(&self, observer: &mut Observer, decision: Decision) {
+        if let Some(min_grants) = &self.min_grants {
+            observer.end(min_grants, decision.is_allowed(), || self.clock.now());
+        }
+        if let Decision::Allowed { delay, .. } = decision {
+            self.worst_burst.grant(self.clock.now() + delay);
+        }
+    }
+}
+
+impl<C: Clock> Workload for MemoryWorkload<C> {
+    type Worker = Worker;
+    type Input = u64;
+    type Output = Result<Decision>;
+
+    fn classes(&self) -> &'static [Class] {
+        SINGLE
+    }
+
+    fn unit(&self) -> Unit {
+        Unit::new("decisions")
+    }
+
+    async fn worker(&self, _id: usize) -> Result<Worker, BoxError> {
+        Ok(Worker {
+            tally: self.tally.worker(),
+            observer: Observer::default(),
+        })
+    }
+
+    #[inline]
+    fn input(&self, _index: u64, rng: &mut Rng) -> u64 {
+        self.keys.choose(rng)
+    }
+
+    async fn op(&self, worker: &mut Worker, key: &u64) -> Result<Decision> {
+        if *key == BUSIEST_KEY {
+            worker
+                .observer
+                .begin(|| self.clock.now(), || self.tally.grants_of_busiest_key());
+        }
+        self.limiter.try_acquire(key, 1)
+    }
+
+    #[inline]
+    fn settle(&self, worker: &mut Worker, key: u64, decision: Result<Decision>) -> Outcome {
+        let decision = match decision {
+            Ok(decision) => decision,
+            Err(error) => return Outcome::Error(FAILED, error.to_string().into()),
+        };
+
+        if key == BUSIEST_KEY {
+            self.observe(&mut worker.observer, decision);
+        }
+
+        self.tally.count_by(&worker.tally, key, decision.is_allowed());
+        Outcome::Class(class_of(decision.is_allowed()))
+    }
+
+    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+        let elapsed = self.clock.now().since(self.start);
+        let expected = Expectations {
+            crowded_out: self.limiter.store().stats().crowded_out,
+            min_grants: self.min_grants.as_ref().map(MinGrants::get),
+            may_deny_early: false,
+        };
+
+        self.tally.check(self.limiter.limit(), elapsed, run, expected)
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let mut measures = vec![self.tally.admitted()];
+        measures.extend(self.worst_burst.measures());
+        measures
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bench::KeyDistribution;
+    use clock::ManualClock;
+
+    use super::*;
+
+    /// The invariants that are violated by greedy demand for one key. The limiter uses `limiter_clock`.
+    fn broken(limiter_clock: &ManualClock, clock: &ManualClock, algorithm: &str) -> Vec<String> {
+        let limit = Limit::new(algorithm.parse().unwrap(), "10/s burst 5".parse().unwrap()).unwrap();
+        let store = Memory::builder().clock(limiter_clock.clone()).build().unwrap();
+        let keys = Keys::new(1, KeyDistribution::Uniform).unwrap();
+        let workload = MemoryWorkload::new(RateLimiter::new(store, limit), keys, clock.clone());
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let mut worker = runtime.block_on(workload.worker(0)).unwrap();
+
+        let operations = 10_000;
+        for _ in 0..operations {
+            clock.advance(Duration::from_millis(1));
+            let decision = runtime.block_on(workload.op(&mut worker, &0));
+            workload.settle(&mut worker, 0, decision);
+        }
+
+        let run = RunFacts {
+            operations,
+            elapsed: Duration::from_secs(10),
+            interrupted: false,
+        };
+
+        let broken = workload
+            .verify(&run)
+            .into_iter()
+            .filter(|invariant| !invariant.held);
+        broken.map(|invariant| invariant.name).collect()
+    }
+
+    #[test]
+    fn a_limiter_that_never_refills_is_found() {
+        for algorithm in ["token-bucket", "leaky-bucket-queue"] {
+            let clock = ManualClock::new();
+            assert_eq!(broken(&clock, &clock, algorithm), [""; 0]);
+            let stopped = ManualClock::new();
+            let expected = ["the busiest key was granted what flowed in"];
+            assert_eq!(broken(&stopped, &clock, algorithm), expected);
+        }
+    }
+}

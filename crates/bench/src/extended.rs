@@ -1,0 +1,234 @@
+//! A report together with its unit of work, the ids of its entries, and the numbers of its pattern.
+
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, DerefMut},
+};
+
+use crate::{ExitStatus, Fact, Invariant, Label, Measurement, Report, Run, Threshold, Unit, Work};
+
+mod json;
+
+/// A [`Report`] with what the user counts, stable ids for its entries, and [`Measurement`]s.
+///
+/// This is what `--json` writes. It dereferences to the [`Report`], which can also be read from the same JSON.
+///
+/// ```
+/// # fn read(json: &str) -> serde_json::Result<()> {
+/// let report: bench::ExtendedReport = serde_json::from_str(json)?;
+/// let work = report.work();
+/// println!("{} {} a second; hit rate {:?}", work.per_s, work.unit, report.measure("hit_rate"));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq)]
+pub struct ExtendedReport {
+    report: Report,
+    work: Work,
+    measures: Vec<Measurement>,
+    /// The ids of invariants, facts and ceilings, by their names.
+    ids: BTreeMap<String, String>,
+    /// The texts for people that differ from the names, by the names.
+    texts: BTreeMap<String, String>,
+}
+
+impl ExtendedReport {
+    /// Extends the `report` on `run` by the unit and the measurements of the workload.
+    #[must_use]
+    pub fn new(report: Report, run: &Run) -> Self {
+        let mut extended = Self::from(report).with_unit(run.unit);
+        if let Some(bytes) = extended.summary.peak_rss_bytes {
+            extended.add_measure(Measurement::bytes(
+                "client_memory",
+                "peak memory of the client",
+                bytes,
+            ));
+        }
+
+        extended.measures.extend_from_slice(&run.measures);
+        extended
+    }
+
+    /// Counts the work of the run in `unit`.
+    #[must_use]
+    pub fn with_unit(mut self, unit: Unit) -> Self {
+        let count = unit.count(self.classes.iter().map(|class| class.count));
+        let per_operation = count as f64 / self.summary.operations.max(1) as f64;
+
+        self.work = Work {
+            unit: unit.name().to_owned(),
+            count,
+            per_s: self.summary.ops_per_s * per_operation,
+            batch: unit.batch(),
+        };
+        self
+    }
+
+    /// Gives each entry the id and the text of the first of `labels` that matches its name.
+    #[must_use]
+    pub fn with_labels(mut self, labels: &[Label]) -> Self {
+        let report = &self.report;
+        let names = (report.invariants.iter().map(|invariant| &invariant.name))
+            .chain(report.facts.iter().map(|fact| &fact.name))
+            .chain(report.ceilings.iter().map(|ceiling| &ceiling.name));
+        let class_names = report.classes.iter().map(|class| &class.name);
+        let label_of = |name: &str| labels.iter().find(|label| label.matches(name));
+
+        for name in names.clone() {
+            if let Some(label) = label_of(name) {
+                self.ids.insert(name.clone(), label.id().to_owned());
+            }
+        }
+
+        for name in names.chain(class_names) {
+            if let Some(text) = label_of(name).and_then(Label::text) {
+                self.texts.insert(name.clone(), text.to_owned());
+            }
+        }
+
+        self
+    }
+
+    /// Appends a number to the [`measures`](Self::measures).
+    pub fn add_measure(&mut self, measure: Measurement) {
+        self.measures.push(measure);
+    }
+
+    /// Checks the invariants and `thresholds`, and sets the verdict. A bound on `throughput` applies to the
+    /// [`work`](Self::work).
+    pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
+        self.report.judge_with_throughput(thresholds, self.work.per_s)
+    }
+
+    /// What the user counts, and how much of it the run completed.
+    #[must_use]
+    pub const fn work(&self) -> &Work {
+        &self.work
+    }
+
+    /// The numbers of the pattern, and the memory of client and server.
+    #[must_use]
+    pub fn measures(&self) -> &[Measurement] {
+        &self.measures
+    }
+
+    /// The value of the measurement with this id.
+    #[must_use]
+    pub fn measure(&self, id: &str) -> Option<f64> {
+        let measure = self.measures.iter().find(|measure| measure.id == id)?;
+        Some(measure.value)
+    }
+
+    /// The first fact with this id.
+    #[must_use]
+    pub fn fact(&self, id: &str) -> Option<&Fact> {
+        self.facts.iter().find(|fact| self.id(&fact.name) == Some(id))
+    }
+
+    /// The invariant with this id.
+    #[must_use]
+    pub fn invariant(&self, id: &str) -> Option<&Invariant> {
+        self.invariants
+            .iter()
+            .find(|invariant| self.id(&invariant.name) == Some(id))
+    }
+
+    /// The first ceiling with this id, in the unit of the [`work`](Self::work) a second.
+    #[must_use]
+    pub fn ceiling_per_s(&self, id: &str) -> Option<f64> {
+        let ceiling = self
+            .ceilings
+            .iter()
+            .find(|ceiling| self.id(&ceiling.name) == Some(id))?;
+        Some(self.in_units(ceiling.ops_per_s))
+    }
+
+    /// The id of the invariant, fact or ceiling called `name`, if it has one.
+    #[must_use]
+    pub fn id(&self, name: &str) -> Option<&str> {
+        self.ids.get(name).map(String::as_str)
+    }
+
+    /// The text that people see for the entry called `name`.
+    #[must_use]
+    pub fn label<'a>(&'a self, name: &'a str) -> &'a str {
+        self.texts.get(name).map_or(name, String::as_str)
+    }
+
+    /// Returns the report without its extensions.
+    #[must_use]
+    pub fn into_report(self) -> Report {
+        self.report
+    }
+
+    /// Converts a number of whole operations to the unit of the work.
+    pub(crate) fn in_units(&self, operations: f64) -> f64 {
+        operations * self.work.batch as f64
+    }
+
+    /// The mean work of one operation. It is below the batch size if some operations do not count.
+    pub(crate) fn work_per_operation(&self) -> f64 {
+        match self.summary.operations {
+            0 => self.work.batch as f64,
+            operations => self.work.count as f64 / operations as f64,
+        }
+    }
+
+    /// Describes an operation if it is a batch: `a batch of 512 decisions`.
+    pub(crate) fn batch_description(&self) -> Option<String> {
+        let Work { unit, batch, .. } = &self.work;
+        (*batch > 1).then(|| format!("a batch of {} {unit}", crate::format::grouped(*batch)))
+    }
+
+    /// A copy whose entries have their texts for people as their names.
+    pub(crate) fn for_display(&self) -> Self {
+        let mut copy = self.clone();
+        let report = &mut copy.report;
+        let names = (report.invariants.iter_mut().map(|invariant| &mut invariant.name))
+            .chain(report.facts.iter_mut().map(|fact| &mut fact.name))
+            .chain(report.ceilings.iter_mut().map(|ceiling| &mut ceiling.name))
+            .chain(report.classes.iter_mut().map(|class| &mut class.name));
+
+        for name in names {
+            if let Some(text) = self.texts.get(name) {
+                name.clone_from(text);
+            }
+        }
+
+        copy
+    }
+}
+
+/// Counts operations, and has neither ids nor measurements.
+impl From<Report> for ExtendedReport {
+    fn from(report: Report) -> Self {
+        let work = Work {
+            unit: Unit::OPERATIONS.name().to_owned(),
+            count: report.summary.operations,
+            per_s: report.summary.ops_per_s,
+            batch: 1,
+        };
+
+        Self {
+            report,
+            work,
+            measures: Vec::new(),
+            ids: BTreeMap::new(),
+            texts: BTreeMap::new(),
+        }
+    }
+}
+
+impl Deref for ExtendedReport {
+    type Target = Report;
+
+    fn deref(&self) -> &Report {
+        &self.report
+    }
+}
+
+impl DerefMut for ExtendedReport {
+    fn deref_mut(&mut self) -> &mut Report {
+        &mut self.report
+    }
+}

@@ -1,0 +1,323 @@
+//! Translates command lines in the style of Go's `flag` package, before clap reads them.
+//!
+//! Such a flag has one dash: `-requests=1000` or `-requests 1000`. Load tests that are written in Go also have
+//! other names for some flags, such as `-numOfRequest` and `-semaphore`, and other units: `-durations` is in
+//! seconds, and `-bits` is the size of a whole filter. docs/running.md has the table.
+
+use std::ffi::OsString;
+
+use clap::{Arg, Command};
+
+use crate::format::parse_count;
+
+/// A larger semaphore stands for "no bound". As many workers would only wait for each other.
+const MAX_SEMAPHORE: u64 = 4_096;
+
+/// The names that no command has as its own. Like every flag in Go, they may also have two dashes.
+const GO_ONLY: [&str; 10] = [
+    "numOfRequest",
+    "semaphoreSize",
+    "semaphore",
+    "durations",
+    "position",
+    "cluster",
+    "instances",
+    "length",
+    "numreplicas",
+    "subscribers",
+];
+
+/// A command line after the translation.
+#[derive(Debug, Default)]
+pub(crate) struct Translated {
+    pub(crate) arguments: Vec<OsString>,
+    /// Tells the user about each flag that has no effect.
+    pub(crate) notes: Vec<String>,
+    /// Whether the line has `-bits`.
+    has_go_filter_size: bool,
+}
+
+/// Translates the flags of the load tests among `command` and its subcommands. The first argument is the program.
+pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item = OsString>) -> Translated {
+    let mut arguments = arguments.into_iter();
+    let mut line = Translated::default();
+    let mut wants_cluster = false;
+    line.arguments.extend(arguments.next());
+
+    while let Some(argument) = arguments.next() {
+        let text = argument.to_str().unwrap_or_default();
+        if text == "--" {
+            line.arguments.push(argument);
+            line.arguments.extend(arguments);
+            return line;
+        }
+
+        command = command.find_subcommand(text).unwrap_or(command);
+
+        let Some((name, value)) = go_flag(command, text) else {
+            // The value of a usual flag is not a flag, even if it begins with a dash.
+            let has_value = text
+                .strip_prefix("--")
+                .is_some_and(|name| needs_value(command, name));
+            line.arguments.push(argument);
+            line.arguments
+                .extend(has_value.then(|| arguments.next()).flatten());
+            continue;
+        };
+
+        if name == "cluster" {
+            wants_cluster = !matches!(value, Some("false" | "0"));
+            continue;
+        }
+
+        let is_own_switch = find(command, name).is_some() && !needs_value(command, name);
+        let is_switch = is_own_switch || matches!(name, "help" | "version");
+        let value = match value {
+            Some(value) => Some(value.to_owned()),
+            None if is_switch => None,
+            None => arguments.next().map(|value| value.to_string_lossy().into_owned()),
+        };
+
+        match value {
+            Some(value) => line.add_go_flag(command, name, &value),
+            None => line.arguments.push(format!("--{name}").into()),
+        }
+    }
+
+    if wants_cluster {
+        line.choose_cluster(command);
+    }
+    line.choose_number_of_rows(command);
+    line
+}
+
+/// The name and the value of `text`, if it is a flag in the style of Go and `command` is a load test.
+fn go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Option<&'a str>)> {
+    find(command, "requests")?;
+
+    let flag = text.strip_prefix('-')?;
+    let has_two_dashes = flag.starts_with('-');
+    let flag = flag.strip_prefix('-').unwrap_or(flag);
+    let (name, value) = match flag.split_once('=') {
+        Some((name, value)) => (name, Some(value)),
+        None => (flag, None),
+    };
+
+    let is_own = find(command, name).is_some();
+    let is_go_flag = if has_two_dashes {
+        !is_own && GO_ONLY.contains(&name)
+    } else {
+        // A single letter is a short flag, like `-h`.
+        is_own || (name.len() > 1 && name.starts_with(|first: char| first.is_ascii_alphabetic()))
+    };
+
+    is_go_flag.then_some((name, value))
+}
+
+fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|arg| arg.get_long() == Some(name))
+}
+
+/// Whether the flag must be followed by a value.
+fn needs_value(command: &Command, name: &str) -> bool {
+    find(command, name).is_some_and(|arg| {
+        let is_optional = arg.get_num_args().is_some_and(|values| values.min_values() == 0);
+        arg.get_action().takes_values() && !is_optional
+    })
+}
+
+impl Translated {
+    fn add(&mut self, name: &str, value: &str) {
+        self.arguments.push(format!("--{name}={value}").into());
+    }
+
+    fn add_go_flag(&mut self, command: &Command, name: &str, value: &str) {
+        let has = |name| find(command, name).is_some();
+
+        match name {
+            "numOfRequest" => self.add("requests", value),
+            "semaphore" | "semaphoreSize" => self.add_semaphore(name, value),
+            "durations" if value.parse::<f64>().is_ok() => self.add("duration", &format!("{value}s")),
+            "durations" => self.add("duration", value),
+            "participants" if has("traders") => self.add("traders", value),
+            "subscribers" if has("consumers") => self.add("consumers", value),
+            "numreplicas" if has("ack") => self.add("ack", &format!("replicas:{value}")),
+            "algorithm" if has("filter") => self.add("filter", filter_name(value)),
+            "hash" if value == "xxhash" => self.add("hash", "xxh3"),
+            "bits" if has("total-bits") => {
+                self.has_go_filter_size = true;
+                self.add("total-bits", value);
+            }
+            "position" => self.add("positions", value),
+            "instances" => self.ignore(name, "the nodes of a cluster are discovered"),
+            "length" if has("filter") => {
+                self.ignore(name, "keys are numbers, and --total-bits sets the size");
+            }
+            "timeout" if has("ack") => self.ignore(name, "a write waits up to 2 s for replicas"),
+            _ => self.add(name, value),
+        }
+    }
+
+    fn add_semaphore(&mut self, name: &str, value: &str) {
+        match parse_count(value) {
+            Ok(size) if size > MAX_SEMAPHORE => {
+                self.ignore(
+                    name,
+                    "fewer workers load the backend; --concurrency sets their number",
+                );
+            }
+            _ => self.add("concurrency", value),
+        }
+    }
+
+    fn ignore(&mut self, name: &str, reason: &str) {
+        self.notes.push(format!("note: -{name} has no effect: {reason}"));
+    }
+
+    /// The value of `--NAME=VALUE` or `--NAME VALUE`, and the range of arguments that has the flag.
+    fn value_of(&self, name: &str) -> Option<(String, std::ops::Range<usize>)> {
+        self.arguments.iter().enumerate().find_map(|(index, argument)| {
+            let rest = argument.to_str()?.strip_prefix("--")?.strip_prefix(name)?;
+            match rest.strip_prefix('=') {
+                Some(value) => Some((value.to_owned(), index..index + 1)),
+                None if rest.is_empty() => {
+                    let value = self.arguments.get(index + 1)?.to_str()?;
+                    Some((value.to_owned(), index..index + 2))
+                }
+                None => None,
+            }
+        })
+    }
+
+    /// Applies `-cluster`: the cluster of the server that the line names, or else of the usual one.
+    fn choose_cluster(&mut self, command: &Command) {
+        // A filter stands in front of a database, so its cluster is that of the database.
+        let (flag, usual) = match find(command, "filter") {
+            Some(_) => ("db", "scylla"),
+            None => ("backend", "redis"),
+        };
+
+        match self.value_of(flag) {
+            None => self.add(flag, &format!("{usual}-cluster")),
+            Some((server, _)) if server.contains("-cluster") => {}
+            Some((server, _)) if server.contains("://") => {
+                self.ignore("cluster", "the URL names the servers");
+            }
+            Some((server, range)) => {
+                self.arguments.drain(range);
+                self.add(flag, &format!("{server}-cluster"));
+            }
+        }
+    }
+
+    /// Fills a filter of `-bits` with a key for every other request, unless the line names the number of rows.
+    fn choose_number_of_rows(&mut self, command: &Command) {
+        let is_open =
+            self.has_go_filter_size && find(command, "items").is_some() && self.value_of("items").is_none();
+        let requests = self
+            .value_of("requests")
+            .and_then(|(value, _)| parse_count(&value).ok());
+
+        if let Some(requests) = requests.filter(|_| is_open) {
+            self.add("items", &requests.div_ceil(2).to_string());
+        }
+    }
+}
+
+fn filter_name(algorithm: &str) -> &str {
+    match algorithm {
+        "bloom_filter" => "bloom",
+        "r_filter" => "rfilter",
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ArgAction;
+
+    use super::*;
+
+    fn translated(line: &str) -> (String, usize) {
+        let load_test = |name: &'static str, flags: &[&'static str]| {
+            let flags = flags
+                .iter()
+                .chain(&["requests", "backend"])
+                .map(|flag| Arg::new(*flag).long(*flag));
+            Command::new(name)
+                .args(flags)
+                .arg(Arg::new("quiet").long("quiet").action(ArgAction::SetTrue))
+        };
+        let command = Command::new("patterns").subcommands([
+            load_test("limiter", &["algorithm", "quota"]),
+            load_test("filter", &["filter", "bits", "total-bits", "items", "db"]),
+            load_test("board", &["participants", "k"]),
+            load_test("exchange", &["traders"]),
+            Command::new("serve"),
+        ]);
+
+        let line = translate(
+            &command,
+            format!("patterns {line}").split(' ').map(OsString::from),
+        );
+        let words: Vec<_> = line.arguments[2..]
+            .iter()
+            .map(|word| word.to_string_lossy())
+            .collect();
+        (words.join(" "), line.notes.len())
+    }
+
+    #[test]
+    fn flags_in_the_style_of_go_become_the_usual_ones() {
+        for (line, expected, notes) in [
+            (
+                "limiter -algorithm=token_bucket -numOfRequest=10000000 -semaphoreSize=10000000",
+                "--algorithm=token_bucket --requests=10000000",
+                1,
+            ),
+            (
+                "limiter -quiet -numOfRequest 5 --semaphoreSize=8",
+                "--quiet --requests=5 --concurrency=8",
+                0,
+            ),
+            ("limiter -cluster -instances=20", "--backend=redis-cluster", 1),
+            ("limiter --backend kafka -cluster", "--backend=kafka-cluster", 0),
+            ("limiter -cluster=false", "", 0),
+            (
+                "filter -algorithm=bloom_filter -requests=1000 -hash=xxhash -bits=10000 -position=7",
+                "--filter=bloom --requests=1000 --hash=xxh3 --total-bits=10000 --positions=7 --items=500",
+                0,
+            ),
+            (
+                "filter -cluster -algorithm=r_filter -length=7",
+                "--filter=rfilter --db=scylla-cluster",
+                1,
+            ),
+            (
+                "board -semaphore=1000 -participants=2000 -k=20 -durations=20",
+                "--concurrency=1000 --participants=2000 --k=20 --duration=20s",
+                0,
+            ),
+            (
+                "exchange -participants=2000 -durations=1m",
+                "--traders=2000 --duration=1m",
+                0,
+            ),
+        ] {
+            assert_eq!(translated(line), (expected.to_owned(), notes), "{line}");
+        }
+    }
+
+    #[test]
+    fn usual_command_lines_are_unchanged() {
+        for line in [
+            "limiter --quota -often --requests -1 -h",
+            "filter --bits 10 --total-bits=8 --requests 4",
+            "limiter -- -requests=1",
+            "serve -requests=1",
+        ] {
+            let (_, flags) = line.split_once(' ').unwrap();
+            assert_eq!(translated(line), (flags.to_owned(), 0));
+        }
+    }
+}

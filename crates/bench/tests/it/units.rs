@@ -1,0 +1,66 @@
+//! Reports count what the user counts, also where an operation is a batch.
+
+use bench::{ExitStatus, ExtendedReport, Unit, html};
+
+use crate::samples::{extended, full};
+
+#[test]
+fn the_terminal_counts_decisions_and_says_that_latencies_are_those_of_batches() {
+    let text = extended().to_string();
+    for expected in [
+        "throughput   450 k/s      4,500,000 decisions in 10.000 s",
+        "; each for a batch of 500 decisions",
+        "offered 500 k decisions/s",
+        "correctness  all keys kept their quota",
+    ] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+}
+
+#[test]
+fn the_page_counts_decisions_and_names_algorithm_and_backend() {
+    let page = html::render_extended(&extended()).replace('\u{a0}', " ");
+    for expected in [
+        "<h1>rate-limiter: gcra on redis <small>",
+        "<strong>450 k decisions a second</strong>",
+        "p99 response time of a batch",
+        "Decisions a second by outcome",
+        "all keys kept their quota",
+    ] {
+        assert!(page.contains(expected), "{expected}");
+    }
+
+    assert!(!page.contains("operations a second") && !page.contains("operations/s"));
+}
+
+#[test]
+fn a_bound_on_the_throughput_applies_to_decisions() {
+    let judged = |bound: &str| extended().judge(&[bound.parse().unwrap()]);
+    assert_eq!(judged("throughput>400k"), ExitStatus::Ok);
+    assert_eq!(judged("throughput>500k"), ExitStatus::Threshold);
+}
+
+#[test]
+fn json_keeps_the_name_beside_the_id_and_the_text() {
+    let json = serde_json::to_value(extended()).unwrap();
+    let invariant = &json["invariants"][0];
+
+    assert_eq!(invariant["id"], "within_quota");
+    assert_eq!(invariant["name"], "no key exceeds its quota");
+    assert_eq!(invariant["label"], "all keys kept their quota");
+    assert_eq!(json["summary"]["ops_per_s"], 900.0);
+    assert_eq!(json["work"]["per_s"], 450_000.0);
+}
+
+#[test]
+fn operations_of_an_excluded_class_are_not_counted() {
+    let report =
+        ExtendedReport::from(full()).with_unit(Unit::new("updates").in_batches_of(10).without_class(0));
+    assert_eq!(report.work().count, 10 * (9_000 - report.classes[0].count));
+}
+
+#[test]
+#[expect(deprecated, reason = "the names of 0.1.0 keep compiling")]
+fn the_old_names_remain() {
+    let _: fn(&str) = bench::complain;
+}
