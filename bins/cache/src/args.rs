@@ -293,7 +293,8 @@ impl crate::Args {
         self.rows.size.check(MIN_PAYLOAD)
     }
 
-    /// The flags of the runner, with the concurrency that loads the store and the database unless a flag sets it.
+    /// The flags of the runner, with the concurrency that loads the store and the database unless a flag sets
+    /// it.
     pub(crate) fn run_with_defaults(&self) -> RunArgs {
         let waits_for_store = !self.backend.is_memory();
         cachekit::run_with_defaults("cache", &self.run, waits_for_store, self.db, self.rows.size.batch)

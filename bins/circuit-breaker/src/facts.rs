@@ -132,7 +132,8 @@ fn add_reaction_times(events: &[Event], report: &mut Report) {
     }
 }
 
-/// Adds how long callers waited, how long they would have without a circuit, and the time of the circuit itself.
+/// Adds how long callers waited, how long they would have without a circuit, and the time of the circuit
+/// itself.
 fn add_waiting_times(account: &CallStats, parts: &[Interval], report: &mut Report) {
     let mut with_circuit = None;
     for part in parts {

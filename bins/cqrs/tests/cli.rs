@@ -110,7 +110,7 @@ fn an_event_that_a_read_model_passes_over_is_an_invariant_that_broke() {
     assert!(
         ended
             .stdout
-            .contains("BROKEN  the read model of accounts equals the oracle"),
+            .contains("BROKEN  the read model of accounts matches the commands"),
         "{}",
         ended.stdout
     );

@@ -140,7 +140,8 @@ impl Args {
 
         let plan = match self.total_bits {
             Some(total) => {
-                // A plan has 1 to `MAX_BITS` bits for each request. Beyond that, plan for more or fewer requests.
+                // A plan has 1 to `MAX_BITS` bits for each request. Beyond that, plan for more or fewer
+                // requests.
                 let items = items.clamp(total.div_ceil(MAX_BITS as u64), total);
                 Plan::for_bits(items, total as f64 / items as f64)
             }

@@ -171,12 +171,21 @@ impl Workload for RequestWorkload {
         let shared = &*self.0;
         let hints = shared.targets.iter().map(|target| target.stats().hinted).sum();
 
+        let lost_of = |key| {
+            shared
+                .schedule
+                .accepted(key)
+                .saturating_sub(shared.register.handled(key))
+        };
+        let lost = (0..shared.register.keys()).map(lost_of).sum();
+
         vec![
             Measurement::count(
                 "duplicates",
                 "duplicates suppressed",
                 shared.register.inbox.seen().repeated,
             ),
+            Measurement::count("lost", "lost", lost),
             Measurement::count("hints", "hints written", hints),
         ]
     }

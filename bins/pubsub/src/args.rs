@@ -91,7 +91,8 @@ impl crate::Args {
         Ok(())
     }
 
-    /// These flags, with the concurrency and the batch size that load the backend where the user has set none.
+    /// These flags, with the concurrency and the batch size that load the backend where the user has set
+    /// none.
     pub(crate) fn with_defaults(&self) -> Self {
         let mut args = self.clone();
         args.run.concurrency = self.bus.publishers.or(self.run.concurrency);

@@ -93,7 +93,8 @@ impl ServerArgs {
 }
 
 impl crate::Args {
-    /// These flags, with the concurrency and the batch size that load the backend where the user has set none.
+    /// These flags, with the concurrency and the batch size that load the backend where the user has set
+    /// none.
     pub(crate) fn with_defaults(&self) -> Self {
         // Leased permits are spent in memory, and a decision that waits for replicas cannot be batched.
         let can_batch = self.server.lease.is_none() && self.server.wait.is_none();

@@ -1,7 +1,7 @@
 //! Measures the worst burst: the most grants that one key received within a window of time.
 //!
-//! This is where the algorithms differ for one quota. A fixed window can admit twice its quota around a border,
-//! a token bucket its burst plus its refill, and a queue never more than its rate.
+//! This is where the algorithms differ for one quota. A fixed window can admit twice its quota around a
+//! border, a token bucket its burst plus its refill, and a queue never more than its rate.
 
 use std::{collections::VecDeque, time::Duration};
 

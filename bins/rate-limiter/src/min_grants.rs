@@ -1,5 +1,5 @@
-//! Calculates the minimum number of grants for a key that always has requests, to detect a limiter that denies too
-//! often.
+//! Calculates the minimum number of grants for a key that always has requests, to detect a limiter that
+//! denies too often.
 //!
 //! A denial shows that the bucket is nearly empty. If the next denial comes before the bucket can be full
 //! again, no token has overflowed in between. So from the first to the last of such denials, the key must

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bench::{Amount, Config, KeyDistribution, Pacing};
 use rate_limiter::Quota;
 
-/// The part of the grants that is refilled during the run. It is small, so that slower and faster machines also
-/// admit between 40 and 60 %.
+/// The part of the grants that is refilled during the run. It is small, so that slower and faster machines
+/// also admit between 40 and 60 %.
 const REFILL_SHARE: f64 = 0.2;
 
 /// The largest burst that all algorithms support.
@@ -17,7 +17,8 @@ const MAX_GRANTS: f64 = 1e9;
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// Returns the quota for `keys` drawn from `distribution`. A closed loop is expected to make
-/// `closed_loop_rate` decisions per second. Without `has_own_burst`, the burst equals the tokens of a period, which every algorithm supports.
+/// `closed_loop_rate` decisions per second. Without `has_own_burst`, the burst equals the tokens of a period,
+/// which every algorithm supports.
 pub(crate) fn admitting_half(
     config: &Config,
     keys: u64,

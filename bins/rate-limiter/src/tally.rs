@@ -1,8 +1,9 @@
 //! Counts the grants and denials of each key, and compares them with its quota after the run.
 //!
-//! Counting must cost less than deciding. Threads that add to the same counters wait for each other, and with a
-//! skewed distribution most requests are for a few keys. So a worker counts the frequent keys in a
-//! [`WorkerTally`] of its own, one byte for each, and carries into the shared [`Tally`] when a byte overflows.
+//! Counting must cost less than deciding. Threads that add to the same counters wait for each other, and with
+//! a skewed distribution most requests are for a few keys. So a worker counts the frequent keys in a
+//! [`WorkerTally`] of its own, one byte for each, and carries into the shared [`Tally`] when a byte
+//! overflows.
 
 use std::{
     sync::{

@@ -26,7 +26,8 @@ pub struct RunArgs {
     /// Run for this time, like 30s, instead of a number of operations
     #[arg(long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
     pub duration: Option<Duration>,
-    /// Number of workers, each with one operation in flight [default: one per CPU in memory, more on a server]
+    /// Number of workers, each with one operation in flight [default: one per CPU in memory, more on a
+    /// server]
     #[arg(long, value_name = "N", value_parser = concurrency)]
     pub concurrency: Option<usize>,
     /// Run for this time before measuring
@@ -239,7 +240,8 @@ impl RunArgs {
         Ok(status)
     }
 
-    /// Runs `workload` as [`drive`](Self::drive) does, but returns the report instead of printing and writing it.
+    /// Runs `workload` as [`drive`](Self::drive) does, but returns the report instead of printing and writing
+    /// it.
     ///
     /// # Errors
     ///
@@ -256,7 +258,8 @@ impl RunArgs {
         Ok((report.into_report(), run, status))
     }
 
-    /// Runs `workload` as [`measure`](Self::measure) does, and keeps its unit and its measurements in the report.
+    /// Runs `workload` as [`measure`](Self::measure) does, and keeps its unit and its measurements in the
+    /// report.
     ///
     /// # Errors
     ///

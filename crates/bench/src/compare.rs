@@ -69,7 +69,8 @@ const OBVIOUS_MIN_SECONDS: f64 = 0.05;
 /// Prepares `reports` for a [`Comparison`] of what their users count: the series of each then counts its unit
 /// of work instead of operations, so that runs with different batch sizes are comparable.
 ///
-/// If one of them names no unit, as those of version 0.1.0, all keep counting operations. Returns the unit, too.
+/// If one of them names no unit, as those of version 0.1.0, all keep counting operations. Returns the unit,
+/// too.
 #[must_use]
 pub fn in_common_unit(reports: Vec<ExtendedReport>) -> (Vec<Report>, String) {
     let operations = Unit::OPERATIONS.name();
@@ -138,8 +139,8 @@ impl Comparison {
     }
 }
 
-/// Operations by CPU time decide if the operations of both sides only compute, since this measure varies least
-/// on a shared machine. Otherwise throughput decides, and in an open loop latency.
+/// Operations by CPU time decide if the operations of both sides only compute, since this measure varies
+/// least on a shared machine. Otherwise throughput decides, and in an open loop latency.
 fn decisive(a: &[Report], b: &[Report]) -> Measure {
     if a.iter().chain(b).any(|report| report.response.is_some()) {
         Measure::Latency

@@ -11,7 +11,8 @@ mod json;
 
 /// A [`Report`] with what the user counts, stable ids for its entries, and [`Measurement`]s.
 ///
-/// This is what `--json` writes. It dereferences to the [`Report`], which can also be read from the same JSON.
+/// This is what `--json` writes. It dereferences to the [`Report`], which can also be read from the same
+/// JSON.
 ///
 /// ```
 /// # fn read(json: &str) -> serde_json::Result<()> {

@@ -1,8 +1,8 @@
 //! Translates command lines in the style of Go's `flag` package, before clap reads them.
 //!
-//! Such a flag has one dash: `-requests=1000` or `-requests 1000`. Load tests that are written in Go also have
-//! other names for some flags, such as `-numOfRequest` and `-semaphore`, and other units: `-durations` is in
-//! seconds, and `-bits` is the size of a whole filter. docs/running.md has the table.
+//! Such a flag has one dash: `-requests=1000` or `-requests 1000`. Load tests that are written in Go also
+//! have other names for some flags, such as `-numOfRequest` and `-semaphore`, and other units: `-durations`
+//! is in seconds, and `-bits` is the size of a whole filter. docs/running.md has the table.
 
 use std::ffi::OsString;
 
@@ -37,7 +37,8 @@ pub(crate) struct Translated {
     has_go_filter_size: bool,
 }
 
-/// Translates the flags of the load tests among `command` and its subcommands. The first argument is the program.
+/// Translates the flags of the load tests among `command` and its subcommands. The first argument is the
+/// program.
 pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item = OsString>) -> Translated {
     let mut arguments = arguments.into_iter();
     let mut line = Translated::default();
@@ -210,7 +211,8 @@ impl Translated {
         }
     }
 
-    /// Fills a filter of `-bits` with a key for every other request, unless the line names the number of rows.
+    /// Fills a filter of `-bits` with a key for every other request, unless the line names the number of
+    /// rows.
     fn choose_number_of_rows(&mut self, command: &Command) {
         let is_open =
             self.has_go_filter_size && find(command, "items").is_some() && self.value_of("items").is_none();

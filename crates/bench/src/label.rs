@@ -1,6 +1,7 @@
 //! Stable ids, and texts for people, for the entries of a report.
 
-/// Gives an invariant, a fact, a ceiling or a class of outcomes a stable id, and optionally a text for people.
+/// Gives an invariant, a fact, a ceiling or a class of outcomes a stable id, and optionally a text for
+/// people.
 ///
 /// Scripts look entries up by their id or their name, so neither may change. To reword an entry, change its
 /// text: the terminal and the HTML page show that instead of the name.

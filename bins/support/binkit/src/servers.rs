@@ -50,7 +50,8 @@ fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
     )
 }
 
-/// The sum of the used memory in those of `facts` that come from [`memory`], to a tenth of a megabyte for each node.
+/// The sum of the used memory in those of `facts` that come from [`memory`], to a tenth of a megabyte for
+/// each node.
 pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
     let used = facts
         .iter()

@@ -8,7 +8,8 @@ use bench::{
     Summary, ThresholdResult, Unit, Verdict,
 };
 
-/// [`full`] in batches of 500 decisions, with a measurement, and with an id and a text for its first invariant.
+/// [`full`] in batches of 500 decisions, with a measurement, and with an id and a text for its first
+/// invariant.
 pub(crate) fn extended() -> ExtendedReport {
     let labels = [Label::new("within_quota", "no key exceeds *").shown_as("all keys kept their quota")];
     let mut report = ExtendedReport::from(full())
