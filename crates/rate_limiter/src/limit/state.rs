@@ -8,7 +8,7 @@ use crate::{
     sliding_window_log::LogState,
 };
 
-/// The state of a key under a [`Limit`].
+/// The state of a key under a [`Limit`](crate::Limit).
 ///
 /// The state is kept when the quota changes, and reset when the algorithm changes.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,6 +1,6 @@
 //! Several limits on one server.
 
-use rate_limiter::{Algorithm, BatchStore as _, Limit, RateLimiter, Request, Store};
+use rate_limiter::{Algorithm, BatchStore, Limit, RateLimiter, Request, Store};
 use testkit::RedisServer;
 
 use super::load::{Outcome, connect, granted, limit, redis};
@@ -58,6 +58,33 @@ pub(crate) async fn taken_over(server: &RedisServer) -> Outcome {
             0,
             "{key} with a name"
         );
+    }
+
+    taken_over_in_one_call(&store).await
+}
+
+/// Among many keys of one call, only the last has a state of an earlier release.
+async fn taken_over_in_one_call(store: &impl BatchStore) -> Outcome {
+    let unnamed = limit("10/day");
+    let mut limiter = RateLimiter::new((), unnamed.clone());
+    let without_slots = limiter.limit().clone();
+    limiter.set_limit("10/day and 1000/h".parse()?);
+
+    let releases = [
+        (&unnamed, &without_slots),
+        (&unnamed, limiter.limit()),
+        (&without_slots, limiter.limit()),
+    ];
+    for (index, (old, new)) in releases.into_iter().enumerate() {
+        let keys = ["new", "also new", "old"].map(|key| format!("{key} {index}"));
+        store.ask(keys[2].as_bytes(), old, Request::Take(4)).await?;
+
+        let requests = keys.each_ref().map(|key| (key.as_bytes(), Request::TakeUpTo(10)));
+        let mut taken = Vec::new();
+        for result in store.ask_many(new, &requests).await {
+            taken.push(result?.taken);
+        }
+        assert_eq!(taken, [10, 10, 6], "release {index}");
     }
 
     Ok(())
